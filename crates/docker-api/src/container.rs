@@ -1,4 +1,4 @@
-//! The container of a service's tasks.
+//! The container spec of a service's tasks.
 
 use crate::Data;
 use crate::go::{GoDuration, omit};
@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 bodies! {
-    /// A container, as a service asks for it.
+    /// The container that each task of a service runs.
     pub struct ContainerSpec {
         /// Image reference.
         "Image" image: String, "omit";
@@ -14,7 +14,7 @@ bodies! {
         "Labels" labels: BTreeMap<String, String>, "omit";
         /// The entrypoint.
         "Command" command: Vec<String>, "omit";
-        /// Its arguments.
+        /// The arguments of the entrypoint.
         "Args" args: Vec<String>, "omit";
         /// Host name in the container.
         "Hostname" hostname: String, "omit";
@@ -28,11 +28,11 @@ bodies! {
         "Groups" groups: Vec<String>, "omit";
         /// Security options.
         "Privileges" privileges: Option<Privileges>, "omit";
-        /// An init process in the container.
+        /// Whether to run an init process in the container.
         "Init" init: Option<bool>, "omit";
-        /// Signal that asks it to stop.
+        /// The signal that stops the container.
         "StopSignal" stop_signal: String, "omit";
-        /// A pseudo-terminal.
+        /// Whether to allocate a pseudo-terminal.
         "TTY" tty: bool, "omit";
         /// Keep standard input open.
         "OpenStdin" open_stdin: bool, "omit";
@@ -42,7 +42,7 @@ bodies! {
         "Mounts" mounts: Vec<Mount>, "omit";
         /// Time between the stop signal and the kill.
         "StopGracePeriod" stop_grace_period: Option<GoDuration>, "omit";
-        /// How its health is asked.
+        /// The health check.
         "Healthcheck" healthcheck: Option<HealthConfig>, "omit";
         /// `/etc/hosts` lines, each `IP name [name…]`.
         "Hosts" hosts: Vec<String>, "omit";
@@ -62,7 +62,7 @@ bodies! {
         "CapabilityDrop" capability_drop: Vec<String>, "omit";
         /// Resource limits of the processes.
         "Ulimits" ulimits: Vec<Ulimit>, "omit";
-        /// Preference of the kernel's out-of-memory killer.
+        /// The score adjustment for the kernel's OOM killer.
         "OomScoreAdj" oom_score_adj: i64, "omit";
     }
 
@@ -72,19 +72,19 @@ bodies! {
         "CredentialSpec" credential_spec: Option<CredentialSpec>;
         /// The container's SELinux context.
         "SELinuxContext" selinux_context: Option<SeLinuxContext>;
-        /// Which system calls it may make.
+        /// The seccomp settings.
         "Seccomp" seccomp: Option<SeccompOptions>, "omit";
-        /// Whether AppArmor confines it.
+        /// The AppArmor settings.
         "AppArmor" apparmor: Option<AppArmorOptions>, "omit";
-        /// Its processes cannot gain privileges, by setuid for example.
+        /// Whether processes are prevented from gaining privileges, for example through setuid.
         "NoNewPrivileges" no_new_privileges: bool;
     }
 
-    /// Where the credentials of a managed service account come from: one of the three.
+    /// The source of a managed service account's credentials. Exactly one field is set.
     pub struct CredentialSpec {
-        /// The id of a config that the service is granted, with a runtime target.
+        /// The ID of a config that the service references with a runtime target.
         "Config" config: String;
-        /// A file in the engine's own directory of such files.
+        /// A file in the engine's credential spec directory.
         "File" file: String;
         /// A value in the Windows registry.
         "Registry" registry: String;
@@ -92,7 +92,7 @@ bodies! {
 
     /// The SELinux context of a container.
     pub struct SeLinuxContext {
-        /// No confinement by SELinux.
+        /// Whether SELinux confinement is disabled.
         "Disable" disable: bool;
         /// The context's user.
         "User" user: String;
@@ -104,59 +104,59 @@ bodies! {
         "Level" level: String;
     }
 
-    /// Which system calls a container may make.
+    /// The seccomp settings of a container.
     pub struct SeccompOptions {
         /// `default`, `unconfined` or `custom`.
         "Mode" mode: String, "omit";
-        /// With `custom`: the profile, a JSON text.
+        /// The JSON profile, for the mode `custom`.
         "Profile" profile: Data, "omit";
     }
 
-    /// Whether AppArmor confines a container.
+    /// The AppArmor settings of a container.
     pub struct AppArmorOptions {
         /// `default` or `disabled`.
         "Mode" mode: String, "omit";
     }
 
-    /// A file system in a container.
+    /// A mount in a container.
     pub struct Mount {
         /// `bind`, `volume`, `tmpfs`, `npipe`, `cluster` or `image`.
         "Type" kind: String, "omit";
         /// A path or a volume's name.
         "Source" source: String, "omit";
-        /// Where in the container.
+        /// The path in the container.
         "Target" target: String, "omit";
-        /// No writing.
+        /// Whether the mount is read-only.
         "ReadOnly" read_only: bool, "omit";
         /// `default`, `consistent`, `cached` or `delegated`.
         "Consistency" consistency: String, "omit";
-        /// Of a bind.
+        /// Options for a bind mount.
         "BindOptions" bind_options: Option<BindOptions>, "omit";
-        /// Of a volume.
+        /// Options for a volume mount.
         "VolumeOptions" volume_options: Option<VolumeOptions>, "omit";
-        /// Of an image.
+        /// Options for an image mount.
         "ImageOptions" image_options: Option<ImageOptions>, "omit";
-        /// Of a tmpfs.
+        /// Options for a tmpfs mount.
         "TmpfsOptions" tmpfs_options: Option<TmpfsOptions>, "omit";
-        /// Of a cluster volume. Not supported; seen in order to be refused.
+        /// Options for a cluster volume. Not supported; parsed only so that it can be rejected.
         "ClusterOptions" cluster_options: Option<ClusterOptions>, "omit";
     }
 
-    /// Of a bind mount.
+    /// Options for a bind mount.
     pub struct BindOptions {
         /// `private`, `rprivate`, `shared`, `rshared`, `slave` or `rslave`.
         "Propagation" propagation: String, "omit";
         /// Do not bind sub-mounts.
         "NonRecursive" non_recursive: bool, "omit";
-        /// Make the source when it is not there.
+        /// Create the source if it does not exist.
         "CreateMountpoint" create_mountpoint: bool, "omit";
-        /// Read-only, but not the sub-mounts.
+        /// Make the mount read-only, but not its sub-mounts.
         "ReadOnlyNonRecursive" read_only_non_recursive: bool, "omit";
-        /// Read-only with the sub-mounts, or an error.
+        /// Fail unless the sub-mounts can also be made read-only.
         "ReadOnlyForceRecursive" read_only_force_recursive: bool, "omit";
     }
 
-    /// Of a volume mount.
+    /// Options for a volume mount.
     pub struct VolumeOptions {
         /// Do not copy the image's files into a new volume.
         "NoCopy" no_copy: bool, "omit";
@@ -170,15 +170,15 @@ bodies! {
 
     /// The driver of a volume.
     pub struct MountDriver {
-        /// Its name.
+        /// The driver name.
         "Name" name: String, "omit";
-        /// Its options.
+        /// The driver options.
         "Options" options: BTreeMap<String, String>, "omit";
     }
 
-    /// Of a tmpfs mount.
+    /// Options for a tmpfs mount.
     pub struct TmpfsOptions {
-        /// Bytes; 0 for no limit.
+        /// The size in bytes, or 0 for no limit.
         "SizeBytes" size_bytes: i64, "omit";
         /// Permission bits.
         "Mode" mode: u32, "omit";
@@ -186,45 +186,45 @@ bodies! {
         "Options" options: Vec<Vec<String>>, "omit";
     }
 
-    /// Of an image mount.
+    /// Options for an image mount.
     pub struct ImageOptions {
         /// A path inside the image.
         "Subpath" subpath: String, "omit";
     }
 
-    /// Of a cluster volume's mount: there is nothing to say of it, as in Docker.
+    /// Options for a cluster volume mount. Empty, as in Docker.
     pub struct ClusterOptions {
     }
 
-    /// How a container's health is asked.
+    /// A container's health check.
     pub struct HealthConfig {
         /// `["CMD", …]`, `["CMD-SHELL", …]`, `["NONE"]`; empty inherits the image's.
         "Test" test: Vec<String>, "omit";
-        /// Between two checks; 0 inherits.
+        /// The time between checks. 0 inherits the image's value.
         "Interval" interval: GoDuration, "omit";
-        /// For one check; 0 inherits.
+        /// The timeout of one check. 0 inherits the image's value.
         "Timeout" timeout: GoDuration, "omit";
-        /// In which failures do not count; 0 inherits.
+        /// The initial period during which failures do not count. 0 inherits the image's value.
         "StartPeriod" start_period: GoDuration, "omit";
-        /// Between two checks at the start; 0 inherits.
+        /// The time between checks during the start period. 0 inherits the image's value.
         "StartInterval" start_interval: GoDuration, "omit";
-        /// Failures in a row that make it unhealthy; 0 inherits.
+        /// The number of consecutive failures that make the container unhealthy. 0 inherits the image's value.
         "Retries" retries: i64, "omit";
     }
 
     /// Resolver settings.
     pub struct DnsConfig {
-        /// Servers.
+        /// DNS servers.
         "Nameservers" nameservers: Vec<String>, "omit";
         /// Search domains.
         "Search" search: Vec<String>, "omit";
-        /// Options.
+        /// Resolver options.
         "Options" options: Vec<String>, "omit";
     }
 
     /// A process limit.
     pub struct Ulimit {
-        /// Its name, such as `nofile`.
+        /// The limit's name, such as `nofile`.
         "Name" name: String;
         /// Hard limit.
         "Hard" hard: i64;
@@ -234,29 +234,29 @@ bodies! {
 
     /// A secret that a service uses.
     pub struct SecretReference {
-        /// As which file.
+        /// The file in the container.
         "File" file: Option<FileTarget>;
-        /// Its id.
+        /// The secret ID.
         "SecretID" secret_id: String;
-        /// Its name.
+        /// The secret name.
         "SecretName" secret_name: String;
     }
 
     /// A config that a service uses.
     pub struct ConfigReference {
-        /// As which file.
+        /// The file in the container.
         "File" file: Option<FileTarget>, "omit";
-        /// For the engine itself.
+        /// Set if the config is used by the container runtime instead of being mounted.
         "Runtime" runtime: Option<Value>, "omit";
-        /// Its id.
+        /// The config ID.
         "ConfigID" config_id: String;
-        /// Its name.
+        /// The config name.
         "ConfigName" config_name: String;
     }
 
     /// A file in a container.
     pub struct FileTarget {
-        /// Its name or path.
+        /// The file name or path.
         "Name" name: String;
         /// Owner.
         "UID" uid: String;

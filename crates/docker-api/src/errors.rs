@@ -3,49 +3,49 @@
 
 use std::fmt::Display;
 
-/// In no swarm, and the endpoint needs one.
+/// The endpoint requires a swarm, and the node is not in one.
 pub const NO_SWARM: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
-/// A worker, and the endpoint needs a manager.
+/// The endpoint requires a manager, and the node is a worker.
 pub const WORKER: &str = "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager.";
-/// A manager that is not ready.
+/// The node is a manager, but is not ready.
 pub const MANAGER_NOT_READY: &str =
     "This node is not a swarm manager. Manager is being prepared or has trouble connecting to the cluster.";
-/// Any node, while it leaves.
+/// The node is leaving the swarm.
 pub const LEAVING: &str =
     "This node is leaving the swarm: its containers are being stopped and removed. Wait for `swarm leave` to end.";
-/// `init` or `join` in a swarm.
+/// `init` or `join` was called on a node that is already in a swarm.
 pub const ALREADY_IN_SWARM: &str =
     "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 /// The local engine is a member of a Docker Swarm. This text is Swarmlite's own, and its `docker` commands are meant for the engine.
 pub const ENGINE_IN_SWARM_MODE: &str = "The Docker Engine on this node is in Docker's own swarm mode, which conflicts with Swarmlite's ports and networks. Move the engine's services elsewhere, then run `docker swarm leave` against the engine (with --force on its last manager, which deletes that swarm's services and secrets).";
-/// `leave` outside a swarm.
+/// `leave` was called on a node that is not in a swarm.
 pub const NOT_IN_SWARM: &str = "This node is not part of a swarm";
-/// The node's certificate has run out.
+/// The node's certificate has expired.
 pub const CERTIFICATES_EXPIRED: &str =
     "Swarm certificates have expired. To replace them, leave the swarm and join again.";
-/// A manager that needs the unlock key.
+/// The manager needs the unlock key.
 pub const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
-/// `leave` of such a manager without force.
+/// `leave` was called on a locked manager without `force`.
 pub const LEAVE_LOCKED: &str =
     "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.";
-/// `unlock` with another key.
+/// `unlock` was called with the wrong key.
 pub const WRONG_UNLOCK_KEY: &str = "swarm could not be unlocked: invalid key provided";
-/// Joining took too long.
+/// The join timed out.
 pub const JOIN_TIMEOUT: &str = "Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the \"docker info\" command to see the current swarm status of your node.";
-/// The end of the error of a stale update, by which clients know it.
+/// The suffix by which clients recognize the error of a stale update.
 pub const OUT_OF_SEQUENCE: &str = "update out of sequence";
 
-/// A request that failed: what the reply says.
+/// The error response to a failed request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
     /// HTTP status code.
     pub status: u16,
-    /// What the body says.
+    /// The message in the response body.
     pub message: String,
 }
 
-/// The gRPC codes of SwarmKit's errors; a client sees them in the text, and the status follows from them.
+/// The gRPC codes of SwarmKit's errors. A code appears in the message and determines the HTTP status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
     /// Status 400.
@@ -68,21 +68,21 @@ pub enum Code {
     Unknown,
 }
 
-/// How a leave of a manager would hurt the swarm.
+/// The risk to the swarm if a manager leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaveRisk {
-    /// It is the last manager.
+    /// The node is the last manager.
     LastManager,
-    /// The rest would have no quorum.
+    /// The remaining managers would have no quorum.
     LosesQuorum {
-        /// Managers that can be reached without it.
+        /// The number of reachable managers without this one.
         left: usize,
-        /// Managers now.
+        /// The current number of managers.
         of: usize,
     },
-    /// The rest would go on; Docker warns all the same.
+    /// The remaining managers would keep their quorum. Docker still warns.
     Tolerable,
-    /// Nobody knows.
+    /// The effect on the quorum is unknown.
     Unknown,
 }
 
@@ -106,17 +106,17 @@ impl Code {
 // === impl Failure ===
 
 impl Failure {
-    /// Any status and text.
+    /// Creates an error with the given status and message.
     pub fn new(status: u16, message: impl Display) -> Failure {
         Failure { status, message: message.to_string() }
     }
 
-    /// An error of the swarm, with SwarmKit's prefix.
+    /// Creates a swarm error with SwarmKit's `rpc error` prefix.
     pub fn rpc(code: Code, text: impl Display) -> Failure {
         Failure { status: code.status(), message: format!("rpc error: code = {code:?} desc = {text}") }
     }
 
-    /// 400 with a plain text.
+    /// 400 with a plain message.
     pub fn bad_request(text: impl Display) -> Failure {
         Failure::new(400, text)
     }
@@ -136,7 +136,7 @@ impl Failure {
         Failure::new(400, format_args!("{kind} {target} is ambiguous ({matches} matches found)"))
     }
 
-    /// 404 of a path that there is not.
+    /// 404: unknown path.
     pub fn page_not_found() -> Failure {
         Failure::new(404, "page not found")
     }
@@ -146,12 +146,12 @@ impl Failure {
         Failure::new(400, format_args!("invalid filter '{name}'"))
     }
 
-    /// 400: the body is no JSON, or not of the right shape.
+    /// 400: the body is not valid JSON, or has the wrong structure.
     pub fn invalid_json(reason: impl Display) -> Failure {
         Failure::new(400, format_args!("invalid JSON: {reason}"))
     }
 
-    /// 400: a `version` parameter that is no number. `kind` is `service`, `node`, `swarm`, …
+    /// 400: the `version` parameter is not a number. `kind` is `service`, `node`, `swarm`, …
     pub fn invalid_version(kind: &str, version: &str) -> Failure {
         let reason = match version.bytes().all(|b| b.is_ascii_digit()) && !version.is_empty() {
             true => "value out of range",
@@ -163,12 +163,12 @@ impl Failure {
         )
     }
 
-    /// 500, not 409: Docker's answer to an update of an old version.
+    /// 500: an update based on a stale version. Docker does not use 409 here.
     pub fn out_of_sequence() -> Failure {
         Failure::rpc(Code::Unknown, OUT_OF_SEQUENCE)
     }
 
-    /// 409: a service of that name is there.
+    /// 409: a service with this name already exists.
     pub fn service_exists(name: &str) -> Failure {
         Failure::rpc(
             Code::AlreadyExists,
@@ -176,12 +176,12 @@ impl Failure {
         )
     }
 
-    /// 501: from one mode to another.
+    /// 501: an update changes the service mode.
     pub fn mode_change() -> Failure {
         Failure::rpc(Code::Unimplemented, "service mode change is not allowed")
     }
 
-    /// 501: from one name to another.
+    /// 501: an update changes the service name.
     pub fn rename() -> Failure {
         Failure::rpc(Code::Unimplemented, "renaming services is not supported")
     }
@@ -191,17 +191,17 @@ impl Failure {
         Failure::rpc(Code::FailedPrecondition, format_args!("service {id} does not have a previous spec"))
     }
 
-    /// 500: the output of a task that has none.
+    /// 500: logs were requested for a task that is not a container.
     pub fn no_output() -> Failure {
         Failure::new(500, "error making log selector: logs only supported on container tasks")
     }
 
-    /// 400: removing a node that is there.
+    /// 400: the node to remove is not down.
     pub fn node_not_down(id: &str) -> Failure {
         Failure::rpc(Code::FailedPrecondition, format_args!("node {id} is not down and can't be removed"))
     }
 
-    /// 400: removing a manager.
+    /// 400: the node to remove is a manager.
     pub fn node_is_manager(id: &str) -> Failure {
         Failure::rpc(
             Code::FailedPrecondition,
@@ -224,17 +224,17 @@ impl Failure {
         )
     }
 
-    /// 403: a service that wants more of its nodes than the swarm's policy lets it have.
+    /// 403: the swarm's policy forbids host access that the service requests.
     pub fn denied(reason: impl Display) -> Failure {
         Failure::rpc(Code::PermissionDenied, reason)
     }
 
-    /// 500, as SwarmKit's parser of constraints returns no status: a constraint that is none.
+    /// 500: an invalid constraint. It is not a 400 because SwarmKit's constraint parser returns no status.
     pub fn invalid_constraint(reason: impl Display) -> Failure {
         Failure::rpc(Code::Unknown, reason)
     }
 
-    /// 400: a log request for no stream.
+    /// 400: a log request selects neither stdout nor stderr.
     pub fn no_log_stream() -> Failure {
         Failure::new(400, "must specify at least one of 'stdout' or 'stderr'")
     }
@@ -265,7 +265,7 @@ impl Failure {
         Failure::new(409, "swarm is not locked")
     }
 
-    /// 400: a client older than we speak with.
+    /// 400: the client's API version is below the minimum.
     pub fn client_too_old(version: &str, min: &str) -> Failure {
         Failure::new(
             400,
@@ -275,7 +275,7 @@ impl Failure {
         )
     }
 
-    /// 400: a client newer than we speak with.
+    /// 400: the client's API version is above the maximum.
     pub fn client_too_new(version: &str, max: &str) -> Failure {
         Failure::new(400, format_args!("client version {version} is too new. Maximum supported API version is {max}"))
     }

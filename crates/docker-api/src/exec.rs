@@ -1,73 +1,73 @@
-//! Commands that are run in containers: `POST /containers/{id}/exec` and what follows.
+//! Bodies of the exec endpoints, starting with `POST /containers/{id}/exec`.
 
 use crate::go::omit;
 
 bodies! {
-    /// A command that is to be run in a container.
+    /// A request to create an exec instance in a container.
     pub struct ExecCreateRequest {
-        /// `user[:group]`; the container's when empty.
+        /// `user[:group]`. Defaults to the container's user.
         "User" user: String, "omit";
-        /// With all rights.
+        /// Whether the command runs privileged.
         "Privileged" privileged: bool;
-        /// With a terminal.
+        /// Whether a pseudo-terminal is allocated.
         "Tty" tty: bool;
-        /// First size of the terminal: lines, columns.
+        /// The initial terminal size: rows, then columns.
         "ConsoleSize" console_size: Vec<u16>, "omit";
-        /// Standard input is connected.
+        /// Whether stdin is attached.
         "AttachStdin" attach_stdin: bool;
-        /// Standard error is connected.
+        /// Whether stderr is attached.
         "AttachStderr" attach_stderr: bool;
-        /// Standard output is connected.
+        /// Whether stdout is attached.
         "AttachStdout" attach_stdout: bool;
-        /// Sent by older clients; it says nothing.
+        /// Sent by older clients, and ignored.
         "Detach" detach: bool;
-        /// Keys with which a user detaches.
+        /// The key sequence for detaching.
         "DetachKeys" detach_keys: String, "omit";
-        /// `NAME=value`, beside the container's own.
+        /// `NAME=value` variables, in addition to the container's.
         "Env" env: Vec<String>, "omit";
-        /// Working directory; the container's when empty.
+        /// The working directory. Defaults to the container's.
         "WorkingDir" working_dir: String, "omit";
         /// The command and its arguments.
         "Cmd" cmd: Vec<String>;
     }
 
-    /// The reply to it.
+    /// The response to an [`ExecCreateRequest`].
     pub struct ExecCreateResponse {
-        /// The command's id.
+        /// The exec ID.
         "Id" id: String;
     }
 
     /// `POST /exec/{id}/start`
     pub struct ExecStartRequest {
-        /// Nobody is connected to it.
+        /// Whether to run the command without attaching to it.
         "Detach" detach: bool;
-        /// As when it was created.
+        /// Whether a pseudo-terminal is allocated. Same as at creation.
         "Tty" tty: bool;
-        /// First size of the terminal: lines, columns.
+        /// The initial terminal size: rows, then columns.
         "ConsoleSize" console_size: Vec<u16>, "omit";
     }
 
     /// `GET /exec/{id}/json`
     pub struct ExecInspect {
-        /// Its id.
+        /// The exec ID.
         "ID" id: String;
-        /// It runs.
+        /// Whether the command is running.
         "Running" running: bool;
         /// Exit code; `null` until it has ended.
         "ExitCode" exit_code: Option<i64>;
         /// The process.
         "ProcessConfig" process: ExecProcess;
-        /// Standard input is connected.
+        /// Whether stdin is attached.
         "OpenStdin" open_stdin: bool;
-        /// Standard error is.
+        /// Whether stderr is attached.
         "OpenStderr" open_stderr: bool;
-        /// Standard output is.
+        /// Whether stdout is attached.
         "OpenStdout" open_stdout: bool;
-        /// The engine may forget it.
+        /// Whether the engine may remove the exec instance.
         "CanRemove" can_remove: bool;
         /// The container's id.
         "ContainerID" container_id: String;
-        /// Keys with which a user detaches, base64.
+        /// The key sequence for detaching, in base64.
         "DetachKeys" detach_keys: String;
         /// Process id on the node.
         "Pid" pid: i64;
@@ -75,15 +75,15 @@ bodies! {
 
     /// The process of a command.
     pub struct ExecProcess {
-        /// With a terminal.
+        /// Whether a pseudo-terminal is allocated.
         "tty" tty: bool;
         /// The command.
         "entrypoint" entrypoint: String;
-        /// Its arguments.
+        /// The command's arguments.
         "arguments" arguments: Vec<String>;
-        /// With all rights.
+        /// Whether the command runs privileged.
         "privileged" privileged: bool;
-        /// Its user.
+        /// The user that runs the command.
         "user" user: String, "omit";
     }
 }

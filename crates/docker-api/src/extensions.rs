@@ -1,20 +1,20 @@
-//! What Swarm never had, in Docker's style: why a task is not where it should be, what a change would do, and moves that
-//! even out a swarm. All of it stands under `/swarmlite/`, or behind `?plan=1` on a route that changes something.
+//! Bodies of Swarmlite's API extensions: diagnostics, dry runs and rebalancing. They follow Docker's JSON style and are
+//! served under `/swarmlite/`, or with `?plan=1` on a route that changes state.
 
 use crate::go::omit;
 use std::collections::BTreeMap;
 
 bodies! {
-    /// `GET /swarmlite/services/{id}/why` and `GET /swarmlite/tasks/{id}/why`: what keeps a service, or a task, from being
-    /// as it should be.
+    /// The response to `GET /swarmlite/services/{id}/why` and `GET /swarmlite/tasks/{id}/why`: the reasons why a
+    /// service or task has not converged.
     pub struct Diagnosis {
-        /// The service that the answer is about.
+        /// The diagnosed service.
         "Service" service: DiagnosedService;
-        /// What holds for the service as a whole, a sentence each; the first is the one to show when there is room for one.
+        /// Findings about the service as a whole, one sentence each. The first serves as the summary.
         "Lines" lines: Vec<String>;
-        /// What its update waits for; empty when none is under way.
+        /// The condition that the service's update is waiting for. Empty if no update is in progress.
         "Update" update: String;
-        /// The tasks that are not where they should be, and only those.
+        /// The tasks that have not reached their desired state.
         "Tasks" tasks: Vec<TaskDiagnosis>;
         /// The faults of the service's routes. Their messages are also in `Lines`.
         "RouteFaults" route_faults: Vec<RouteFaultDiagnosis>, "omit";
@@ -24,208 +24,208 @@ bodies! {
     pub struct RouteFaultDiagnosis {
         /// The cause and the remedy.
         "Message" message: String;
-        /// The cause may be a task that is still starting.
+        /// Whether the cause may be a task that is still starting.
         "Provisional" is_provisional: bool;
     }
 
-    /// The service that a [`Diagnosis`] is about.
+    /// The service that a [`Diagnosis`] refers to.
     pub struct DiagnosedService {
-        /// Its id.
+        /// The service ID.
         "ID" id: String;
-        /// Its name.
+        /// The service name.
         "Name" name: String;
     }
 
-    /// A task that is not where it should be.
+    /// A task that has not reached its desired state.
     pub struct TaskDiagnosis {
-        /// Its id.
+        /// The task ID.
         "ID" id: String;
-        /// Its name, such as `web.3`.
+        /// The task name, such as `web.3`.
         "Name" name: String;
-        /// Which of the replicas it is; 0 for a task of a global service.
+        /// The slot number, or 0 for a task of a global service.
         "Slot" slot: u64;
-        /// The node it is on; empty when it has none.
+        /// The assigned node. Empty if the task is unassigned.
         "NodeID" node_id: String;
-        /// The state it should reach.
+        /// The desired state.
         "DesiredState" desired_state: String;
-        /// The state it is in.
+        /// The current state.
         "State" state: String;
-        /// Why, as one sentence.
+        /// The reason, as one sentence.
         "Line" line: String;
-        /// For a task without a node: each node that cannot have it.
+        /// For an unassigned task, the nodes that the scheduler rejected.
         "Rejected" rejected: Vec<RejectedNode>;
     }
 
-    /// A node that cannot have a task.
+    /// A node that the scheduler rejected for a task.
     pub struct RejectedNode {
-        /// Its id.
+        /// The node ID.
         "NodeID" node_id: String;
-        /// Its host name.
+        /// The hostname of the node.
         "Hostname" hostname: String;
-        /// Which of the scheduler's filters said no, such as `resources` or `constraint`.
+        /// The scheduler filter that rejected the node, such as `resources` or `constraint`.
         "Filter" filter: String;
-        /// What it said, with the numbers: `512 MiB short of 1 GiB`.
+        /// The filter's explanation, with the amounts involved.
         "Reason" reason: String;
     }
 
-    /// `GET /swarmlite/services/{id}/way?to=NAME`: the way of a connection from one service to another.
+    /// The response to `GET /swarmlite/services/{id}/way?to=NAME`: the network path from one service to another.
     pub struct NetworkPath {
-        /// The name of the service whose containers connect.
+        /// The name of the source service.
         "From" from: String;
-        /// The name of the one that they connect to.
+        /// The name of the destination service.
         "To" to: String;
-        /// What a connection needs, in its order, up to the first that is missing.
+        /// The requirements of a connection, in order, up to the first that is not met.
         "Steps" steps: Vec<NetworkPathStep>;
-        /// Where a connection ends, as one sentence.
+        /// One sentence that describes where a connection ends.
         "End" end: String;
-        /// It ends at a task.
+        /// Whether a connection reaches a task.
         "Open" open: bool;
     }
 
-    /// One thing that a connection needs.
+    /// One requirement of a connection between services.
     pub struct NetworkPathStep {
         /// `network`, `name`, `tasks` or `nodes`.
         "Part" part: String;
-        /// It is there.
+        /// Whether the requirement is met.
         "Ok" ok: bool;
-        /// What there is; or what is missing, and what to do about it.
+        /// A description of the finding, with the remedy if the requirement is not met.
         "Line" line: String;
     }
 
-    /// `POST /swarmlite/networks/check`: try the ways between nodes.
+    /// The body of `POST /swarmlite/networks/check`, which tests connectivity between nodes.
     pub struct NetworkCheckRequest {
-        /// Host names or ids. None for all nodes; of one, its ways to and from all others are tried.
+        /// Hostnames or IDs. Empty selects all nodes. A single node is tested against all others, in both directions.
         "Nodes" nodes: Vec<String>, "omit";
     }
 
-    /// Which ways between nodes are open.
+    /// The result of a connectivity check between nodes.
     pub struct NetworkCheck {
-        /// The nodes, those with a fault first.
+        /// The checked nodes, faulty ones first.
         "Nodes" nodes: Vec<CheckedNode>;
-        /// What is wrong and what to do about it, a line for each.
+        /// The faults and their remedies, one line each.
         "Faults" faults: Vec<String>;
-        /// Nodes that were not tried, as there are so many.
+        /// The number of nodes that were skipped because the swarm is too large.
         "LeftOut" left_out: u64;
     }
 
-    /// What a check found out of a node.
+    /// The result of a connectivity check for one node.
     pub struct CheckedNode {
-        /// Its id.
+        /// The node ID.
         "ID" id: String;
-        /// Its host name.
+        /// The hostname of the node.
         "Hostname" hostname: String;
-        /// The managers that it reaches on their control port.
+        /// The managers that the node reaches on their control port.
         "Control" control: Option<PathCounts>;
-        /// The other nodes whose gossip it hears.
+        /// The peers from which the node receives gossip.
         "Gossip" gossip: Option<PathCounts>;
-        /// The other nodes whose packets of the swarm's networks it hears.
+        /// The peers from which the node receives overlay network packets.
         "DataPath" data_path: Option<PathCounts>;
-        /// Bytes of the longest packet that containers can send over the swarm's networks between it and the others.
+        /// The largest packet, in bytes, that containers can exchange with the other nodes over swarm networks.
         "MTU" mtu: Option<u32>;
-        /// Milliseconds that its clock is ahead of the others'.
+        /// How far the node's clock is ahead of the others, in milliseconds.
         "ClockAheadMs" clock_ahead_ms: Option<i64>;
-        /// Nothing is wrong with it.
+        /// Whether the node passed every check.
         "Ok" ok: bool;
     }
 
-    /// How many ways are open.
+    /// The number of network paths that were tested, and how many of them work.
     pub struct PathCounts {
-        /// Open.
+        /// The number of working paths.
         "Open" open: u64;
-        /// Tried.
+        /// The number of tested paths.
         "Tried" tried: u64;
     }
 
-    /// What would come of a change that was not made: the answer to any change with `?plan=1`, and to
+    /// The predicted effect of a change that was not applied. This is the response to any change with `?plan=1`, and to
     /// `POST /swarmlite/simulate`.
     pub struct DryRunReport {
-        /// Something would be different afterwards.
+        /// Whether the change would have any effect.
         "Changes" changes: bool;
-        /// Changes of objects themselves, one text each: `node n1: availability active -> drain`.
+        /// Changes to the objects themselves, such as `node n1: availability active -> drain`.
         "Objects" objects: Vec<String>;
-        /// What would happen to tasks, in order of time.
+        /// The predicted task events, in chronological order.
         "Steps" steps: Vec<DryRunReportStep>;
-        /// The services that it would happen to.
+        /// The affected services.
         "Services" services: Vec<DryRunService>;
-        /// Tasks that would find no place.
+        /// Tasks that could not be scheduled.
         "Unplaced" unplaced: Vec<DryRunPendingTask>;
-        /// What would run where in the end.
+        /// The final placement of tasks, by node.
         "Landing" landing: Vec<DryRunNode>;
-        /// `settled`, `waiting`, or a text that says within what time nothing settled.
+        /// `settled`, `waiting`, or a message with the time within which the swarm did not converge.
         "Ends" ends: String;
-        /// What limits the forecast, a sentence each.
+        /// The assumptions and limits of the prediction, one sentence each.
         "Notes" notes: Vec<String>;
         /// Risks to data, one sentence each.
         "Warnings" warnings: Vec<String>, "omit";
     }
 
-    /// One thing that would happen to a task.
+    /// One predicted task event.
     pub struct DryRunReportStep {
-        /// When, in milliseconds after the change, as far as that can be known.
+        /// The estimated time after the change, in milliseconds.
         "AtMs" at_ms: u64;
         /// `create`, `start`, `restart`, `move`, `stop`, `remove` or `update-status`.
         "Action" action: String;
         /// The service's name.
         "Service" service: String;
-        /// Which of the replicas; 0 for a task of a global service.
+        /// The slot number, or 0 for a task of a global service.
         "Slot" slot: u64;
-        /// The task's id; empty for one that does not exist yet.
+        /// The task ID. Empty for a task that does not exist yet.
         "Task" task: String;
-        /// The node it leaves, by host name; empty when it leaves none.
+        /// The hostname of the node that the task leaves, or empty.
         "FromNode" from_node: String;
-        /// The node it comes to, by host name; empty when it comes to none.
+        /// The hostname of the node that receives the task, or empty.
         "ToNode" to_node: String;
-        /// Why.
+        /// The reason for the event.
         "Why" why: String;
     }
 
-    /// What a change would mean to a service.
+    /// The predicted effect of a change on one service.
     pub struct DryRunService {
         /// The service's name.
         "Service" service: String;
-        /// Tasks it should have now.
+        /// The desired number of tasks before the change.
         "WantedBefore" wanted_before: u64;
-        /// Tasks it should have afterwards.
+        /// The desired number of tasks after the change.
         "WantedAfter" wanted_after: u64;
-        /// The fewest that would run at any time until all is settled.
+        /// The lowest number of running tasks before the service converges.
         "LeastRunning" least_running: u64;
-        /// For how many milliseconds fewer would run than are wanted.
+        /// How long fewer tasks than desired would run, in milliseconds.
         "DipMs" dip_ms: u64;
     }
 
-    /// A task that would find no place.
+    /// A task that could not be scheduled.
     pub struct DryRunPendingTask {
         /// The service's name.
         "Service" service: String;
-        /// Which of the replicas; 0 for a task of a global service.
+        /// The slot number, or 0 for a task of a global service.
         "Slot" slot: u64;
-        /// Why no node can have it.
+        /// The reason why no node is suitable.
         "Reason" reason: String;
     }
 
-    /// What would run on a node in the end.
+    /// The predicted final tasks of one node.
     pub struct DryRunNode {
-        /// Its id.
+        /// The node ID.
         "Node" node: String;
-        /// Its host name.
+        /// The hostname of the node.
         "Hostname" hostname: String;
-        /// How many tasks of each service, by the service's name.
+        /// The number of tasks, by service name.
         "Tasks" tasks: BTreeMap<String, u64>;
     }
 
-    /// `POST /swarmlite/simulate`: what if. Nothing is changed.
+    /// The body of `POST /swarmlite/simulate`: a what-if scenario. It changes nothing.
     pub struct SimulateRequest {
-        /// Nodes that would be gone, by name or id.
+        /// Nodes that fail in the scenario, by name or ID.
         "Kill" kill: Vec<String>;
-        /// Nodes that would be drained, by name or id.
+        /// Nodes that are drained in the scenario, by name or ID.
         "Drain" drain: Vec<String>;
-        /// Services that would have so many replicas, by name or id.
+        /// Replica counts in the scenario, by service name or ID.
         "Scale" scale: BTreeMap<String, u64>;
     }
 
-    /// `POST /swarmlite/rebalance`: move tasks to the nodes that have fewer, one at a time for each service.
+    /// The body of `POST /swarmlite/rebalance`, which moves tasks to nodes that have fewer, one at a time per service.
     pub struct RebalanceRequest {
-        /// The services, by name or id; none for all.
+        /// The services, by name or ID. Empty selects all.
         "Services" services: Vec<String>, "omit";
     }
 }

@@ -4,7 +4,7 @@ use crate::Failure;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Filters by name; the values of one are alternatives, different ones must all hold.
+/// Filters by name. An object must match every filter, and at least one value of each.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(into = "BTreeMap<String, BTreeMap<String, bool>>")]
 pub struct Filters(BTreeMap<String, BTreeSet<String>>);
@@ -21,12 +21,12 @@ enum Values {
 // === impl Filters ===
 
 impl Filters {
-    /// None at all.
+    /// Creates an empty filter set.
     pub fn new() -> Filters {
         Filters::default()
     }
 
-    /// Reads the parameter; empty text is no filter.
+    /// Parses the parameter. An empty string means no filters.
     pub fn parse(text: &str) -> Result<Filters, Failure> {
         if text.is_empty() {
             return Ok(Filters::default());
@@ -41,7 +41,7 @@ impl Filters {
         Ok(Filters(read.unwrap_or_default().into_iter().map(|(k, v)| (k, values(v))).collect()))
     }
 
-    /// The parameter's text, in the form that servers since API 1.22 read.
+    /// Serializes the filters in the form that servers accept since API 1.22.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("maps of strings always encode")
     }
@@ -52,7 +52,7 @@ impl Filters {
         self
     }
 
-    /// True when there is none.
+    /// Returns whether no filter has a value.
     pub fn is_empty(&self) -> bool {
         self.0.values().all(BTreeSet::is_empty)
     }
@@ -62,22 +62,22 @@ impl Filters {
         self.0.keys().map(String::as_str)
     }
 
-    /// The values of one filter; none when it is not in use.
+    /// Returns the values of one filter, which are empty if it is not set.
     pub fn values(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.get(name).into_iter().flatten().map(String::as_str)
     }
 
-    /// True when the filter is in use.
+    /// Returns whether the filter is set.
     pub fn has(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|v| !v.is_empty())
     }
 
-    /// Takes one filter out.
+    /// Removes one filter.
     pub fn remove(&mut self, name: &str) {
         self.0.remove(name);
     }
 
-    /// Docker's 400 when a filter is in use that is none of these.
+    /// Returns Docker's 400 error if a filter is set that is not in `names`.
     pub fn allow_only(&self, names: &[&str]) -> Result<(), Failure> {
         match self.0.keys().find(|k| !names.contains(&k.as_str())) {
             Some(unknown) => Err(Failure::invalid_filter(&unknown.chars().take(64).collect::<String>())),
@@ -85,12 +85,12 @@ impl Filters {
         }
     }
 
-    /// True when the filter is not in use, or one of its values satisfies `test`.
+    /// Returns whether the filter is unset or one of its values satisfies `test`.
     pub fn any(&self, name: &str, test: impl FnMut(&str) -> bool) -> bool {
         !self.has(name) || self.values(name).any(test)
     }
 
-    /// True when all label filters of this name hold: `key` (it is there) or `key=value`.
+    /// Returns whether `labels` matches every value of the filter `name`: `key` (the label exists) or `key=value`.
     pub fn labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.values(name).all(|want| match want.split_once('=') {
             Some((key, value)) => labels.get(key).is_some_and(|v| v == value),

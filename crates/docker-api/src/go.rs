@@ -1,4 +1,4 @@
-//! Go's ways: absent and `null` alike, `omitempty`, durations and times in text.
+//! Go's serialization conventions: `omitempty`, and the text formats of durations and times.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
@@ -11,16 +11,16 @@ use std::time::Duration;
 #[serde(transparent)]
 pub struct GoDuration(pub i64);
 
-/// Text that is no Go duration, in Go's words.
+/// An invalid Go duration. The messages match Go's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidDuration {
-    /// Not a duration at all, or too long.
+    /// The text is malformed, or the duration overflows.
     #[error("time: invalid duration {0:?}")]
     Invalid(String),
     /// A number without its unit.
     #[error("time: missing unit in duration {0:?}")]
     MissingUnit(String),
-    /// A unit that there is not.
+    /// An unknown unit.
     #[error("time: unknown unit {unit:?} in duration {text:?}")]
     UnknownUnit {
         /// The unit.
@@ -30,26 +30,27 @@ pub enum InvalidDuration {
     },
 }
 
-/// A Go `time.Time` on the wire: RFC 3339 in UTC, as many digits of the second as it has. The default is Go's zero time.
+/// A Go `time.Time` on the wire: RFC 3339 in UTC, without trailing zeros in the fraction. The default is Go's zero
+/// time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoTime(jiff::Timestamp);
 
-/// Text that is no time.
+/// An invalid timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a time: {reason}; a time looks like 2006-01-02T15:04:05.999999999Z")]
 pub struct InvalidTime {
     /// The text.
     pub text: String,
-    /// Why not.
+    /// The parser's error message.
     pub reason: String,
 }
 
-/// A share between 0 and 1. Go writes whole numbers without a fraction.
+/// A ratio between 0 and 1. As in Go, whole numbers are serialized without a fraction.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Default, Deserialize)]
 #[serde(transparent)]
 pub struct Ratio(pub f32);
 
-/// A string that no log and no error may show.
+/// A string that must not appear in logs or errors.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
@@ -102,12 +103,12 @@ const UNITS: [(&str, i128); 8] = [
 ];
 
 impl GoDuration {
-    /// From whole seconds; saturates.
+    /// Converts whole seconds, saturating on overflow.
     pub fn from_secs(secs: i64) -> GoDuration {
         GoDuration(secs.saturating_mul(1_000_000_000))
     }
 
-    /// As a [`Duration`]; `None` when negative.
+    /// Converts to a [`Duration`], or returns `None` if negative.
     pub fn to_std(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_nanos)
     }
@@ -119,7 +120,7 @@ impl From<Duration> for GoDuration {
     }
 }
 
-/// The whole part and the fraction of a number in front of a unit, as nanoseconds of that unit.
+/// Converts the decimal number `whole.fraction` to nanoseconds, given a unit of `unit` nanoseconds.
 fn decimal_to_nanos(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let (mut nanos, mut scale) = (whole.checked_mul(unit)?, unit);
@@ -175,7 +176,7 @@ impl FromStr for GoDuration {
     }
 }
 
-/// Writes `nanos` in a unit of `unit` nanoseconds, with as many decimals as it has.
+/// Writes `nanos` in a unit of `unit` nanoseconds, without trailing zeros.
 fn write_decimal(f: &mut fmt::Formatter<'_>, nanos: u64, unit: u64, name: &str) -> fmt::Result {
     write!(f, "{}", nanos / unit)?;
     let mut fraction = nanos % unit;
@@ -218,7 +219,7 @@ impl fmt::Display for GoDuration {
 // === impl GoTime ===
 
 impl GoTime {
-    /// From nanoseconds since the Unix epoch; a time beyond the year 9999 is cut there.
+    /// Converts nanoseconds since the Unix epoch, clamping at the year 9999.
     pub fn from_unix_ns(ns: u64) -> GoTime {
         GoTime(jiff::Timestamp::from_nanosecond(i128::from(ns)).unwrap_or(jiff::Timestamp::MAX))
     }
@@ -228,12 +229,12 @@ impl GoTime {
         self.0.as_nanosecond()
     }
 
-    /// True for Go's zero time: there is none.
+    /// Returns whether this is Go's zero time, which means "not set".
     pub fn is_zero(self) -> bool {
         self == GoTime::default()
     }
 
-    /// As jiff knows it.
+    /// Converts to a jiff timestamp.
     pub fn timestamp(self) -> jiff::Timestamp {
         self.0
     }

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// The service label that binds published ports to node addresses.
 pub const HOST_IP_LABEL: &str = "swarmlite.publish.host-ip";
 
-/// Addresses that one port can be bound to.
+/// The maximum number of addresses that one port can be bound to.
 const HOST_IPS_MAX: usize = 16;
 const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 const ALL_ADDRESSES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];

@@ -1,6 +1,6 @@
-//! Image references: only whether a text is one (the grammar of distribution/reference).
+//! Validation of image references, following the grammar of distribution/reference.
 
-/// True for `[domain/]path[:tag][@digest]`.
+/// Returns whether `text` has the form `[domain/]path[:tag][@digest]`.
 pub fn is_reference(text: &str) -> bool {
     let (name, digest) = text.split_once('@').map_or((text, None), |(n, d)| (n, Some(d)));
     if !digest.is_none_or(is_digest) {
@@ -41,7 +41,7 @@ fn is_name(name: &str) -> bool {
         }
         _ => name,
     };
-    // 64 hexadecimal digits are an image id, which other nodes cannot know.
+    // 64 hexadecimal digits are a local image ID, which other nodes cannot resolve.
     let is_id = name.len() == 64 && name.bytes().all(|c| c.is_ascii_hexdigit());
     name.len() <= 255 && !is_id && path.split('/').all(is_component)
 }
@@ -61,7 +61,7 @@ fn is_domain(domain: &str) -> bool {
     host.split('.').all(label) && port.is_none_or(|p| !p.is_empty() && p.bytes().all(|c| c.is_ascii_digit()))
 }
 
-/// Lower-case letters and digits, with `.`, `_`, `__` or dashes between.
+/// Checks a path component: lowercase letters and digits, separated by `.`, `_`, `__` or dashes.
 fn is_component(component: &str) -> bool {
     let is_alphanumeric = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
     let bytes = component.as_bytes();

@@ -1,13 +1,14 @@
-//! Docker's Engine API on the wire: JSON bodies, error texts, filters, log framing. The server and the CLI share it.
+//! The wire format of the Docker Engine API: JSON bodies, error messages, filters and log framing. Shared by the server
+//! and the CLI.
 //!
-//! **Owns** the shape of every body of the swarm endpoints, name by name as Docker writes it (which fields are left out
-//! when empty, which are `null`, which are `{}`), the texts and status codes of Docker's errors, and Go's ways of writing
-//! times and durations. Source: moby `api/types/swarm` and `api/swagger.yaml`, API 1.24 to 1.56.
+//! **Owns** the body types of the swarm endpoints, exactly as Docker serializes them (which empty fields are omitted,
+//! `null` or `{}`), the messages and status codes of Docker's errors, and Go's formats for times and durations. Source:
+//! moby `api/types/swarm` and `api/swagger.yaml`, API 1.24 to 1.56.
 //!
-//! **Must never** know the model, open a socket or decide anything. Fields that Swarmlite does not support are here too:
-//! who reads a request must be able to see them in order to refuse them.
+//! **Must never** depend on the model, open a socket or make decisions. Fields that Swarmlite does not support are also
+//! defined here, so that the server can detect and reject them.
 //!
-//! Reading follows Go: `null` is the same as absent, unknown keys are ignored.
+//! Deserialization follows Go: `null` is the same as absent, and unknown keys are ignored.
 
 #![forbid(unsafe_code)]
 

@@ -1,37 +1,37 @@
-//! Logins for the dashboard: Swarmlite's own, in Docker's style.
+//! Dashboard logins, a Swarmlite extension.
 
 use crate::go::{GoDuration, GoTime, Secret, omit};
 
 bodies! {
     /// `POST /swarmlite/logins`.
     pub struct LoginCreateRequest {
-        /// Whose it is.
+        /// The name of the user.
         "Name" name: String;
-        /// They may look at things, and change nothing.
+        /// Whether the login is read-only.
         "Viewer" viewer: bool, "omit";
-        /// How long it lets them in, from now on, in nanoseconds; 0 for ever.
+        /// The login's lifetime in nanoseconds, or 0 for no expiry.
         "TTL" ttl: GoDuration, "omit";
     }
 
-    /// The answer to it: the only time that the login is shown.
+    /// The response to a [`LoginCreateRequest`]. The login is returned only here.
     pub struct LoginCreateResponse {
-        /// Its id, for `DELETE /swarmlite/logins/{id}`.
+        /// The login ID, for `DELETE /swarmlite/logins/{id}`.
         "ID" id: String;
         /// The login, `SWMWEB-1-…`.
         "Login" login: Secret;
     }
 
-    /// A login, in the list of `GET /swarmlite/logins`: everything but its text.
+    /// An entry of `GET /swarmlite/logins`. It does not contain the secret.
     pub struct LoginSummary {
-        /// Its id.
+        /// The login ID.
         "ID" id: String;
-        /// Whose it is.
+        /// The name of the user.
         "Name" name: String;
-        /// They may look at things, and change nothing.
+        /// Whether the login is read-only.
         "Viewer" viewer: bool;
-        /// When it was made.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it ends; `null` for never.
+        /// The expiry time, or `null` if it never expires.
         "ExpiresAt" expires_at: Option<GoTime>;
     }
 }

@@ -1,21 +1,21 @@
-//! Networks, and how services are reached.
+//! Networks and service endpoints.
 
 use crate::go::{GoTime, omit};
 use crate::{Driver, ObjectVersion};
 use std::collections::BTreeMap;
 
 bodies! {
-    /// How a service is reached, as it is.
+    /// The allocated endpoint of a service.
     pub struct Endpoint {
-        /// What was asked for.
+        /// The requested endpoint.
         "Spec" spec: EndpointSpec;
         /// Published ports.
         "Ports" ports: Vec<PortConfig>, "omit";
-        /// Virtual addresses.
+        /// Virtual IPs.
         "VirtualIPs" virtual_ips: Vec<EndpointVirtualIp>, "omit";
     }
 
-    /// How a service is reached, as it was asked for.
+    /// The requested endpoint of a service.
     pub struct EndpointSpec {
         /// `vip` or `dnsrr`.
         "Mode" mode: String, "omit";
@@ -31,7 +31,7 @@ bodies! {
         "Protocol" protocol: String, "omit";
         /// Port in the container.
         "TargetPort" target_port: u32, "omit";
-        /// Port outside; 0 lets the swarm choose.
+        /// The port on the nodes. 0 lets the swarm choose.
         "PublishedPort" published_port: u32, "omit";
         /// `ingress` or `host`.
         "PublishMode" publish_mode: String, "omit";
@@ -40,7 +40,7 @@ bodies! {
         "HostIPs" host_ips: Vec<std::net::IpAddr>, "omit";
     }
 
-    /// A service's address in one network.
+    /// A service's virtual IP in one network.
     pub struct EndpointVirtualIp {
         /// The network.
         "NetworkID" network_id: String, "omit";
@@ -48,55 +48,55 @@ bodies! {
         "Addr" addr: String, "omit";
     }
 
-    /// A network that a task is in, and its addresses there.
+    /// A task's attachment to a network.
     pub struct NetworkAttachment {
-        /// The network, as it is in the swarm.
+        /// The network.
         "Network" network: SwarmNetwork;
         /// The task's addresses, with their prefix lengths.
         "Addresses" addresses: Vec<String>, "omit";
     }
 
-    /// A network as a task has it: other fields than in a list of networks.
+    /// A swarm network as it appears in a task. Its fields differ from those of [`Network`].
     pub struct SwarmNetwork {
-        /// Its id.
+        /// The network ID.
         "ID" id: String;
-        /// Its version.
+        /// The object version.
         "Version" version: ObjectVersion;
-        /// When it was created.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it was last changed.
+        /// The time of the last change.
         "UpdatedAt" updated_at: GoTime;
-        /// What was asked for.
+        /// The requested settings.
         "Spec" spec: SwarmNetworkSpec;
-        /// The driver, with what it was given.
+        /// The driver and its allocated options.
         "DriverState" driver_state: Driver;
-        /// The subnets that it has.
+        /// The allocated subnets.
         "IPAMOptions" ipam_options: Option<IpamOptions>, "omit";
     }
 
-    /// What was asked for in a network.
+    /// The requested settings of a swarm network.
     pub struct SwarmNetworkSpec {
-        /// Its name.
+        /// The network name.
         "Name" name: String, "omit";
         /// User labels.
         "Labels" labels: BTreeMap<String, String>;
-        /// The driver, with what it was asked for.
+        /// The driver and its requested options.
         "DriverConfiguration" driver_configuration: Option<Driver>, "omit";
-        /// Containers get IPv6 addresses.
+        /// Whether containers get IPv6 addresses.
         "IPv6Enabled" ipv6_enabled: bool, "omit";
-        /// There is no way out of it.
+        /// Whether the network has no external connectivity.
         "Internal" internal: bool, "omit";
-        /// Containers that are no tasks may be connected to it.
+        /// Whether standalone containers may attach to the network.
         "Attachable" attachable: bool, "omit";
-        /// It is the swarm's routing mesh.
+        /// Whether this is the ingress network of the routing mesh.
         "Ingress" ingress: bool, "omit";
-        /// The subnets that were asked for.
+        /// The requested subnets.
         "IPAMOptions" ipam_options: Option<IpamOptions>, "omit";
         /// `swarm`.
         "Scope" scope: String, "omit";
     }
 
-    /// Where a network of the swarm has its addresses from.
+    /// The IP address management settings of a swarm network.
     pub struct IpamOptions {
         /// The driver.
         "Driver" driver: Driver;
@@ -104,62 +104,62 @@ bodies! {
         "Configs" configs: Vec<SwarmIpamConfig>, "omit";
     }
 
-    /// A subnet of a network of the swarm.
+    /// A subnet of a swarm network.
     pub struct SwarmIpamConfig {
-        /// The subnet, CIDR.
+        /// The subnet, in CIDR notation.
         "Subnet" subnet: String, "omit";
-        /// The part of it that containers get addresses from, CIDR.
+        /// The range from which containers get addresses, in CIDR notation.
         "Range" range: String, "omit";
         /// The gateway's address.
         "Gateway" gateway: String, "omit";
     }
 
-    /// A network that tasks are in.
+    /// A network that a service's tasks attach to.
     pub struct NetworkAttachmentConfig {
-        /// Its id or name.
+        /// The network ID or name.
         "Target" target: String, "omit";
-        /// Further names of the tasks in it.
+        /// Additional DNS names of the tasks in this network.
         "Aliases" aliases: Vec<String>, "omit";
         /// Options for its driver.
         "DriverOpts" driver_opts: BTreeMap<String, String>, "omit";
     }
     /// A network.
     pub struct Network {
-        /// Its name.
+        /// The network name.
         "Name" name: String;
-        /// Its id.
+        /// The network ID.
         "Id" id: String;
-        /// When it was created.
+        /// The creation time.
         "Created" created: GoTime;
-        /// `local` for one of a node's own engine, `swarm` for one of the swarm.
+        /// `local` for a network of the node's engine, or `swarm`.
         "Scope" scope: String;
         /// Such as `bridge` or `overlay`.
         "Driver" driver: String;
-        /// Containers get IPv4 addresses. Engines before API 1.48 do not say.
+        /// Whether containers get IPv4 addresses. Engines before API 1.48 omit this field.
         "EnableIPv4" enable_ipv4: bool;
-        /// Containers get IPv6 addresses.
+        /// Whether containers get IPv6 addresses.
         "EnableIPv6" enable_ipv6: bool;
-        /// Where its addresses come from.
+        /// The IP address management settings.
         "IPAM" ipam: Ipam;
-        /// There is no way out of it.
+        /// Whether the network has no external connectivity.
         "Internal" internal: bool;
-        /// Containers that are no tasks may be connected to it.
+        /// Whether standalone containers may attach to the network.
         "Attachable" attachable: bool;
-        /// It is the swarm's routing mesh.
+        /// Whether this is the ingress network of the routing mesh.
         "Ingress" ingress: bool;
-        /// Where it has its configuration from.
+        /// The network that provides the configuration.
         "ConfigFrom" config_from: ConfigFrom;
-        /// It is only a configuration for others.
+        /// Whether the network only holds configuration for other networks.
         "ConfigOnly" config_only: bool;
-        /// What is connected to it on this node, by the container's id; `null` in a list of the swarm's networks.
+        /// The attached containers on this node, by container ID. `null` in a list of swarm networks.
         "Containers" containers: Option<BTreeMap<String, EndpointResource>>;
         /// Options of its driver.
         "Options" options: BTreeMap<String, String>;
-        /// User labels; `null` where a network of the swarm has none.
+        /// User labels. `null` for a swarm network without labels.
         "Labels" labels: Option<BTreeMap<String, String>>;
-        /// The nodes that take part in it.
+        /// The nodes that participate in the network.
         "Peers" peers: Vec<NetworkPeer>, "omit";
-        /// The services in it, by name; only when asked for (`verbose`).
+        /// The attached services, by name. Present only with `verbose`.
         "Services" services: BTreeMap<String, NetworkService>, "omit";
         /// Address usage. Since API 1.52, and only when one network is inspected.
         "Status" status: Option<NetworkStatus>, "omit";
@@ -187,27 +187,27 @@ bodies! {
 
     /// `POST /networks/create`.
     pub struct NetworkCreate {
-        /// Its name.
+        /// The network name.
         "Name" name: String;
-        /// Such as `bridge` or `overlay`; the server's default when it is empty.
+        /// The driver, such as `bridge` or `overlay`. Empty selects the server's default.
         "Driver" driver: String;
-        /// `local`, `swarm`, or nothing for the driver's own.
+        /// `local`, `swarm`, or empty for the driver's default scope.
         "Scope" scope: String;
-        /// Containers get IPv4 addresses, which is the default.
+        /// Whether containers get IPv4 addresses. Defaults to true.
         "EnableIPv4" enable_ipv4: Option<bool>, "omit";
-        /// Containers get IPv6 addresses.
+        /// Whether containers get IPv6 addresses.
         "EnableIPv6" enable_ipv6: Option<bool>, "omit";
-        /// Where its addresses come from.
+        /// The IP address management settings.
         "IPAM" ipam: Option<Ipam>;
-        /// There shall be no way out of it.
+        /// Whether the network has no external connectivity.
         "Internal" internal: bool;
-        /// Containers that are no tasks may be connected to it.
+        /// Whether standalone containers may attach to the network.
         "Attachable" attachable: bool;
-        /// It shall be the swarm's routing mesh.
+        /// Whether this is the ingress network of the routing mesh.
         "Ingress" ingress: bool;
-        /// It is only a configuration for others.
+        /// Whether the network only holds configuration for other networks.
         "ConfigOnly" config_only: bool;
-        /// Where it has its configuration from.
+        /// The network that provides the configuration.
         "ConfigFrom" config_from: Option<ConfigFrom>;
         /// Options for its driver.
         "Options" options: BTreeMap<String, String>;
@@ -229,27 +229,27 @@ bodies! {
         "ConfigOnly" config_only: bool;
     }
 
-    /// The reply to the creation of a network.
+    /// The response to `POST /networks/create`.
     pub struct NetworkCreateResponse {
         /// The new network's id.
         "Id" id: String;
-        /// Something the user should know.
+        /// Warnings to show to the user.
         "Warning" warning: String;
     }
 
     /// The reply to `POST /networks/prune`.
     pub struct NetworkPruneResponse {
-        /// Names of the networks that are gone.
+        /// The names of the removed networks.
         "NetworksDeleted" networks_deleted: Option<Vec<String>>;
     }
 
-    /// Where a network has its configuration from.
+    /// A reference to the config-only network that provides a network's configuration.
     pub struct ConfigFrom {
-        /// The network that is that configuration; empty when there is none.
+        /// The name of the config-only network, or empty.
         "Network" network: String;
     }
 
-    /// Where a network's addresses come from.
+    /// The IP address management settings of a network.
     pub struct Ipam {
         /// `default`, or a plugin.
         "Driver" driver: String;
@@ -261,13 +261,13 @@ bodies! {
 
     /// A subnet.
     pub struct IpamConfig {
-        /// The subnet, CIDR.
+        /// The subnet, in CIDR notation.
         "Subnet" subnet: String, "omit";
-        /// The part of it that containers get addresses from, CIDR.
+        /// The range from which containers get addresses, in CIDR notation.
         "IPRange" ip_range: String, "omit";
         /// The gateway's address.
         "Gateway" gateway: String, "omit";
-        /// Addresses that no container gets, by name.
+        /// Reserved addresses that are not assigned to containers, by name.
         "AuxiliaryAddresses" auxiliary_addresses: BTreeMap<String, String>, "omit";
     }
 
@@ -275,31 +275,31 @@ bodies! {
     pub struct EndpointResource {
         /// The container's name.
         "Name" name: String;
-        /// The id of its connection.
+        /// The endpoint ID.
         "EndpointID" endpoint_id: String;
-        /// Its MAC address.
+        /// The MAC address.
         "MacAddress" mac_address: String;
-        /// Its address, with the prefix length.
+        /// The IPv4 address with its prefix length.
         "IPv4Address" ipv4_address: String;
-        /// Its address, with the prefix length; empty when it has none.
+        /// The IPv6 address with its prefix length, or empty.
         "IPv6Address" ipv6_address: String;
     }
 
-    /// A node that takes part in a network.
+    /// A node that participates in a network.
     pub struct NetworkPeer {
-        /// The beginning of an id of the node.
+        /// A prefix of an ID of the node.
         "Name" name: String;
-        /// Its address.
+        /// The IP address.
         "IP" ip: String;
     }
 
     /// A service in a network.
     pub struct NetworkService {
-        /// Its virtual address; empty when it has none.
+        /// The virtual IP, or empty.
         "VIP" vip: String;
         /// Published ports, as text.
         "Ports" ports: Vec<String>;
-        /// The balancer's number for it on this node.
+        /// The service's index in this node's load balancer.
         "LocalLBIndex" local_lb_index: i64;
         /// Its tasks in the network.
         "Tasks" tasks: Vec<NetworkServiceTask>;
@@ -309,11 +309,11 @@ bodies! {
     pub struct NetworkServiceTask {
         /// The name of its container.
         "Name" name: String;
-        /// The id of its connection.
+        /// The endpoint ID.
         "EndpointID" endpoint_id: String;
-        /// Its address.
+        /// The IP address.
         "EndpointIP" endpoint_ip: String;
-        /// More about it: `Host IP` is its node's address.
+        /// Additional details. `Host IP` is the address of the task's node.
         "Info" info: BTreeMap<String, String>;
     }
 
@@ -321,7 +321,7 @@ bodies! {
     pub struct NetworkConnect {
         /// The container's id or name.
         "Container" container: String;
-        /// How it is in the network.
+        /// The endpoint settings.
         "EndpointConfig" endpoint_config: Option<EndpointSettings>, "omit";
     }
 
@@ -337,29 +337,29 @@ bodies! {
         "EndpointsConfig" endpoints_config: BTreeMap<String, Option<EndpointSettings>>;
     }
 
-    /// How a container shall be in a network.
+    /// The requested settings of a container's endpoint in a network.
     pub struct EndpointSettings {
-        /// Its addresses.
+        /// The requested addresses.
         "IPAMConfig" ipam_config: Option<EndpointIpamConfig>;
-        /// Other containers, each with a name for it: `container:alias`.
+        /// Links to other containers, as `container:alias`.
         "Links" links: Option<Vec<String>>;
-        /// Further names of the container in this network.
+        /// Additional DNS names of the container in this network.
         "Aliases" aliases: Option<Vec<String>>;
-        /// Its MAC address.
+        /// The MAC address.
         "MacAddress" mac_address: String;
         /// Options for the network's driver.
         "DriverOpts" driver_opts: Option<BTreeMap<String, String>>;
-        /// The network with the highest gives the container its way out.
+        /// The network with the highest priority provides the container's default gateway.
         "GwPriority" gw_priority: i64;
     }
 
-    /// Addresses that a container shall have in a network.
+    /// The requested addresses of a container in a network.
     pub struct EndpointIpamConfig {
         /// IPv4.
         "IPv4Address" ipv4_address: String, "omit";
         /// IPv6.
         "IPv6Address" ipv6_address: String, "omit";
-        /// Link-local ones besides.
+        /// Additional link-local addresses.
         "LinkLocalIPs" link_local_ips: Vec<String>, "omit";
     }
 
@@ -367,7 +367,7 @@ bodies! {
     pub struct NetworkDisconnect {
         /// The container's id or name.
         "Container" container: String;
-        /// Even when the container does not run any more.
+        /// Whether to disconnect the container even if it is no longer running.
         "Force" force: bool;
     }
 }
@@ -399,7 +399,7 @@ mod tests {
         assert_eq!(serde_json::to_value(&network).expect("writable"), inspected);
     }
 
-    /// As the `docker` command line sends them.
+    /// The bodies are those that the `docker` CLI sends.
     #[test]
     fn docker_network_requests_round_trip() {
         let plain = json!({

@@ -8,25 +8,25 @@ use std::collections::BTreeMap;
 bodies! {
     /// A node.
     pub struct Node {
-        /// Its id.
+        /// The node ID.
         "ID" id: String;
-        /// Its version.
+        /// The object version.
         "Version" version: ObjectVersion;
-        /// When it was created.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it was last changed.
+        /// The time of the last change.
         "UpdatedAt" updated_at: GoTime;
-        /// What a user can change.
+        /// The user-specified settings.
         "Spec" spec: NodeSpec;
-        /// What the node says of itself.
+        /// The properties that the node reports.
         "Description" description: NodeDescription;
-        /// What the managers think of it.
+        /// The node's status, as determined by the managers.
         "Status" status: NodeStatus;
-        /// Only of a manager.
+        /// Present only for a manager.
         "ManagerStatus" manager_status: Option<ManagerStatus>, "omit";
     }
 
-    /// What a user can change about a node.
+    /// The user-specified settings of a node.
     pub struct NodeSpec {
         /// An optional name.
         "Name" name: String, "omit";
@@ -38,17 +38,17 @@ bodies! {
         "Availability" availability: String, "omit";
     }
 
-    /// What a node says of itself.
+    /// The properties that a node reports.
     pub struct NodeDescription {
         /// Host name.
         "Hostname" hostname: String, "omit";
         /// Architecture and operating system.
         "Platform" platform: Platform;
-        /// What it has.
+        /// The node's total resources.
         "Resources" resources: Resources;
-        /// Its container engine.
+        /// The node's container engine.
         "Engine" engine: EngineDescription;
-        /// The authority of its certificate.
+        /// The issuer of the node's certificate.
         "TLSInfo" tls_info: TlsInfo;
         /// Storage plugins.
         "CSIInfo" csi_info: Vec<Value>, "omit";
@@ -64,11 +64,11 @@ bodies! {
 
     /// A node's container engine.
     pub struct EngineDescription {
-        /// Its version.
+        /// The engine version.
         "EngineVersion" engine_version: String, "omit";
-        /// Its labels.
+        /// The engine's labels.
         "Labels" labels: BTreeMap<String, String>, "omit";
-        /// Its plugins.
+        /// The installed plugins.
         "Plugins" plugins: Vec<PluginDescription>, "omit";
     }
 
@@ -80,17 +80,17 @@ bodies! {
         "Name" name: String, "omit";
     }
 
-    /// What the managers think of a node.
+    /// A node's status, as determined by the managers.
     pub struct NodeStatus {
         /// `unknown`, `down`, `ready` or `disconnected`.
         "State" state: String, "omit";
-        /// Why, for people.
+        /// A human-readable reason for the state.
         "Message" message: String, "omit";
-        /// Its address.
+        /// The IP address.
         "Addr" addr: String, "omit";
     }
 
-    /// A node's part in the Raft group.
+    /// A manager's Raft membership status.
     pub struct ManagerStatus {
         /// True for the leader.
         "Leader" leader: bool, "omit";

@@ -1,4 +1,4 @@
-//! Secrets and configs: one shape for both. A secret's data is only ever sent, never shown.
+//! Secrets and configs, which share one body type. A secret's data is accepted but never returned.
 
 use crate::errors::Code;
 use crate::go::{GoEmpty, GoTime, omit};
@@ -9,49 +9,50 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Bytes, base64 in JSON as Go's `[]byte`. Their `Debug` says only how many there are: they may be a secret's.
+/// Bytes that are base64-encoded in JSON, like Go's `[]byte`. `Debug` prints only the length, because they may be
+/// secret.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Data(pub Vec<u8>);
 
 bodies! {
     /// A secret or a config.
     pub struct SecretOrConfig {
-        /// Its id.
+        /// The object ID.
         "ID" id: String;
-        /// Its version.
+        /// The object version.
         "Version" version: ObjectVersion;
-        /// When it was created.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it was last changed.
+        /// The time of the last change.
         "UpdatedAt" updated_at: GoTime;
-        /// What the user said.
+        /// The user-specified settings.
         "Spec" spec: SecretOrConfigSpec;
         /// Not in Docker: the IDs of the services whose routes use the certificate in this secret.
         "CertificateFor" certificate_for: Vec<String>, "omit";
     }
 
-    /// What a user says of a secret or a config.
+    /// The user-specified settings of a secret or config.
     pub struct SecretOrConfigSpec {
-        /// Its name.
+        /// The object name.
         "Name" name: String, "omit";
         /// User labels.
         "Labels" labels: BTreeMap<String, String>;
-        /// Its content. Of a secret, it is never in an answer.
+        /// The content. Never returned for a secret.
         "Data" data: Data, "omit";
-        /// Of a secret: a plugin that has the content. Not supported; seen in order to be refused.
+        /// An external secret driver. Not supported; parsed only so that it can be rejected.
         "Driver" driver: Option<Driver>, "omit";
-        /// How the content is filled in on the node: `golang`, or not at all.
+        /// The templating driver that expands the content on the node: `golang`, or absent.
         "Templating" templating: Option<Driver>, "omit";
     }
 
-    /// The reply to a creation: the new object's id.
+    /// The response to a create request.
     pub struct IdResponse {
         /// The id.
         "ID" id: String;
     }
 }
 
-/// As Go's decoder: padding is needed, and what the last character has too much is ignored.
+/// Matches Go's decoder: padding is required, and trailing bits are ignored.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -85,7 +86,7 @@ impl<'de> Deserialize<'de> for Data {
     }
 }
 
-/// Its errors say nothing of the text: it may be a secret's.
+/// Decodes [`Data`]. Its errors never quote the input, which may be secret.
 struct DataVisitor;
 
 impl serde::de::Visitor<'_> for DataVisitor {
@@ -113,17 +114,17 @@ impl serde::de::Visitor<'_> for DataVisitor {
 /// Errors of secrets and configs (SwarmKit `manager/controlapi/secret.go`, `config.go`, `service.go`). `kind` is `secret`
 /// or `config`.
 impl Failure {
-    /// 409: one of that name is there.
+    /// 409: an object with this name already exists.
     pub fn secret_or_config_exists(kind: &str, name: &str) -> Failure {
         Failure::rpc(Code::AlreadyExists, format_args!("{kind} {name} already exists"))
     }
 
-    /// 400: an update that would change its name.
+    /// 400: an update changes the object's name.
     pub fn only_labels() -> Failure {
         Failure::invalid("only updates to Labels are allowed")
     }
 
-    /// 400: a service refers to some that are not there, or that have another name.
+    /// 400: a service references objects that do not exist, or whose name does not match their ID.
     pub fn references_not_found(kind: &str, names: &[String]) -> Failure {
         let plural = if names.len() == 1 { "" } else { "s" };
         Failure::invalid(format_args!("{kind}{plural} not found: {}", names.join(", ")))

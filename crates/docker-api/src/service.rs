@@ -7,135 +7,135 @@ use std::collections::BTreeMap;
 bodies! {
     /// A service.
     pub struct Service {
-        /// Its id.
+        /// The service ID.
         "ID" id: String;
-        /// Its version.
+        /// The object version.
         "Version" version: ObjectVersion;
-        /// When it was created.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it was last changed.
+        /// The time of the last change.
         "UpdatedAt" updated_at: GoTime;
-        /// What is wanted.
+        /// The desired state.
         "Spec" spec: ServiceSpec;
-        /// What was wanted before; only after an update.
+        /// The spec before the last update, if any.
         "PreviousSpec" previous_spec: Option<ServiceSpec>, "omit";
-        /// How it is reached.
+        /// The allocated ports and virtual IPs.
         "Endpoint" endpoint: Endpoint;
-        /// How its last update goes; only after an update.
+        /// The progress of the last update, if any.
         "UpdateStatus" update_status: Option<UpdateStatus>, "omit";
-        /// How many tasks run; only when asked for.
+        /// Task counts. Present only if requested.
         "ServiceStatus" service_status: Option<ServiceStatus>, "omit";
-        /// How its job goes; only of a job.
+        /// The job's progress. Present only for jobs.
         "JobStatus" job_status: Option<JobStatus>, "omit";
     }
 
-    /// What is wanted of a service.
+    /// The desired state of a service.
     pub struct ServiceSpec {
-        /// Its name.
+        /// The service name.
         "Name" name: String, "omit";
         /// User labels.
         "Labels" labels: BTreeMap<String, String>;
-        /// What each task runs.
+        /// The template for each task.
         "TaskTemplate" task_template: TaskSpec;
-        /// How many.
+        /// The scheduling mode.
         "Mode" mode: ServiceMode;
-        /// How it is updated.
+        /// The rolling update settings.
         "UpdateConfig" update_config: Option<UpdateConfig>, "omit";
-        /// How an update is undone.
+        /// The rollback settings.
         "RollbackConfig" rollback_config: Option<UpdateConfig>, "omit";
-        /// Networks, in the place where old clients name them.
+        /// The deprecated location of the network list, used by old clients.
         "Networks" networks: Vec<NetworkAttachmentConfig>, "omit";
-        /// How it is reached.
+        /// The endpoint mode and published ports.
         "EndpointSpec" endpoint_spec: Option<EndpointSpec>, "omit";
     }
 
-    /// How many tasks a service has. At most one is given; none means one replica.
+    /// The scheduling mode of a service. At most one field is set; the default is one replica.
     pub struct ServiceMode {
-        /// So many.
+        /// Run a fixed number of tasks.
         "Replicated" replicated: Option<ReplicatedService>, "omit";
-        /// One on each node.
+        /// Run one task on each node.
         "Global" global: Option<GlobalService>, "omit";
-        /// So many, until they are done.
+        /// Run a fixed number of tasks to completion.
         "ReplicatedJob" replicated_job: Option<ReplicatedJob>, "omit";
-        /// One on each node, until it is done.
+        /// Run one task to completion on each node.
         "GlobalJob" global_job: Option<GlobalService>, "omit";
     }
 
-    /// So many tasks.
+    /// The settings of a replicated service.
     pub struct ReplicatedService {
-        /// How many; 1 when not given.
+        /// The number of tasks. Defaults to 1.
         "Replicas" replicas: Option<u64>, "omit";
     }
 
-    /// A task on each node.
+    /// The settings of a global service or job. It has none.
     pub struct GlobalService {
     }
 
-    /// So many tasks, until they are done.
+    /// The settings of a replicated job.
     pub struct ReplicatedJob {
-        /// At once.
+        /// The maximum number of tasks that run concurrently.
         "MaxConcurrent" max_concurrent: Option<u64>, "omit";
-        /// Altogether.
+        /// The number of tasks that must complete.
         "TotalCompletions" total_completions: Option<u64>, "omit";
     }
 
-    /// How an update proceeds.
+    /// The settings of a rolling update or rollback.
     pub struct UpdateConfig {
-        /// Tasks at once; 0 for all.
+        /// The number of tasks to update concurrently, or 0 for all.
         "Parallelism" parallelism: u64;
-        /// Between two batches.
+        /// The delay between batches.
         "Delay" delay: GoDuration, "omit";
         /// `pause`, `continue` or `rollback`.
         "FailureAction" failure_action: String, "omit";
         /// How long a new task is watched for failure.
         "Monitor" monitor: GoDuration, "omit";
-        /// Share of failures that is tolerated.
+        /// The tolerated ratio of failed tasks.
         "MaxFailureRatio" max_failure_ratio: Ratio;
         /// `stop-first` or `start-first`.
         "Order" order: String;
     }
 
-    /// How an update goes.
+    /// The progress of an update.
     pub struct UpdateStatus {
         /// `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` or `rollback_completed`.
         "State" state: String, "omit";
-        /// When it started.
+        /// The start time.
         "StartedAt" started_at: Option<GoTime>, "omit";
-        /// When it ended.
+        /// The completion time.
         "CompletedAt" completed_at: Option<GoTime>, "omit";
-        /// What happened, for people.
+        /// A human-readable status message.
         "Message" message: String, "omit";
     }
 
-    /// How many tasks of a service run.
+    /// The task counts of a service.
     pub struct ServiceStatus {
-        /// In state running.
+        /// The number of running tasks.
         "RunningTasks" running_tasks: u64;
-        /// That should run.
+        /// The desired number of tasks.
         "DesiredTasks" desired_tasks: u64;
-        /// Of a job: done.
+        /// The number of completed tasks of a job.
         "CompletedTasks" completed_tasks: u64;
     }
 
-    /// How a job goes.
+    /// The progress of a job.
     pub struct JobStatus {
-        /// Which run it is.
+        /// The current iteration.
         "JobIteration" job_iteration: ObjectVersion;
-        /// When it started.
+        /// The start time.
         "LastExecution" last_execution: GoTime;
     }
 
-    /// The reply to a creation.
+    /// The response to `POST /services/create`.
     pub struct ServiceCreateResponse {
-        /// The new service.
+        /// The ID of the new service.
         "ID" id: String, "omit";
-        /// Something the user should know.
+        /// Warnings to show to the user.
         "Warnings" warnings: Option<Vec<String>>;
     }
 
-    /// The reply to an update.
+    /// The response to `POST /services/{id}/update`.
     pub struct ServiceUpdateResponse {
-        /// Something the user should know.
+        /// Warnings to show to the user.
         "Warnings" warnings: Option<Vec<String>>;
     }
 }

@@ -1,6 +1,6 @@
 //! Byte sizes as Docker's clients read them (docker/go-units).
 
-/// A text that is no size, in Docker's words.
+/// An invalid size. The message matches Docker's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid size: '{0}'")]
 pub struct InvalidSize(pub String);

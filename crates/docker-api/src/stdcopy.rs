@@ -1,12 +1,13 @@
-//! How output of several streams travels in one: frames of an 8-byte head (stream, three zeros, length) and the bytes.
+//! Docker's stream multiplexing format. Each frame has an 8-byte header (stream, three zeros, length) followed by the
+//! data.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-/// A frame longer than this is taken for garbage; Docker's own writers stay far below.
+/// The maximum frame length. Longer frames are treated as corrupt; Docker's own frames are far smaller.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 const HEADER_BYTES: usize = 8;
 
-/// What a frame is from.
+/// The stream that a frame belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
     /// Standard input; Docker's readers show it as output.
@@ -15,31 +16,31 @@ pub enum Stream {
     Stdout = 1,
     /// Standard error.
     Stderr = 2,
-    /// The server itself: the stream ends with this error.
+    /// A server error, which ends the stream.
     SystemErr = 3,
 }
 
 /// One frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// What it is from.
+    /// The source stream.
     pub stream: Stream,
-    /// Its bytes.
+    /// The payload.
     pub data: Bytes,
 }
 
-/// Bytes that are no frame.
+/// An invalid frame header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// No such stream.
+    /// The stream number is unknown.
     #[error("unrecognized stream: {0}")]
     UnknownStream(u8),
-    /// Too long to be true.
+    /// The length exceeds [`FRAME_BYTES_MAX`].
     #[error("a log frame of {0} bytes is too long: at most {FRAME_BYTES_MAX} are accepted")]
     TooLong(usize),
 }
 
-/// Cuts a byte stream into frames.
+/// Splits a byte stream into frames.
 #[derive(Debug, Default)]
 pub struct Decoder(BytesMut);
 
@@ -50,7 +51,7 @@ pub fn encode(stream: Stream, data: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Writes a frame behind what is there. Data beyond 4 GiB goes into further frames.
+/// Appends a frame to `out`. Data longer than [`FRAME_BYTES_MAX`] is split into several frames.
 pub fn encode_into(out: &mut BytesMut, stream: Stream, data: &[u8]) {
     for chunk in data.chunks(FRAME_BYTES_MAX) {
         out.reserve(HEADER_BYTES + chunk.len());
@@ -68,12 +69,12 @@ impl Decoder {
         Decoder::default()
     }
 
-    /// Adds bytes as they come.
+    /// Appends received bytes.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
 
-    /// The next whole frame, if there is one. After an error the stream is of no more use.
+    /// Returns the next complete frame, if any. The decoder cannot recover from an error.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         if self.0.len() < HEADER_BYTES {
             return Ok(None);
@@ -96,7 +97,7 @@ impl Decoder {
         Ok(Some(Frame { stream, data: self.0.split_to(len).freeze() }))
     }
 
-    /// Bytes that are not a whole frame yet.
+    /// Returns the number of buffered bytes.
     pub fn pending(&self) -> usize {
         self.0.len()
     }

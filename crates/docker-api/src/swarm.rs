@@ -1,4 +1,4 @@
-//! The swarm itself.
+//! Bodies of the `/swarm` endpoints.
 
 use crate::go::{GoDuration, GoTime, Secret, omit};
 use crate::{Driver, ObjectVersion, TlsInfo};
@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 bodies! {
     /// The swarm, as `/info` shows it: without the join tokens.
     pub struct ClusterInfo {
-        /// Its id.
+        /// The cluster ID.
         "ID" id: String;
-        /// Its version.
+        /// The object version.
         "Version" version: ObjectVersion;
-        /// When it was created.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it was last changed.
+        /// The time of the last change.
         "UpdatedAt" updated_at: GoTime;
-        /// What a user can change.
+        /// The user-specified settings.
         "Spec" spec: SwarmSpec;
         /// The certificate authority.
         "TLSInfo" tls_info: TlsInfo;
-        /// A rotation of the authority is under way.
+        /// Whether a CA rotation is in progress.
         "RootRotationInProgress" root_rotation_in_progress: bool;
         /// Address pools for overlay networks, CIDR.
         "DefaultAddrPool" default_addr_pool: Vec<String>;
-        /// Prefix length of the subnets cut from the pools.
+        /// The prefix length of subnets allocated from the pools.
         "SubnetSize" subnet_size: u32;
         /// UDP port of the data path.
         "DataPathPort" data_path_port: u32;
@@ -31,91 +31,91 @@ bodies! {
 
     /// The swarm, as `/swarm` shows it.
     pub struct Swarm {
-        /// Its id.
+        /// The cluster ID.
         "ID" id: String;
-        /// Its version.
+        /// The object version.
         "Version" version: ObjectVersion;
-        /// When it was created.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it was last changed.
+        /// The time of the last change.
         "UpdatedAt" updated_at: GoTime;
-        /// What a user can change.
+        /// The user-specified settings.
         "Spec" spec: SwarmSpec;
         /// The certificate authority.
         "TLSInfo" tls_info: TlsInfo;
-        /// A rotation of the authority is under way.
+        /// Whether a CA rotation is in progress.
         "RootRotationInProgress" root_rotation_in_progress: bool;
         /// Address pools for overlay networks, CIDR.
         "DefaultAddrPool" default_addr_pool: Vec<String>;
-        /// Prefix length of the subnets cut from the pools.
+        /// The prefix length of subnets allocated from the pools.
         "SubnetSize" subnet_size: u32;
         /// UDP port of the data path.
         "DataPathPort" data_path_port: u32;
-        /// What admits new nodes.
+        /// The tokens with which new nodes join.
         "JoinTokens" join_tokens: JoinTokens;
     }
 
-    /// What admits new nodes.
+    /// The tokens with which new nodes join.
     pub struct JoinTokens {
-        /// Workers.
+        /// The worker token.
         "Worker" worker: Secret;
-        /// Managers.
+        /// The manager token.
         "Manager" manager: Secret;
     }
 
-    /// What a user can change about a swarm.
+    /// The user-specified settings of a swarm.
     pub struct SwarmSpec {
         /// `default`.
         "Name" name: String, "omit";
         /// User labels.
         "Labels" labels: BTreeMap<String, String>;
-        /// Task history.
+        /// Task history settings.
         "Orchestration" orchestration: OrchestrationConfig;
-        /// Raft.
+        /// Raft settings.
         "Raft" raft: RaftConfig;
-        /// Heartbeats.
+        /// Heartbeat settings.
         "Dispatcher" dispatcher: DispatcherConfig;
-        /// Certificates.
+        /// CA and certificate settings.
         "CAConfig" ca_config: CaConfig;
-        /// For tasks that say nothing themselves.
+        /// Defaults for tasks that do not specify their own settings.
         "TaskDefaults" task_defaults: TaskDefaults;
-        /// Encryption at rest.
+        /// Settings for encryption at rest.
         "EncryptionConfig" encryption_config: EncryptionConfig;
     }
 
-    /// `POST /swarm/update`: a [`SwarmSpec`], or the parts of one that are to change.
+    /// The body of `POST /swarm/update`: a complete or partial [`SwarmSpec`].
     pub struct SwarmUpdate {
-        /// `default`, or nothing.
+        /// `default`, or empty.
         "Name" name: String, "omit";
         /// All user labels.
         "Labels" labels: Option<BTreeMap<String, String>>, "omit";
-        /// Task history.
+        /// Task history settings.
         "Orchestration" orchestration: OrchestrationConfig;
-        /// Raft.
+        /// Raft settings.
         "Raft" raft: RaftConfig;
-        /// Heartbeats.
+        /// Heartbeat settings.
         "Dispatcher" dispatcher: DispatcherConfig;
-        /// Certificates.
+        /// CA and certificate settings.
         "CAConfig" ca_config: Option<CaConfig>, "omit";
-        /// For tasks that say nothing themselves.
+        /// Defaults for tasks that do not specify their own settings.
         "TaskDefaults" task_defaults: TaskDefaults;
-        /// Encryption at rest.
+        /// Settings for encryption at rest.
         "EncryptionConfig" encryption_config: Option<EncryptionConfig>, "omit";
     }
 
-    /// Task history.
+    /// Task history settings.
     pub struct OrchestrationConfig {
-        /// Dead tasks kept for each slot; negative keeps all.
+        /// The number of finished tasks kept per slot. A negative value keeps all.
         "TaskHistoryRetentionLimit" task_history_retention_limit: Option<i64>, "omit";
     }
 
-    /// Raft.
+    /// Raft settings.
     pub struct RaftConfig {
         /// Log entries between snapshots.
         "SnapshotInterval" snapshot_interval: u64, "omit";
         /// Old snapshots kept.
         "KeepOldSnapshots" keep_old_snapshots: Option<u64>, "omit";
-        /// Log entries kept behind a snapshot.
+        /// The number of log entries kept after a snapshot for slow followers.
         "LogEntriesForSlowFollowers" log_entries_for_slow_followers: u64, "omit";
         /// Election timeout, in ticks.
         "ElectionTick" election_tick: i64;
@@ -123,85 +123,85 @@ bodies! {
         "HeartbeatTick" heartbeat_tick: i64;
     }
 
-    /// Heartbeats.
+    /// Heartbeat settings.
     pub struct DispatcherConfig {
-        /// How often an agent sends one.
+        /// The interval between an agent's heartbeats.
         "HeartbeatPeriod" heartbeat_period: GoDuration, "omit";
     }
 
-    /// Certificates.
+    /// CA and certificate settings.
     pub struct CaConfig {
         /// Validity of a node's certificate.
         "NodeCertExpiry" node_cert_expiry: GoDuration, "omit";
-        /// Authorities elsewhere that sign certificates.
+        /// External CAs that sign node certificates.
         "ExternalCAs" external_cas: Vec<ExternalCa>, "omit";
-        /// A new root certificate, PEM. Sent, never shown.
+        /// A new root certificate in PEM format. Never returned.
         "SigningCACert" signing_ca_cert: String, "omit";
-        /// Its key, PEM. Sent, never shown.
+        /// The key of the new root certificate in PEM format. Never returned.
         "SigningCAKey" signing_ca_key: Secret, "omit";
-        /// Changed to make a new root.
+        /// A counter whose change triggers a CA rotation.
         "ForceRotate" force_rotate: u64, "omit";
     }
 
-    /// An authority elsewhere that signs certificates.
+    /// An external CA that signs node certificates.
     pub struct ExternalCa {
         /// `cfssl`.
         "Protocol" protocol: String;
-        /// Where requests are sent.
+        /// The URL for signing requests.
         "URL" url: String;
-        /// Kept as they are.
+        /// Options, which are stored unchanged.
         "Options" options: BTreeMap<String, String>, "omit";
-        /// The root certificate that it signs under, PEM; empty for the swarm's of now.
+        /// The root certificate that the CA signs with, in PEM format. Empty means the swarm's current root.
         "CACert" ca_cert: String;
     }
 
-    /// For tasks that say nothing themselves.
+    /// Defaults for tasks that do not specify their own settings.
     pub struct TaskDefaults {
-        /// Where their output goes.
+        /// The default log driver.
         "LogDriver" log_driver: Option<Driver>, "omit";
     }
 
-    /// Encryption at rest.
+    /// Settings for encryption at rest.
     pub struct EncryptionConfig {
-        /// Managers need a key after a restart.
+        /// Whether managers need the unlock key after a restart.
         "AutoLockManagers" auto_lock_managers: bool;
     }
 
     /// `POST /swarm/init`.
     pub struct InitRequest {
-        /// Address to listen on; the daemon's own when it is not said.
+        /// The address to listen on. Defaults to the daemon's configured address.
         "ListenAddr" listen_addr: Option<String>;
-        /// Address that other nodes use.
+        /// The address advertised to other nodes.
         "AdvertiseAddr" advertise_addr: String;
         /// Address of the data path.
         "DataPathAddr" data_path_addr: String;
         /// UDP port of the data path; 0 for the default.
         "DataPathPort" data_path_port: u32;
-        /// Start over as the only manager.
+        /// Whether to restart the cluster with this node as its only manager.
         "ForceNewCluster" force_new_cluster: bool;
-        /// What a user can change.
+        /// The user-specified settings.
         "Spec" spec: SwarmSpec;
-        /// Managers need a key after a restart.
+        /// Whether managers need the unlock key after a restart.
         "AutoLockManagers" auto_lock_managers: bool;
         /// `active`, `pause` or `drain`.
         "Availability" availability: String;
         /// Address pools for overlay networks, CIDR.
         "DefaultAddrPool" default_addr_pool: Option<Vec<String>>;
-        /// Prefix length of the subnets cut from the pools; 0 for the default.
+        /// The prefix length of subnets allocated from the pools, or 0 for the default.
         "SubnetSize" subnet_size: u32;
     }
 
     /// `POST /swarm/join`.
     pub struct JoinRequest {
-        /// Address to listen on; the daemon's own when it is not said.
+        /// The address to listen on. Defaults to the daemon's configured address.
         "ListenAddr" listen_addr: Option<String>;
-        /// Address that other nodes use.
+        /// The address advertised to other nodes.
         "AdvertiseAddr" advertise_addr: String;
         /// Address of the data path.
         "DataPathAddr" data_path_addr: String;
-        /// Managers to ask.
+        /// The addresses of the managers to contact.
         "RemoteAddrs" remote_addrs: Vec<String>;
-        /// What admits this node.
+        /// The join token.
         "JoinToken" join_token: Secret;
         /// `active`, `pause` or `drain`.
         "Availability" availability: String;
@@ -217,7 +217,7 @@ bodies! {
 // === impl SwarmUpdate ===
 
 impl SwarmUpdate {
-    /// The whole spec: parts in which a zero would say something are as they are `now` when they were left out.
+    /// Builds the complete spec. Omitted parts whose zero value would be meaningful keep their `current` value.
     pub fn merge_with(self, current: SwarmSpec) -> SwarmSpec {
         SwarmSpec {
             name: self.name,

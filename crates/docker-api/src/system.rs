@@ -1,4 +1,4 @@
-//! The node itself: its version, its part in the swarm, events, errors.
+//! Bodies of the system endpoints: version, swarm info, events and errors.
 
 use crate::ClusterInfo;
 use crate::go::omit;
@@ -15,32 +15,32 @@ bodies! {
         "LocalNodeState" local_node_state: String;
         /// True on a manager that can serve the swarm endpoints.
         "ControlAvailable" control_available: bool;
-        /// What is wrong; empty when nothing is.
+        /// The current error, or empty.
         "Error" error: String;
         /// Managers that the node knows.
         "RemoteManagers" remote_managers: Option<Vec<Peer>>;
-        /// How many nodes there are; only on a manager.
+        /// The number of nodes. Reported only by managers.
         "Nodes" nodes: u64, "omit";
-        /// How many of them are managers; only on a manager.
+        /// The number of managers. Reported only by managers.
         "Managers" managers: u64, "omit";
         /// The swarm; only on a manager.
         "Cluster" cluster: Option<ClusterInfo>, "omit";
-        /// What an operator should know.
+        /// Warnings for the operator.
         "Warnings" warnings: Vec<String>, "omit";
-        /// How many more managers may fail before the swarm can decide nothing; only on a manager, and absent when it
-        /// can decide nothing already. Ours: Docker does not say.
+        /// Swarmlite extension: how many more managers may fail without losing quorum. Reported only by managers, and
+        /// absent if quorum is already lost.
         "ManagersMayFail" managers_may_fail: Option<u64>, "omit";
-        /// What autopilot would do about managers that are lost, a sentence each; only on a manager. Ours.
+        /// Swarmlite extension: autopilot's advice about lost managers, one sentence each. Reported only by managers.
         "Autopilot" autopilot: Vec<String>, "omit";
-        /// How large the swarm's state is, in bytes; only on a manager. Ours.
+        /// Swarmlite extension: the size of the swarm's state, in bytes. Reported only by managers.
         "StateBytes" state_bytes: u64, "omit";
-        /// How large users may make it; only on a manager. Ours.
+        /// Swarmlite extension: the size limit of the state for user changes. Reported only by managers.
         "StateBytesMax" state_bytes_max: u64, "omit";
     }
 
     /// A manager.
     pub struct Peer {
-        /// Its node id.
+        /// The node ID.
         "NodeID" node_id: String;
         /// `host:port`.
         "Addr" addr: String;
@@ -48,19 +48,19 @@ bodies! {
 
     /// `GET /version`.
     pub struct Version {
-        /// What the product is called.
+        /// The product name.
         "Platform" platform: PlatformName;
-        /// The parts and their versions.
+        /// The server components and their versions.
         "Components" components: Vec<Component>, "omit";
         /// Version of the server.
         "Version" version: String;
-        /// The newest API version it speaks.
+        /// The newest supported API version.
         "ApiVersion" api_version: String;
-        /// The oldest API version it speaks.
+        /// The oldest supported API version.
         "MinAPIVersion" min_api_version: String, "omit";
         /// Source revision.
         "GitCommit" git_commit: String;
-        /// The language's version; a Docker client shows it.
+        /// The compiler version, which Docker clients display.
         "GoVersion" go_version: String;
         /// Operating system.
         "Os" os: String;
@@ -74,19 +74,19 @@ bodies! {
         "BuildTime" build_time: String, "omit";
     }
 
-    /// What the product is called.
+    /// The product name.
     pub struct PlatformName {
         /// The name.
         "Name" name: String;
     }
 
-    /// A part of the server.
+    /// A server component.
     pub struct Component {
-        /// Its name.
+        /// The component name.
         "Name" name: String;
-        /// Its version.
+        /// The object version.
         "Version" version: String;
-        /// More about it.
+        /// Additional details.
         "Details" details: BTreeMap<String, String>, "omit";
     }
 
@@ -96,27 +96,27 @@ bodies! {
         "Type" kind: String;
         /// `create`, `update`, `remove`, …
         "Action" action: String;
-        /// To what it happened.
+        /// The object that the event refers to.
         "Actor" actor: Actor;
         /// `swarm` or `local`.
         "scope" scope: String, "omit";
-        /// When, seconds since the Unix epoch.
+        /// The event time, in seconds since the Unix epoch.
         "time" time_unix_s: i64, "omit";
-        /// When, nanoseconds since the Unix epoch.
+        /// The event time, in nanoseconds since the Unix epoch.
         "timeNano" time_unix_ns: i64, "omit";
     }
 
-    /// To what an event happened.
+    /// The object that an event refers to.
     pub struct Actor {
         /// The object's id.
         "ID" id: String;
-        /// More about it.
+        /// Additional details.
         "Attributes" attributes: BTreeMap<String, String>;
     }
 
     /// The body of every error.
     pub struct ErrorResponse {
-        /// What is wrong.
+        /// The error message.
         "message" message: String;
     }
 }

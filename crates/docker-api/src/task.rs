@@ -8,199 +8,200 @@ use std::collections::BTreeMap;
 bodies! {
     /// A task.
     pub struct Task {
-        /// Its id.
+        /// The task ID.
         "ID" id: String;
-        /// Its version.
+        /// The object version.
         "Version" version: ObjectVersion;
-        /// When it was created.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it was last changed.
+        /// The time of the last change.
         "UpdatedAt" updated_at: GoTime;
-        /// Its name.
+        /// The task name.
         "Name" name: String, "omit";
         /// User labels.
         "Labels" labels: BTreeMap<String, String>;
-        /// What it runs.
+        /// The task's spec.
         "Spec" spec: TaskSpec;
         /// The service it belongs to.
         "ServiceID" service_id: String, "omit";
-        /// Which of the replicas it is; absent for a global task.
+        /// The slot number. Absent for a global task.
         "Slot" slot: u64, "omit";
-        /// Where it runs.
+        /// The assigned node.
         "NodeID" node_id: String, "omit";
-        /// The state it is in.
+        /// The current state.
         "Status" status: TaskStatus;
-        /// The state it should reach.
+        /// The desired state.
         "DesiredState" desired_state: String, "omit";
-        /// Networks it is in, with its addresses.
+        /// The attached networks and the task's addresses in them.
         "NetworksAttachments" networks_attachments: Vec<Value>, "omit";
-        /// Generic resources it was given.
+        /// The assigned generic resources.
         "GenericResources" generic_resources: Vec<GenericResource>, "omit";
-        /// Of a job: which run it belongs to.
+        /// The job iteration that the task belongs to, if it is part of a job.
         "JobIteration" job_iteration: Option<ObjectVersion>, "omit";
         /// Cluster volumes it uses.
         "Volumes" volumes: Option<Vec<Value>>;
     }
 
-    /// What a task runs.
+    /// The spec of a task.
     pub struct TaskSpec {
         /// A container.
         "ContainerSpec" container_spec: Option<ContainerSpec>, "omit";
         /// A plugin of the engine.
         "PluginSpec" plugin_spec: Option<PluginSpec>, "omit";
-        /// A container's place in a network. Not supported; seen in order to be refused.
+        /// A standalone container's network attachment. Not supported; parsed only so that it can be rejected.
         "NetworkAttachmentSpec" network_attachment_spec: Option<Value>, "omit";
-        /// What it needs and may use.
+        /// Resource limits and reservations.
         "Resources" resources: Option<ResourceRequirements>, "omit";
-        /// What happens when it ends.
+        /// The restart policy.
         "RestartPolicy" restart_policy: Option<RestartPolicy>, "omit";
-        /// Where it may run.
+        /// Placement constraints and preferences.
         "Placement" placement: Option<Placement>, "omit";
-        /// Networks it is in.
+        /// The networks to attach to.
         "Networks" networks: Vec<NetworkAttachmentConfig>, "omit";
-        /// Where its output goes.
+        /// The log driver.
         "LogDriver" log_driver: Option<Driver>, "omit";
-        /// Raised to replace all tasks though nothing changed.
+        /// A counter that is incremented to replace all tasks without another change.
         "ForceUpdate" force_update: u64;
         /// `container` or `plugin`; `attachment` is not supported.
         "Runtime" runtime: String, "omit";
     }
 
-    /// A plugin of the engine. (Docker writes these names small, unlike all others.)
+    /// An engine plugin. Unlike elsewhere, Docker uses lowercase JSON keys here.
     pub struct PluginSpec {
-        /// The name that it gets on the node.
+        /// The local name of the plugin on the node.
         "name" name: String, "omit";
-        /// Where it comes from.
+        /// The remote reference to pull.
         "remote" remote: String, "omit";
-        /// What it is allowed.
+        /// The granted privileges.
         "privileges" privileges: Vec<PluginPrivilege>, "omit";
-        /// Installed, and not to be enabled.
+        /// Whether to install the plugin without enabling it.
         "disabled" disabled: bool, "omit";
         /// `KEY=value` settings.
         "env" env: Vec<String>, "omit";
     }
 
-    /// Something that a plugin is allowed.
+    /// A privilege granted to a plugin.
     pub struct PluginPrivilege {
-        /// What kind.
+        /// The kind of privilege.
         "name" name: String, "omit";
-        /// Words for it.
+        /// A human-readable description.
         "description" description: String, "omit";
-        /// Which.
+        /// The granted values.
         "value" value: Vec<String>, "omit";
     }
 
     /// A driver and its options.
     pub struct Driver {
-        /// Its name.
+        /// The driver name.
         "Name" name: String, "omit";
-        /// Its options.
+        /// The driver options.
         "Options" options: BTreeMap<String, String>, "omit";
     }
 
-    /// What a task needs and may use.
+    /// The resource limits and reservations of a task.
     pub struct ResourceRequirements {
         /// Enforced by the engine.
         "Limits" limits: Option<Limit>, "omit";
         /// Reserved by the scheduler.
         "Reservations" reservations: Option<Resources>, "omit";
-        /// Bytes of memory and swap together beyond `Limits.MemoryBytes`; -1 for any amount, absent for the engine's default.
+        /// The swap allowed in addition to `Limits.MemoryBytes`, in bytes. -1 means unlimited, and absent means the
+        /// engine's default.
         "SwapBytes" swap_bytes: Option<i64>, "omit";
         /// How readily the kernel swaps the container's memory, 0 to 100; absent (or -1) for the host's own setting.
         "MemorySwappiness" memory_swappiness: Option<i64>, "omit";
     }
 
-    /// Limits.
+    /// The resource limits of a task.
     pub struct Limit {
-        /// Billionths of a CPU.
+        /// CPU, in billionths of a core.
         "NanoCPUs" nano_cpus: i64, "omit";
-        /// Bytes.
+        /// Memory, in bytes.
         "MemoryBytes" memory_bytes: i64, "omit";
-        /// Processes.
+        /// The maximum number of processes.
         "Pids" pids: i64, "omit";
     }
 
-    /// What a node has, or a task reserves.
+    /// The resources that a node has or a task reserves.
     pub struct Resources {
-        /// Billionths of a CPU.
+        /// CPU, in billionths of a core.
         "NanoCPUs" nano_cpus: i64, "omit";
-        /// Bytes.
+        /// Memory, in bytes.
         "MemoryBytes" memory_bytes: i64, "omit";
-        /// Anything else that can be counted.
+        /// User-defined resources, such as GPUs.
         "GenericResources" generic_resources: Vec<GenericResource>, "omit";
     }
 
-    /// Anything else that can be counted, or named.
+    /// A user-defined resource, either named or counted.
     pub struct GenericResource {
-        /// Named.
+        /// A named resource.
         "NamedResourceSpec" named: Option<NamedGenericResource>, "omit";
-        /// Counted.
+        /// A counted resource.
         "DiscreteResourceSpec" discrete: Option<DiscreteGenericResource>, "omit";
     }
 
     /// A named resource.
     pub struct NamedGenericResource {
-        /// Of what kind.
+        /// The resource kind.
         "Kind" kind: String, "omit";
-        /// Which.
+        /// The resource's name.
         "Value" value: String, "omit";
     }
 
     /// A counted resource.
     pub struct DiscreteGenericResource {
-        /// Of what kind.
+        /// The resource kind.
         "Kind" kind: String, "omit";
-        /// How much.
+        /// The amount.
         "Value" value: i64, "omit";
     }
 
-    /// What happens when a task ends.
+    /// The restart policy of a task.
     pub struct RestartPolicy {
         /// `none`, `on-failure` or `any`.
         "Condition" condition: String, "omit";
-        /// After what pause.
+        /// The delay before a restart.
         "Delay" delay: Option<GoDuration>, "omit";
-        /// How often within the window; 0 for ever.
+        /// The maximum number of restarts within the window, or 0 for no limit.
         "MaxAttempts" max_attempts: Option<u64>, "omit";
-        /// The window.
+        /// The period over which restarts are counted.
         "Window" window: Option<GoDuration>, "omit";
     }
 
-    /// Where a task may run.
+    /// The placement constraints and preferences of a task.
     pub struct Placement {
         /// Such as `node.labels.zone==a`.
         "Constraints" constraints: Vec<String>, "omit";
-        /// What to spread over.
+        /// Spread preferences, in order of precedence.
         "Preferences" preferences: Vec<PlacementPreference>, "omit";
-        /// At most so many on one node; 0 for any number.
+        /// The maximum number of replicas per node, or 0 for no limit.
         "MaxReplicas" max_replicas: u64, "omit";
-        /// Platforms the image exists for.
+        /// The platforms that the image supports.
         "Platforms" platforms: Vec<Platform>, "omit";
     }
 
-    /// What to spread over.
+    /// A placement preference.
     pub struct PlacementPreference {
-        /// The values of something.
+        /// The label to spread tasks over.
         "Spread" spread: Option<SpreadOver>;
     }
 
-    /// The values of something.
+    /// A label over whose values tasks are spread evenly.
     pub struct SpreadOver {
         /// Such as `node.labels.zone`.
         "SpreadDescriptor" spread_descriptor: String;
     }
 
-    /// The state a task is in, and why.
+    /// The current state of a task, and the reason for it.
     pub struct TaskStatus {
-        /// When it was reached.
+        /// The time at which the state was reached.
         "Timestamp" timestamp: GoTime;
         /// The state.
         "State" state: String, "omit";
-        /// What happened, for people.
+        /// A human-readable status message.
         "Message" message: String, "omit";
-        /// What went wrong.
+        /// The error message, if any.
         "Err" err: String, "omit";
-        /// Its container.
+        /// The status of the task's container.
         "ContainerStatus" container_status: Option<ContainerStatus>, "omit";
         /// Ports published on its node.
         "PortStatus" port_status: PortStatus;
@@ -208,7 +209,7 @@ bodies! {
 
     /// A task's container.
     pub struct ContainerStatus {
-        /// The engine's id.
+        /// The container ID in the engine.
         "ContainerID" container_id: String;
         /// Process id on the node.
         "PID" pid: i64;

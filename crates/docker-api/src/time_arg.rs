@@ -1,14 +1,14 @@
-//! Points in time, as `--since`, `--until` and the `until` filter take them.
+//! Parsing of the time arguments of `--since`, `--until` and the `until` filter.
 
 use crate::{GoDuration, GoTime};
 use jiff::fmt::strtime::BrokenDownTime;
 use jiff::tz::Offset;
 use std::time::Duration;
 
-/// The forms that a time may have beside RFC 3339's own; with a zone behind it, or without.
+/// The accepted formats in addition to RFC 3339. Each may be followed by a zone offset.
 const FORMATS: [&str; 4] = ["%Y-%m-%dT%H:%M:%S%.f", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H", "%Y-%m-%d"];
 
-/// As [`parse_time_arg`], for a caller without a time zone.
+/// Like [`parse_time_arg`], but interprets a date without a zone as UTC.
 pub fn parse_time_arg_utc(text: &str, now: Duration) -> Option<String> {
     parse_time_arg(text, now, Offset::UTC)
 }

@@ -1,4 +1,4 @@
-//! Join tokens with an end: Swarmlite's own, in Docker's style.
+//! Join tokens with an expiry time or a limited number of uses, a Swarmlite extension.
 
 use crate::go::{GoDuration, GoTime, Secret, omit};
 use std::collections::BTreeMap;
@@ -8,37 +8,38 @@ bodies! {
     pub struct TokenCreateRequest {
         /// `worker` or `manager`.
         "Role" role: String;
-        /// How long it admits, from now on, in nanoseconds; 0 for ever.
+        /// The token's lifetime in nanoseconds, or 0 for no expiry.
         "TTL" ttl: GoDuration, "omit";
-        /// How many nodes it admits; 0 for any number.
+        /// The number of nodes that may join with the token, or 0 for no limit.
         "Uses" uses: u64, "omit";
-        /// Labels that a node is born with.
+        /// Labels applied to each node that joins with the token.
         "Labels" labels: BTreeMap<String, String>;
     }
 
-    /// The answer to it: the only time that the token is shown.
+    /// The response to a [`TokenCreateRequest`]. The token is returned only here.
     pub struct TokenCreateResponse {
-        /// Its id, for `DELETE /swarmlite/tokens/{id}`.
+        /// The token ID, for `DELETE /swarmlite/tokens/{id}`.
         "ID" id: String;
         /// The token, `SWMTKN-1-…`.
         "Token" token: Secret;
     }
 
-    /// A token, in the list of `GET /swarmlite/tokens`: everything but its text.
+    /// An entry of `GET /swarmlite/tokens`. It does not contain the secret.
     pub struct TokenSummary {
-        /// Its id.
+        /// The token ID.
         "ID" id: String;
         /// `worker` or `manager`.
         "Role" role: String;
-        /// When it was made.
+        /// The creation time.
         "CreatedAt" created_at: GoTime;
-        /// When it ends; `null` for never.
+        /// The expiry time, or `null` if it never expires.
         "ExpiresAt" expires_at: Option<GoTime>;
-        /// How many nodes it still admits; `null` for any number.
+        /// The number of remaining uses, or `null` for no limit.
         "UsesLeft" uses_left: Option<u64>;
-        /// Labels that a node is born with.
+        /// Labels applied to each node that joins with the token.
         "Labels" labels: BTreeMap<String, String>;
-        /// The root was changed since: joiners that hold this token refuse the swarm. Revoke it and make a new one.
+        /// Whether the root CA was rotated after the token was created. Nodes that join with such a token do not trust
+        /// the swarm, so it must be replaced.
         "OldRoot" old_root: bool;
     }
 }

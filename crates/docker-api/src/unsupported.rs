@@ -1,4 +1,5 @@
-//! Fields that Docker knows and Swarmlite does not support yet: named in a refusal, never dropped.
+//! Detection of Docker API fields that Swarmlite does not support yet. They are rejected by name, never silently
+//! dropped.
 
 use crate::{ContainerSpec, EndpointSettings, Mount, NetworkAttachmentConfig, NetworkCreate, ServiceSpec, TaskSpec};
 
@@ -8,13 +9,13 @@ use crate::{ContainerSpec, EndpointSettings, Mount, NetworkAttachmentConfig, Net
 pub struct Unsupported {
     /// The field's path, as Docker names it.
     pub field: &'static str,
-    /// Why not.
+    /// The reason why the field is not supported.
     pub reason: &'static str,
-    /// What works.
+    /// The suggested alternative.
     pub alternative: &'static str,
 }
 
-/// One rule: is the field in use, and what is said then.
+/// A predicate that detects the field, followed by the field's path, the reason and the alternative.
 type Rule<T> = (fn(&T) -> bool, &'static str, &'static str, &'static str);
 
 const TASK: &[Rule<TaskSpec>] = &[(
@@ -116,7 +117,7 @@ pub fn unsupported_in_endpoint(endpoint: &EndpointSettings) -> Option<Unsupporte
     first_match(endpoint, ENDPOINT)
 }
 
-/// The first field of a service that is not supported.
+/// Returns the first unsupported field of a service.
 pub fn unsupported_in_service_spec(spec: &ServiceSpec) -> Option<Unsupported> {
     let container = spec.task_template.container_spec.as_ref();
     first_match(&spec.task_template, TASK)

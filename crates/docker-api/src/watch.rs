@@ -1,38 +1,38 @@
-//! The swarm in short, for whoever follows it: Swarmlite's own.
+//! Bodies of `GET /swarmlite/watch`, a Swarmlite extension that streams a summary of the swarm.
 
 use crate::go::omit;
 
 bodies! {
-    /// A line of `GET /swarmlite/watch`: what has changed since the line before it. Whoever hears nothing for ten seconds has lost the
-    /// manager.
+    /// A line of `GET /swarmlite/watch` with the changes since the previous line. A client that receives nothing for
+    /// ten seconds should treat the manager as lost.
     pub struct WatchUpdate {
-        /// This is all that there is: what was told before counts no more.
+        /// Whether this is a full snapshot that replaces all earlier updates.
         "All" all: bool, "omit";
         /// The manager's clock, in milliseconds since 1970.
         "Now" now: u64;
         /// The leader's id; empty while there is none.
         "Leader" leader: String;
-        /// How many managers may fail before nothing can be decided; `null` when nothing can.
+        /// How many managers may fail without losing quorum, or `null` if quorum is lost.
         "ManagersMayFail" managers_may_fail: Option<u64>;
-        /// Managers that the leader does not reach.
+        /// Managers that the leader cannot reach.
         "Unreachable" unreachable: Vec<String>, "omit";
-        /// Nodes that are new, or other than before.
+        /// New or changed nodes.
         "Nodes" nodes: Vec<NodeSummary>, "omit";
-        /// Services, too.
+        /// New or changed services.
         "Services" services: Vec<ServiceSummary>, "omit";
-        /// Tasks, too: those that run, or are to.
+        /// New or changed tasks that are running or should run.
         "Tasks" tasks: Vec<TaskSummary>, "omit";
-        /// Ids of nodes, services and tasks that are there no more.
+        /// The IDs of removed nodes, services and tasks.
         "Gone" gone: Vec<String>, "omit";
-        /// Other kinds of object of which some have changed, such as `secret`.
+        /// Other kinds of object that have changed, such as `secret`.
         "Kinds" kinds: Vec<String>, "omit";
     }
 
-    /// A node.
+    /// The summary of a node.
     pub struct NodeSummary {
-        /// Its id.
+        /// The node ID.
         "ID" id: String;
-        /// Its host name.
+        /// The hostname of the node.
         "Name" name: String;
         /// `worker` or `manager`.
         "Role" role: String;
@@ -40,73 +40,73 @@ bodies! {
         "State" state: String;
         /// `active`, `pause` or `drain`.
         "Availability" availability: String;
-        /// Why it is in this state.
+        /// The reason for the state.
         "Message" message: String, "omit";
-        /// Billionths of a CPU that it has.
+        /// Total CPU, in billionths of a core.
         "NanoCPUs" nano_cpus: i64;
-        /// Bytes of memory that it has.
+        /// Total memory, in bytes.
         "MemoryBytes" memory_bytes: i64;
-        /// Billionths of a CPU that no task has reserved.
+        /// Unreserved CPU, in billionths of a core.
         "FreeNanoCPUs" free_nano_cpus: i64;
-        /// Bytes of memory that no task has reserved.
+        /// Unreserved memory, in bytes.
         "FreeMemoryBytes" free_memory_bytes: i64;
-        /// When its certificate ends, in milliseconds since 1970; 0 from a node that does not say.
+        /// The expiry time of the node's certificate, in milliseconds since 1970. 0 if the node does not report it.
         "CertificateEnds" certificate_ends: u64, "omit";
-        /// From when on it should have a newer one.
+        /// The time by which the certificate should have been renewed.
         "CertificateIsOld" certificate_is_old: u64, "omit";
     }
 
-    /// A service.
+    /// The summary of a service.
     pub struct ServiceSummary {
-        /// Its id.
+        /// The service ID.
         "ID" id: String;
-        /// Its name.
+        /// The service name.
         "Name" name: String;
         /// `replicated`, `global` and so on.
         "Mode" mode: String;
-        /// How many tasks it is to have; `null` where its nodes say so.
+        /// The desired number of tasks, or `null` if it depends on the nodes.
         "Replicas" replicas: Option<u64>;
-        /// Of a job, how many tasks of its present run are to complete; `null` for others.
+        /// For a job, the number of tasks that must complete in the current iteration. Otherwise `null`.
         "Completions" completions: Option<u64>, "omit";
-        /// Of a job, how many have.
+        /// For a job, the number of completed tasks.
         "Completed" completed: u64, "omit";
-        /// Of a job, how many have failed and are not tried again.
+        /// For a job, the number of failed tasks that will not be retried.
         "Failed" failed: u64, "omit";
-        /// Its image, as the user has named it.
+        /// The image, as the user specified it.
         "Image" image: String;
-        /// How far its last update is; empty when there was none.
+        /// The state of the last update, or empty.
         "Update" update: String, "omit";
-        /// The stack that it is a part of.
+        /// The stack that the service belongs to.
         "Stack" stack: String, "omit";
-        /// Ports that it publishes, such as `80:8080/tcp`.
+        /// The published ports, such as `80:8080/tcp`.
         "Ports" ports: Vec<String>, "omit";
-        /// HTTP routes that it has by `swarmlite.route`.
+        /// The HTTP routes defined by `swarmlite.route`.
         "Routes" routes: Vec<String>, "omit";
         /// The first fault of its routes, if they have one.
         "RouteFault" route_fault: String, "omit";
     }
 
-    /// A task.
+    /// The summary of a task.
     pub struct TaskSummary {
-        /// Its id.
+        /// The task ID.
         "ID" id: String;
-        /// Its service's id.
+        /// The service ID.
         "Service" service: String;
-        /// Which of the replicas it is; 0 for a task of a global service.
+        /// The slot number, or 0 for a task of a global service.
         "Slot" slot: u64, "omit";
-        /// Its node's id; empty while it has none.
+        /// The node ID. Empty if the task is unassigned.
         "Node" node: String, "omit";
-        /// The state it is in.
+        /// The current state.
         "State" state: String;
-        /// The state it should reach.
+        /// The desired state.
         "Desired" desired: String;
-        /// Since when it is in its state, in milliseconds since 1970.
+        /// The time at which the task reached its state, in milliseconds since 1970.
         "Since" since: u64;
-        /// What is wrong with it.
+        /// The error message, if any.
         "Error" error: String, "omit";
-        /// How many tasks before it, one after the other, have failed.
+        /// The number of consecutive failures among the task's predecessors.
         "Failures" failures: u64, "omit";
-        /// Its image, where that is not its service's (any more).
+        /// The image, if it differs from the service's.
         "Image" image: String, "omit";
     }
 }

@@ -1,4 +1,4 @@
-//! How a body's type is written down, and what several bodies share.
+//! The macro that defines body types, and the types that several bodies share.
 
 use crate::go::omit;
 use serde::Deserialize;
@@ -6,10 +6,10 @@ use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Defines body types: each field with the name it has on the wire, and `"omit"` where Go's tag says `omitempty`.
+/// Defines body types. Each field has its JSON key, and `"omit"` where Go's tag specifies `omitempty`.
 ///
-/// Reading is Go's, which serde's derive is not: keys match in any case, `null` is the same as absent, the last of two
-/// equal keys wins, and only an object is an object (derived code would take a list for one).
+/// Deserialization follows Go and not serde's derive: keys are case-insensitive, `null` is the same as absent, the last
+/// duplicate key wins, and a JSON array is not accepted as an object.
 macro_rules! bodies {
     ($($(#[$doc:meta])* pub struct $name:ident {
         $($(#[$field_doc:meta])* $json:literal $field:ident: $ty:ty $(, $omit:literal)?;)*
@@ -31,7 +31,7 @@ macro_rules! bodies {
 
         impl crate::wire::Fields for $name {
             const NAME: &'static str = stringify!($name);
-            #[allow(unused_variables)] // of a body without fields
+            #[allow(unused_variables)] // unused in a body without fields
             fn read<'de, A: serde::de::MapAccess<'de>>(&mut self, key: &str, map: &mut A) -> Result<bool, A::Error> {
                 $(if key.eq_ignore_ascii_case($json) {
                     self.$field = crate::wire::value($json, map)?;
@@ -43,15 +43,15 @@ macro_rules! bodies {
     )*};
 }
 
-/// What [`bodies!`] writes for each body.
+/// Field-by-field deserialization, which [`bodies!`] implements for each body.
 pub(crate) trait Fields: Default {
-    /// What an error calls it.
+    /// The type name used in error messages.
     const NAME: &'static str;
-    /// Reads the value of a field; false when there is no such field.
+    /// Reads the value of the field `key`. Returns false if the field is unknown.
     fn read<'de, A: MapAccess<'de>>(&mut self, key: &str, map: &mut A) -> Result<bool, A::Error>;
 }
 
-/// Reads an object into a body.
+/// Deserializes a JSON object into a body.
 pub(crate) struct Body<T>(pub(crate) PhantomData<T>);
 
 impl<'de, T: Fields> Visitor<'de> for Body<T> {
@@ -72,7 +72,7 @@ impl<'de, T: Fields> Visitor<'de> for Body<T> {
     }
 }
 
-/// The value of a field. An error names the field, and so in the end the whole way to it.
+/// Reads the value of a field. Errors are prefixed with the field name, so nested errors contain the full path.
 pub(crate) fn value<'de, T, A>(name: &str, map: &mut A) -> Result<T, A::Error>
 where
     T: Deserialize<'de> + Default,
@@ -83,7 +83,7 @@ where
 }
 
 bodies! {
-    /// The version of an object: what an update must name.
+    /// The version of an object, which an update must specify.
     pub struct ObjectVersion {
         /// Index of the last change in the log.
         "Index" index: u64, "omit";

@@ -1,4 +1,4 @@
-//! The parsers: Go's examples, and noise.
+//! Tests of the parsers with Go's examples and with random input.
 
 use proptest::prelude::*;
 use swarmlite_docker_api::stdcopy::{Decoder, FRAME_BYTES_MAX, Stream, encode};
@@ -129,7 +129,7 @@ proptest! {
         }
     }
 
-    /// Any JSON of roughly the right shape is read or refused, and judged, without a panic.
+    /// Any JSON of roughly the right structure is parsed and validated, or rejected, without a panic.
     // Promise: noise-docker
     #[test]
     fn random_specs_never_panic(json in spec_like()) {
@@ -146,7 +146,7 @@ proptest! {
     }
 }
 
-/// JSON whose keys are Docker's and whose values are anything.
+/// Generates JSON with Docker's keys and arbitrary values.
 fn spec_like() -> impl Strategy<Value = serde_json::Value> {
     let leaf = prop_oneof![
         Just(serde_json::Value::Null),

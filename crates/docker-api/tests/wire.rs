@@ -1,4 +1,4 @@
-//! Bodies as Docker writes them: read, written again, and equal; and what a reader must put up with.
+//! Round-trip tests of bodies that Docker produces, and tests of Go-compatible deserialization.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
