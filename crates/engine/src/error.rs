@@ -1,24 +1,24 @@
-//! How a call to an engine fails.
+//! The error type for engine calls.
 
 use std::time::Duration;
 
-/// A call to the engine that failed.
+/// A failed engine call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
-    /// The engine did not answer (is it running?).
+    /// The connection to the engine failed.
     #[error("cannot reach the container engine at {endpoint}: {reason}; {}", remedy(reason))]
     Unreachable {
-        /// Where it should be.
+        /// The engine's address.
         endpoint: String,
-        /// Why not.
+        /// The cause of the failure.
         reason: String,
     },
-    /// It did not answer in time.
+    /// The engine did not respond in time.
     #[error("the container engine did not {call} within {after:?}")]
     Timeout {
-        /// What was asked.
+        /// The operation, as a verb phrase such as "start a container".
         call: &'static str,
-        /// How long it had.
+        /// The timeout that expired.
         after: Duration,
     },
     /// No such image, container, network or volume.
@@ -27,13 +27,13 @@ pub enum EngineError {
     /// The name is taken, or the container is in the wrong state.
     #[error("{0}")]
     Conflict(String),
-    /// It is still at what it was asked before: ask again later.
+    /// An earlier operation on the object is still in progress. Retry later.
     #[error("{0}")]
     Busy(String),
-    /// It refused, and would refuse again.
+    /// The engine rejected the request, and a retry would fail too.
     #[error("{0}")]
     Rejected(String),
-    /// It failed; another try may succeed.
+    /// The call failed, but a retry may succeed.
     #[error("{0}")]
     Failed(String),
 }
@@ -41,13 +41,14 @@ pub enum EngineError {
 // === impl EngineError ===
 
 impl EngineError {
-    /// True when nothing is known of the call's effect, and the engine itself is what is wrong: ask again when it is back.
+    /// Returns whether the engine itself is unavailable. The call's outcome is then unknown, and it should be retried
+    /// once the engine is back.
     pub fn is_unavailable(&self) -> bool {
         matches!(self, EngineError::Unreachable { .. } | EngineError::Timeout { .. })
     }
 }
 
-/// What to do about an engine that cannot be reached.
+/// Returns advice for an unreachable engine.
 fn remedy(reason: &str) -> &'static str {
     if reason.contains("ermission denied") {
         "do this as root, or as a member of the group that the socket belongs to"

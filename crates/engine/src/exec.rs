@@ -1,4 +1,4 @@
-//! Commands that are run in containers, beside what they run anyway.
+//! The exec API: running additional commands in a container.
 
 use crate::EngineError;
 use async_trait::async_trait;
@@ -8,92 +8,92 @@ use std::fmt;
 use std::io;
 use tokio::io::AsyncWrite;
 
-/// Bytes of output that come in one piece at most, and of input that should.
+/// Maximum size of an output chunk, and the recommended maximum for input.
 pub const EXEC_CHUNK_BYTES: usize = 32 << 10;
 
-/// A command that is to be run in a container. (Its words and its environment may be secrets: they are not printed.)
+/// A command to run in a container. `Debug` omits the command and environment, which may contain secrets.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct NewExec {
     /// The command and its arguments; never empty.
     pub command: Vec<String>,
-    /// `NAME=value`, beside the container's own.
+    /// `NAME=value` entries, added to the container's environment.
     pub env: Vec<String>,
     /// Its working directory; the container's when empty.
     pub dir: String,
     /// `user[:group]`, names or numbers; the container's when empty.
     pub user: String,
-    /// It gets a terminal: there is one stream of output then.
+    /// Allocates a terminal, which merges standard output and standard error.
     pub tty: bool,
-    /// Its standard input is connected.
+    /// Attaches standard input.
     pub attach_stdin: bool,
-    /// Its standard output is.
+    /// Attaches standard output.
     pub attach_stdout: bool,
-    /// Its standard error is.
+    /// Attaches standard error.
     pub attach_stderr: bool,
-    /// It has all the rights that the engine can give it.
+    /// Runs the command with extended privileges.
     pub privileged: bool,
-    /// Keys with which a user detaches; the engine's default when empty.
+    /// The key sequence for detaching; the engine's default when empty.
     pub detach_keys: String,
-    /// First size of its terminal.
+    /// The initial terminal size.
     pub size: Option<TerminalSize>,
 }
 
 /// The size of a terminal, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TerminalSize {
-    /// Lines.
+    /// Rows.
     pub height: u16,
     /// Columns.
     pub width: u16,
 }
 
-/// How a command is started.
+/// Options for starting an exec instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ExecStart {
-    /// Nobody is connected to it.
+    /// Runs the command without attaching to its streams.
     pub detach: bool,
-    /// As in [`NewExec`]: what comes is raw then, and in frames otherwise.
+    /// As in [`NewExec`]. Output is raw with a terminal, and framed otherwise.
     pub tty: bool,
-    /// First size of its terminal.
+    /// The initial terminal size.
     pub size: Option<TerminalSize>,
 }
 
-/// What became of a command.
+/// The state of an exec instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExecState {
     /// The container's id.
     pub container: String,
-    /// It runs.
+    /// Whether the command is running.
     pub running: bool,
-    /// Exit code, once it ended.
+    /// The exit code, once the command has exited.
     pub exit_code: Option<i64>,
-    /// Process id on the node; 0 when it does not run.
+    /// The process ID on the host; 0 if it is not running.
     pub pid: i64,
-    /// What it was made with, as far as the engine tells.
+    /// The configuration that it was created with, as far as the engine reports it.
     pub config: NewExec,
 }
 
-/// The streams of a command that runs.
+/// The streams of a running command.
 pub struct ExecIo {
-    /// Its standard input; shut it down to end it. Dropping it and the output leaves the command alone.
+    /// Standard input. Shut it down to send EOF. Dropping the streams does not stop the command.
     pub input: Box<dyn AsyncWrite + Send + Unpin>,
-    /// Its output in pieces of at most [`EXEC_CHUNK_BYTES`], as Docker sends it: raw with a terminal, in frames of an 8-byte head
-    /// otherwise. Ends when the command has ended.
+    /// Output in chunks of at most [`EXEC_CHUNK_BYTES`], as Docker sends it: raw with a terminal, otherwise in frames
+    /// with an 8-byte header. Ends when the command exits.
     pub output: BoxStream<'static, io::Result<Bytes>>,
 }
 
-/// What an engine does beside running containers: describing them in full, and running further commands in them.
+/// Engine operations for inspecting containers in full and running commands in them.
 #[async_trait]
 pub trait Execs: Send + Sync + 'static {
-    /// The engine's own description of a container as JSON, of at most `bytes_max` bytes; `None` when it is not there.
+    /// Returns the engine's raw JSON description of a container, up to `max_bytes`, or `None` if it does not exist.
     async fn describe_container(&self, id: &str, max_bytes: usize) -> Result<Option<Bytes>, EngineError>;
-    /// Makes a command ready in a running container, and returns the engine's id of it.
+    /// Creates an exec instance in a running container and returns its ID.
     async fn exec_create(&self, container: &str, exec: &NewExec) -> Result<String, EngineError>;
-    /// Runs it, which can be done once; `None` when it was to be detached.
+    /// Starts an exec instance, which is possible only once. Returns `None` if it was started detached.
     async fn exec_start(&self, exec: &str, start: ExecStart) -> Result<Option<ExecIo>, EngineError>;
-    /// What became of it; `None` when the engine does not know it (any more).
+    /// Returns the state of an exec instance, or `None` if the engine does not know it.
     async fn exec_inspect(&self, exec: &str) -> Result<Option<ExecState>, EngineError>;
-    /// Changes the size of its terminal.
+    /// Resizes the terminal of an exec instance.
     async fn exec_resize(&self, exec: &str, size: TerminalSize) -> Result<(), EngineError>;
 }
 

@@ -1,76 +1,75 @@
-//! Small files that containers are given and that must never be on a disk: kept in the memory of the engine's machine, mounted
-//! into containers read-only.
+//! Small container files that must never reach a disk. They are kept in the host's memory and mounted into containers
+//! read-only.
 
 use crate::EngineError;
 use async_trait::async_trait;
 use model::{Data, SECRETS_DIR};
 
-/// Whose files: a space for each user of the machine (nodes may share one), and in it a directory for each owner.
+/// Identifies a set of files. Each node has its own space, because nodes may share a host, and each owner has a
+/// directory in that space.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileSetId {
     space: String,
     owner: String,
 }
 
-/// A file that a container is given.
+/// A file to mount into a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostFile {
     /// The absolute path in the container; a [`model::TargetPath`] that was made absolute.
     pub path: String,
-    /// Its owner, by the number that the container knows.
+    /// The owner's user ID inside the container.
     pub uid: u32,
-    /// Its group, likewise.
+    /// The group ID inside the container.
     pub gid: u32,
     /// Its permissions.
     pub mode: u32,
-    /// Its content; `None` to leave what is there, which must be there then.
+    /// The content, or `None` to keep the existing file, which must then exist.
     pub data: Option<Data>,
 }
 
-/// Something of the machine that is mounted into a container, read-only.
+/// A read-only bind mount of a host path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileMount {
-    /// The path on the machine.
+    /// The path on the host.
     pub source: String,
     /// The path in the container.
     pub target: String,
 }
 
-/// Keeps files for containers in the memory of the engine's machine. They outlive this process, and not the machine's
-/// uptime.
+/// Stores container files in the memory of the engine's host. They survive a daemon restart, but not a reboot.
 #[async_trait]
 pub trait HostFiles: Send + Sync + 'static {
-    /// Makes sure that these files are there, and says what to mount. What is there already stays as it is when it is equal,
-    /// and is replaced under the eyes of a container that has it mounted when it is not. The files of one place always have
-    /// the same paths.
+    /// Writes the files and returns the mounts for them. Unchanged files are left alone, and changed ones are updated
+    /// so that running containers see the new content. A file set must always have the same paths.
     async fn put(&self, id: &FileSetId, files: &[HostFile]) -> Result<Vec<FileMount>, EngineError>;
-    /// Leaves a note beside the files that no container sees.
+    /// Stores a note with the file set. Containers cannot see it.
     async fn set_note(&self, id: &FileSetId, note: &str) -> Result<(), EngineError>;
-    /// The note, if it is there.
+    /// Returns the file set's note, if any.
     async fn note(&self, id: &FileSetId) -> Result<Option<String>, EngineError>;
-    /// Removes a place with all its files. No error when there is none.
+    /// Removes a file set. Succeeds if it does not exist.
     async fn remove(&self, id: &FileSetId) -> Result<(), EngineError>;
-    /// The owners that have a place in this space.
+    /// Lists the owners that have a file set in this space.
     async fn list(&self, space: &str) -> Result<Vec<String>, EngineError>;
-    /// Removes a space with everything in it. No error when there is none.
+    /// Removes a space and its contents. Succeeds if it does not exist.
     async fn clear(&self, space: &str) -> Result<(), EngineError>;
 }
 
-/// Where a file goes on the machine.
+/// Where a file is stored on the host.
 pub(crate) enum FileLocation<'a> {
-    /// Into the directory that is mounted at [`SECRETS_DIR`], under this path.
+    /// At this relative path in the directory that is mounted at [`SECRETS_DIR`].
     Secrets(&'a str),
-    /// Into a file of its own, with this number.
+    /// In a separately mounted file with this number.
     Single(usize),
 }
 
 // === impl FileSetId ===
 
 impl FileSetId {
-    /// The place of `owner` in `space`.
+    /// Returns the ID of `owner`'s file set in `space`.
     ///
     /// # Errors
-    /// When one of the two is not 1 to 64 characters of `0-9a-z`: they become names of directories.
+    /// Fails unless both are 1 to 64 characters of `0-9a-z`, because they become directory names.
     pub fn new(space: &str, owner: &str) -> Result<FileSetId, EngineError> {
         check_name(space)?;
         check_name(owner)?;
@@ -104,8 +103,8 @@ impl<'a> FileLocation<'a> {
     }
 }
 
-/// What to mount for these files: the directory of secrets once, each other file alone. `source` says where a spot is
-/// (`None`: the directory of secrets).
+/// Returns the mounts for these files: one for the secrets directory, and one for each other file. `source` returns the
+/// host path of a numbered file, or of the secrets directory for `None`.
 pub(crate) fn mounts(files: &[HostFile], source: impl Fn(Option<usize>) -> String) -> Vec<FileMount> {
     let mut mounts = Vec::new();
     let locations = || files.iter().enumerate().map(|(n, f)| (FileLocation::of(n, f), f));

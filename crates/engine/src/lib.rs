@@ -1,10 +1,10 @@
-//! The container engine of one node.
+//! The interface to a node's container engine.
 //!
-//! **Owns** the [`Engine`] trait and its two implementations: Docker (through bollard, [`DockerEngine`]) and the in-memory
-//! one ([`EmbeddedEngine`]).
+//! This crate defines the [`Engine`] trait and its two implementations: [`DockerEngine`] (through bollard) and the
+//! in-memory [`EmbeddedEngine`].
 //!
-//! **Must never** know what a task is: containers, images, networks, plugins, names and labels only. Every call has a timeout, and its error
-//! carries the engine's own message.
+//! It must never know about tasks, only about containers, images, networks, plugins, names and labels. Every call has a
+//! timeout, and its error includes the engine's own message.
 
 #![forbid(unsafe_code)]
 
@@ -37,54 +37,56 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the agent needs of a container engine.
+/// The container engine operations that the agent uses.
 #[async_trait]
 pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
-    /// What the engine says of its machine and itself. Also the way to ask whether it is reachable.
+    /// Describes the engine and its host. Also serves as the reachability check.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;
     /// Returns whether the engine takes part in a swarm of Docker's own swarm mode.
     async fn is_in_swarm_mode(&self) -> Result<bool, EngineError>;
-    /// Makes sure that the image is there: pulls it, and is content with a local one when the registry cannot be reached.
-    /// `registry_auth` is Docker's `X-Registry-Auth` value; if the registry rejects it, the node's own login is tried.
-    /// Takes as long as the engine works at it, as `create` and `start` do: who does not want it any more drops the call.
+    /// Pulls the image, falling back to a local copy if the registry is unreachable.
+    ///
+    /// `registry_auth` is Docker's `X-Registry-Auth` value. If the registry rejects it, the node's own login is tried.
+    /// Like `create` and `start`, this runs for as long as the engine keeps working; drop the future to cancel it.
     async fn pull(&self, image: &str, registry_auth: Option<&str>) -> Result<(), EngineError>;
-    /// Creates a container and returns its id. [`EngineError::Busy`] when the engine is still making one of that name.
+    /// Creates a container and returns its ID. Fails with [`EngineError::Busy`] if the engine is still creating one
+    /// with that name.
     async fn create(&self, container: &NewContainer) -> Result<String, EngineError>;
-    /// Starts a container; no error when it runs already.
+    /// Starts a container. Succeeds if it is already running.
     async fn start(&self, id: &str) -> Result<(), EngineError>;
-    /// Asks it to stop, and kills it after `grace`. No error when it does not run, or is not there.
+    /// Stops a container, killing it after `grace`. Succeeds if it is not running or does not exist.
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError>;
-    /// Removes it with its anonymous volumes, running or not. No error when it is not there.
+    /// Force-removes a container and its anonymous volumes. Succeeds if it does not exist.
     async fn remove(&self, id: &str) -> Result<(), EngineError>;
-    /// Its state; `None` when it is not there.
+    /// Returns the container's state, or `None` if it does not exist.
     async fn inspect(&self, id: &str) -> Result<Option<ContainerState>, EngineError>;
-    /// Whether the engine remembers that a container ended by itself. It has forgotten that once it was started anew,
-    /// or a few hundred events later. What it stopped with itself did not end so.
+    /// Returns whether the engine's event history shows that the container exited on its own, rather than being stopped
+    /// by an engine shutdown. The history is lost when the engine restarts and holds only a few hundred events.
     async fn exited_on_its_own(&self, id: &str) -> Result<bool, EngineError>;
-    /// All containers, running or not, that carry this label, by name. `label` is `key` (with whatever value) or `key=value`. One
-    /// that hangs does not hold up the others.
+    /// Lists all containers with this label (`key` or `key=value`), running or not, sorted by name. A hung container
+    /// does not block the call.
     async fn list(&self, label: &str) -> Result<Vec<ContainerSummary>, EngineError>;
     /// The containers of [`Engine::list`] that mount the named volume writable.
     async fn volume_writers(&self, label: &str, volume: &str) -> Result<Vec<ContainerSummary>, EngineError>;
-    /// What happens to containers that carry this label (`key` or `key=value`), from now on. The stream ends when the engine is lost; what
-    /// happened meanwhile is found by [`Engine::list`].
+    /// Streams future events of containers with this label (`key` or `key=value`). The stream ends when the connection
+    /// to the engine is lost; use [`Engine::list`] to catch up.
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError>;
-    /// A container's output.
+    /// Streams a container's logs.
     async fn logs(
         &self,
         id: &str,
         options: LogOptions,
     ) -> Result<BoxStream<'static, Result<LogChunk, EngineError>>, EngineError>;
-    /// The details that go with every line of a container's output, as its log options have it (`env`, `labels`, `tag` …). Known
-    /// only once there is output.
+    /// Returns the attributes that the container's log options (`env`, `labels`, `tag`, ...) attach to every log line.
+    /// Empty until the container has produced output.
     async fn log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError>;
-    /// Sends a signal (`SIGHUP`) to its main process. An error when it does not run.
+    /// Sends a signal such as `SIGHUP` to the container's main process. Fails if it is not running.
     async fn signal(&self, id: &str, signal: &str) -> Result<(), EngineError>;
-    /// Shows a container that runs what is at this path of its machine now, wherever the path itself was mounted: a mount goes on showing
-    /// the file that was there then, also when another has taken its place.
+    /// Remounts a host path at every bind mount of it in a running container. A bind mount otherwise keeps showing the
+    /// old file after the path is replaced.
     async fn remount(&self, id: &str, path: &Path) -> Result<(), EngineError>;
-    /// Where files for its containers are kept in memory.
+    /// Returns the in-memory store for files that are mounted into containers.
     fn files(&self) -> Arc<dyn HostFiles>;
-    /// `docker` or `embedded`: for whatever shows a node or its tasks.
+    /// Returns `docker` or `embedded`, for display with a node or its tasks.
     fn kind(&self) -> &'static str;
 }

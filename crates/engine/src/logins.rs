@@ -10,9 +10,9 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 
-/// How long a credential helper has (it may ask a key ring).
+/// Timeout for a credential helper, which may query a keyring.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
-/// What a helper's user name is when its secret is a token.
+/// The user name that a helper returns when the secret is an identity token.
 const TOKEN_USER: &str = "<token>";
 /// The name under which `docker login` stores Docker Hub.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
@@ -22,7 +22,7 @@ const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 #[error("{0}")]
 pub struct LoginError(String);
 
-/// The part of Docker's `config.json` that is about registries.
+/// The registry settings in Docker's `config.json`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct DockerConfig {
@@ -33,18 +33,18 @@ struct DockerConfig {
     cred_helpers: Option<BTreeMap<String, String>>,
 }
 
-/// A login as `config.json` keeps it.
+/// A login in `config.json`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct StoredLogin {
-    /// User and password in one; other tools write them apart.
+    /// Base64 of `user:password`. Some other tools write separate fields instead.
     auth: String,
     username: String,
     password: String,
     identitytoken: String,
 }
 
-/// A login as a helper tells it.
+/// A login returned by a credential helper.
 #[derive(Deserialize)]
 struct HelperLogin {
     #[serde(rename = "Username")]
@@ -87,13 +87,13 @@ pub async fn header(disk: &dyn Disk, path: &Path, image: &str) -> Result<String,
     Ok(encode_base64(login.to_string().as_bytes()))
 }
 
-/// Whether such a value says anything.
+/// Returns whether an `X-Registry-Auth` value contains credentials.
 pub fn is_login(header: &str) -> bool {
     header != encode_base64(b"{}")
 }
 
 fn login_from_config(registry: &str, logins: &BTreeMap<String, StoredLogin>) -> Result<serde_json::Value, LoginError> {
-    // `https://host/v2/` is the host's, too.
+    // An entry such as `https://host/v2/` also matches the host.
     let by_host = || logins.iter().find(|(address, _)| host_of(address) == registry).map(|(_, stored)| stored);
     let Some(stored) = logins.get(registry).or_else(by_host) else { return Ok(json!({})) };
     let decoded = decode_base64(&stored.auth).and_then(|bytes| String::from_utf8(bytes).ok());
@@ -118,7 +118,7 @@ fn host_of(address: &str) -> &str {
     rest.split('/').next().unwrap_or(rest)
 }
 
-/// Asks `docker-credential-NAME`.
+/// Gets a login from `docker-credential-NAME`.
 async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Value, LoginError> {
     let program = format!("docker-credential-{name}");
     let failed = |reason: String| LoginError(format!("{program} cannot give the login for {registry}: {reason}"));
@@ -132,7 +132,7 @@ async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Val
         .spawn()
         .map_err(|e| failed(e.to_string()))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A helper that ends without reading says why in its output.
+        // Ignore write errors: a helper that exits early reports the reason in its output.
         let _ = stdin.write_all(registry.as_bytes()).await;
     }
     let output = tokio::time::timeout(HELPER_TIMEOUT, child.wait_with_output()).await;
@@ -141,7 +141,7 @@ async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Val
         .map_err(|e| failed(e.to_string()))?;
     if !output.status.success() {
         let reason = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        // Not an error: nobody logged in.
+        // Not an error: the user has not logged in to this registry.
         if reason.contains("credentials not found") {
             return Ok(json!({}));
         }
@@ -156,7 +156,7 @@ async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Val
     })
 }
 
-/// The registry of an image, by the name under which its login is stored.
+/// Returns the registry of an image, as the key under which its login is stored.
 pub fn registry_of(image: &str) -> String {
     match image.split_once('/') {
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => {
@@ -168,7 +168,7 @@ pub fn registry_of(image: &str) -> String {
 
 const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// Base64 with the alphabet for URLs, which this header uses.
+/// Encodes URL-safe base64, which this header uses.
 fn encode_base64(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {
@@ -181,7 +181,7 @@ fn encode_base64(bytes: &[u8]) -> String {
     out
 }
 
-/// Reads base64 in either alphabet; `None` when it is none.
+/// Decodes standard or URL-safe base64. Returns `None` if the input is invalid.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len() / 4 * 3);
     let (mut group, mut bits) = (0u32, 0);
@@ -231,7 +231,7 @@ mod tests {
         }
     }
 
-    // As `docker` reads them, whichever tool wrote them.
+    // Accepts the same formats as the `docker` CLI, whichever tool wrote them.
     #[test]
     fn stored_login_is_read_in_all_formats() {
         let login = |auths: serde_json::Value| {

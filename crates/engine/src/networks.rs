@@ -1,4 +1,4 @@
-//! Networks of the engine, and containers on them.
+//! The engine's networks and their containers.
 
 use crate::{ContainerState, EngineError};
 use async_trait::async_trait;
@@ -6,12 +6,12 @@ use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// A network to be made.
+/// A network to create.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NewNetwork {
     /// Its name.
     pub name: String,
-    /// The driver, which also says which addresses there are.
+    /// The network driver, which is also used as the IPAM driver.
     pub driver: String,
     /// Options for the driver.
     pub options: BTreeMap<String, String>,
@@ -19,84 +19,86 @@ pub struct NewNetwork {
     pub labels: BTreeMap<String, String>,
     /// Its subnets, each with the gateway's address.
     pub subnets: Vec<(IpNet, IpAddr)>,
-    /// No way leads out of it.
+    /// Whether the network has no external connectivity.
     pub internal: bool,
 }
 
-/// A network as it is.
+/// An existing network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkState {
     /// The engine's id.
     pub id: String,
-    /// Its name. An engine may have several of one name.
+    /// Its name, which is not necessarily unique on an engine.
     pub name: String,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// No way leads out of it.
+    /// Whether the network has no external connectivity.
     pub internal: bool,
 }
 
-/// A container's place on a network.
+/// A container's attachment to a network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkEndpoint {
-    /// The network's name: one that was made, or `host`, `bridge` or `none`, which every engine has.
+    /// The name of a user-defined network, or `host`, `bridge` or `none`.
     pub network: String,
-    /// Its addresses there, one of each family at most; the engine's choice where there is none.
+    /// At most one address per family. The engine assigns any that are missing.
     pub addresses: Vec<IpAddr>,
     /// Options for the network's driver.
     pub options: BTreeMap<String, String>,
 }
 
-/// A container that is on a network.
+/// A container attached to a network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkMember {
-    /// The engine's id of its end there.
+    /// The engine's endpoint ID.
     pub endpoint: String,
     /// The container's id.
     pub container: String,
     /// The container's name.
     pub name: String,
-    /// Other names that it has there.
+    /// The container's other DNS names on this network.
     pub aliases: Vec<String>,
-    /// All networks that the container is on, or is to be: the engine's id of each, or the name.
+    /// All networks that the container has joined or is joining, by ID, or by name if there is no ID yet.
     pub networks: Vec<String>,
     /// The container's labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// What can be seen of a running container's sockets from outside.
+/// Socket information about a running container, as seen from the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sockets {
-    /// It can be spoken to: by TCP, or by UDP.
+    /// Whether it has a listening TCP or UDP socket.
     pub listens: bool,
-    /// Connections that it has accepted so far.
+    /// The number of connections that it has accepted.
     pub accepted: u64,
 }
 
-/// What an engine does with networks.
+/// The engine's network operations.
 #[async_trait]
 pub trait Networks: Send + Sync + 'static {
-    /// All networks.
+    /// Lists all networks.
     async fn networks(&self) -> Result<Vec<NetworkState>, EngineError>;
-    /// Makes a network. Whoever wants only one of its name looks before.
+    /// Creates a network. The engine may allow duplicate names, so check first if the name must be unique.
     async fn network_create(&self, network: &NewNetwork) -> Result<(), EngineError>;
-    /// Removes the network with this id. No error when it is not there; [`EngineError::Busy`] while containers are on it.
+    /// Removes a network by ID. Succeeds if it does not exist, and fails with [`EngineError::Busy`] while containers
+    /// are attached.
     async fn network_remove(&self, id: &str) -> Result<(), EngineError>;
-    /// Gives a container that has not started yet a place on a further network. No error when it has one.
+    /// Connects a container that has not started yet to an additional network. Succeeds if it is already connected.
     async fn network_connect(&self, container: &str, to: &NetworkEndpoint) -> Result<(), EngineError>;
-    /// Takes a container from the network with this id. No error when either is not there, or it is not on it.
+    /// Disconnects a container from the network with this ID. Succeeds if either does not exist or they are not
+    /// connected.
     async fn network_disconnect(&self, container: &str, id: &str) -> Result<(), EngineError>;
-    /// The containers that run on the network with this id. Nobody when it is not there.
+    /// Lists the running containers on the network with this ID. Empty if the network does not exist.
     async fn network_members(&self, id: &str) -> Result<Vec<NetworkMember>, EngineError>;
-    /// The containers on a network, by its name, that the engine is to keep running, and could not start for a reason that has one of
-    /// these texts in it.
+    /// Lists the containers on the named network that have a restart policy but failed to start with an error
+    /// containing one of `reasons`.
     async fn network_failed_starts(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError>;
-    /// The sockets of a container that has a network of its own; `None` when they cannot be seen.
+    /// Returns the sockets of a container that has its own network namespace, or `None` if they cannot be seen.
     async fn sockets(&self, container: &ContainerState) -> Option<Sockets>;
     /// Returns the listening TCP ports of a container that has its own network namespace, or `None` if they cannot be seen.
     async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners>;
-    /// The engine's directory of containers, if it writes addresses from IPAM plugins into their hosts files as `::ffff:10.0.1.5`.
-    /// Known once the engine has described itself.
+    /// Returns the engine's containers directory if the engine writes addresses from IPAM plugins to hosts files as
+    /// `::ffff:10.0.1.5`. Known after the first call to `describe`.
     fn mapped_hosts_dir(&self) -> Option<std::path::PathBuf> {
         None
     }

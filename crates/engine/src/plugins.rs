@@ -1,55 +1,55 @@
-//! Plugins of the engine itself: what gives it further networks, volumes and ways of logging.
+//! Engine plugins, which add network, volume and log drivers.
 
 use crate::EngineError;
 use async_trait::async_trait;
 use model::PluginPrivilege;
 use std::fmt;
 
-/// Bytes of a name or a reference of a plugin.
+/// Size limit for a plugin's name or reference.
 pub(crate) const MAX_NAME_BYTES: usize = 1024;
 
-/// Where a plugin comes from, and what it may do.
+/// A plugin's remote reference and granted privileges.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct PluginSource {
     /// A reference in a registry.
     pub remote: String,
-    /// What it is allowed; the engine refuses a plugin that asks for anything else.
+    /// The granted privileges. The engine rejects a plugin that requires different ones.
     pub privileges: Vec<PluginPrivilege>,
     /// Docker's `X-Registry-Auth` value.
     pub registry_auth: Option<String>,
 }
 
-/// A plugin as it is.
+/// An installed plugin.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PluginState {
     /// The engine's id.
     pub id: String,
     /// Its name, with a tag.
     pub name: String,
-    /// Where it came from.
+    /// The reference that it was pulled from.
     pub remote: String,
-    /// It runs.
+    /// Whether it is enabled.
     pub enabled: bool,
     /// Its settings, `KEY=value`.
     pub env: Vec<String>,
 }
 
-/// What an engine does with plugins. A plugin's name is that which the engine gives it (with a tag).
+/// The engine's plugin operations. Plugin names include the tag, as the engine reports them.
 #[async_trait]
 pub trait Plugins: Send + Sync + 'static {
-    /// A plugin by its name; `None` when it is not there.
+    /// Returns a plugin by name, or `None` if it is not installed.
     async fn plugin(&self, name: &str) -> Result<Option<PluginState>, EngineError>;
-    /// Installs a plugin under this name. It is not enabled.
+    /// Installs a plugin under this name, without enabling it.
     async fn plugin_install(&self, name: &str, source: &PluginSource) -> Result<(), EngineError>;
-    /// Puts another in place of one that is not enabled, under the same name.
+    /// Upgrades a disabled plugin, keeping its name.
     async fn plugin_upgrade(&self, name: &str, source: &PluginSource) -> Result<(), EngineError>;
-    /// Gives one that is not enabled these settings (`KEY=value`), and for all others the plugin's own defaults.
+    /// Applies these settings (`KEY=value`) to a disabled plugin, and resets all others to their defaults.
     async fn plugin_set(&self, name: &str, env: &[String]) -> Result<(), EngineError>;
-    /// Starts one that does not run.
+    /// Enables a disabled plugin.
     async fn plugin_enable(&self, name: &str) -> Result<(), EngineError>;
-    /// Stops it, whoever uses it. No error when it is not there, or does not run.
+    /// Disables a plugin even if it is in use. Succeeds if it is missing or already disabled.
     async fn plugin_disable(&self, name: &str) -> Result<(), EngineError>;
-    /// Removes it, whether it runs or not. No error when it is not there.
+    /// Force-removes a plugin. Succeeds if it does not exist.
     async fn plugin_remove(&self, name: &str) -> Result<(), EngineError>;
 }
 
@@ -64,13 +64,14 @@ impl fmt::Debug for PluginSource {
 // === impl PluginState ===
 
 impl PluginState {
-    /// True when it came from there. The engine says in full where: `a/net` has become `docker.io/a/net:latest`.
+    /// Returns whether the plugin was pulled from `remote`. Compares normalized references, because the engine reports
+    /// `a/net` as `docker.io/a/net:latest`.
     pub fn is_from(&self, remote: &str) -> bool {
         normalize_reference(&self.remote) == normalize_reference(remote)
     }
 }
 
-/// A reference with the registry and the tag that it means; beside a digest a tag says nothing (distribution/reference).
+/// Adds the default registry and tag to a reference. A digest overrides the tag (distribution/reference).
 fn normalize_reference(reference: &str) -> String {
     let (name, digest) = reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
     let is_registry = |d: &str| d.contains(['.', ':']) || d == "localhost" || d.bytes().any(|b| b.is_ascii_uppercase());
@@ -82,7 +83,7 @@ fn normalize_reference(reference: &str) -> String {
     format!("{registry}/{library}{path}{suffix}")
 }
 
-/// Refuses what is no reference to a plugin: it becomes part of a path.
+/// Validates a plugin name or reference, which becomes part of a URL path.
 pub(crate) fn check_name(name: &str) -> Result<(), EngineError> {
     let ok = |b: u8| b.is_ascii_alphanumeric() || b"._-/:@+".contains(&b);
     let has_valid_segments = name.split('/').all(|part| !part.is_empty() && part != "." && part != "..");

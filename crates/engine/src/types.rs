@@ -1,4 +1,4 @@
-//! Containers, what happens to them, and their output.
+//! Types for containers, their events and their logs.
 
 use bytes::Bytes;
 use model::{ContainerSpec, Limits, LogDriver, PortConfig, PortStatus};
@@ -10,30 +10,30 @@ use std::time::Duration;
 pub struct NewContainer {
     /// Its name.
     pub name: String,
-    /// What it runs. Its labels are the user's.
+    /// The container spec, including the user's labels.
     pub spec: ContainerSpec,
-    /// Our labels, which win over the user's.
+    /// System labels, which override the user's.
     pub labels: BTreeMap<String, String>,
-    /// Limits.
+    /// Resource limits.
     pub limits: Limits,
-    /// Bytes of swap besides the memory limit; -1 for any; `None` for the engine's default.
+    /// Swap in bytes, in addition to the memory limit. -1 means unlimited, and `None` the engine's default.
     pub swap_bytes: Option<i64>,
-    /// How readily the kernel swaps, 0 to 100; `None` for the engine's default.
+    /// The kernel's swappiness, 0 to 100; `None` for the engine's default.
     pub memory_swappiness: Option<i64>,
     /// Memory reservation in bytes, as a hint for the engine; 0 for none.
     pub memory_reservation_bytes: i64,
-    /// Where its output goes; the engine's default when `None`.
+    /// The log driver; the engine's default when `None`.
     pub log_driver: Option<LogDriver>,
     /// Ports to publish on the node.
     pub ports: Vec<PortConfig>,
-    /// The network that it is on; the engine's default without any. Of several it gets the first: to the others it is connected
-    /// before it starts.
+    /// The networks to join; the engine's default if empty. Creation attaches only the first. The caller must connect
+    /// the others before starting the container.
     pub networks: Vec<crate::NetworkEndpoint>,
-    /// Files of the node's that it sees read-only, beside the mounts of `spec`.
+    /// Host files to mount read-only, in addition to the mounts in `spec`.
     pub files: Vec<crate::FileMount>,
 }
 
-/// A container as it is.
+/// The inspected state of a container.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ContainerState {
     /// The engine's id.
@@ -42,17 +42,17 @@ pub struct ContainerState {
     pub name: String,
     /// All its labels.
     pub labels: BTreeMap<String, String>,
-    /// What it does.
+    /// Its lifecycle phase.
     pub phase: ContainerPhase,
-    /// Process id on the node; 0 when it does not run.
+    /// The process ID on the host; 0 if it is not running.
     pub pid: i64,
-    /// Exit code, once it ended.
+    /// The exit code, once it has exited.
     pub exit_code: Option<i64>,
-    /// What the engine says went wrong with it; empty when nothing did.
+    /// The engine's error message for the container, or empty.
     pub error: String,
-    /// Killed for want of memory.
+    /// Whether the OOM killer killed it.
     pub oom_killed: bool,
-    /// How long it has to stop, where that was said when it was made.
+    /// The stop grace period, if one was set at creation.
     pub stop_grace: Option<Duration>,
     /// Its exposed TCP port, if it has exactly one.
     pub exposed_port: Option<u16>,
@@ -68,7 +68,7 @@ pub struct ContainerState {
     pub non_local_volumes: Vec<String>,
 }
 
-/// A container in a list: as much as an engine tells without waiting for the container itself, which may hang.
+/// An entry of the container list. The engine provides it without waiting for the container, which may be hung.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ContainerSummary {
     /// The engine's id.
@@ -77,27 +77,28 @@ pub struct ContainerSummary {
     pub name: String,
     /// All its labels.
     pub labels: BTreeMap<String, String>,
-    /// What it does.
+    /// Its lifecycle phase.
     pub phase: ContainerPhase,
-    /// It may be in bad health: its [`ContainerState`] says whether it is.
+    /// Whether it is listed as unhealthy. Only its [`ContainerState`] can confirm that.
     pub maybe_unhealthy: bool,
     /// Published ports.
     pub ports: Vec<PortStatus>,
 }
 
-/// What a container does.
+/// The lifecycle phase of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ContainerPhase {
     /// Never started.
     #[default]
     Created,
-    /// Runs (or is paused or restarting).
+    /// Running, paused or restarting.
     Running,
-    /// Ended.
+    /// No longer running.
     Exited,
 }
 
-/// A container's health, as its health check found it. That an engine does not check it (it is paused, or has ended) says nothing.
+/// The result of a container's health check. A container that the engine has stopped checking (paused or exited) is not
+/// considered unhealthy for that reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Health {
     /// It has no health check.
@@ -105,29 +106,29 @@ pub enum Health {
     None,
     /// Not known yet.
     Starting,
-    /// Good.
+    /// The health check passes.
     Healthy,
-    /// Bad.
+    /// The health check fails.
     Unhealthy,
 }
 
-/// Something happened to a container: look at it again.
+/// A notification that a container changed and should be inspected again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerEvent {
-    /// Its id.
+    /// The container's ID.
     pub id: String,
-    /// The engine's word: `start`, `die`, `oom`, `destroy`, `health_status: healthy`, …
+    /// The engine's action: `start`, `die`, `oom`, `destroy`, `health_status: healthy`, …
     pub action: String,
 }
 
-/// Which part of a container's output is wanted.
+/// Selects which logs of a container to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogOptions {
     /// Standard output.
     pub stdout: bool,
     /// Standard error.
     pub stderr: bool,
-    /// Go on as it comes.
+    /// Keep streaming new output.
     pub follow: bool,
     /// Lines from the end; `None` for all.
     pub tail: Option<u64>,
@@ -135,13 +136,13 @@ pub struct LogOptions {
     pub since_unix_ns: u64,
 }
 
-/// A piece of output.
+/// One log record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogChunk {
-    /// From standard error rather than output.
+    /// Whether it was written to standard error.
     pub stderr: bool,
-    /// When, nanoseconds since the Unix epoch.
+    /// The timestamp, in nanoseconds since the Unix epoch.
     pub at_unix_ns: u64,
-    /// One line with its end, as the engine gave it.
+    /// One line, including its line ending, as the engine sent it.
     pub data: Bytes,
 }

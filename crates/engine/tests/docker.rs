@@ -1,5 +1,6 @@
-//! The Docker engine against a real dockerd; see `support` for how it is found. Without one these tests fail and say so. They
-//! need root for nothing but its socket, make their image offline from a static busybox, and remove what they made.
+//! Tests of `DockerEngine` against a real dockerd; see `support` for how it is located. They fail with an explanation
+//! if there is none. They need root only for its socket, build their image offline from a static busybox, and clean up
+//! after themselves.
 
 use crate::support::{IMAGE, client, engine, host, make_image, tmpfs, with_fixture};
 use bollard::query_parameters::RemoveImageOptionsBuilder;
@@ -39,7 +40,7 @@ async fn container_lifecycle() {
         assert_eq!((state.phase, state.exit_code, &state.name), (ContainerPhase::Created, None, &b.name));
 
         b.engine.start(&id).await.unwrap();
-        b.engine.start(&id).await.unwrap(); // again: no error
+        b.engine.start(&id).await.unwrap(); // idempotent
         let state = b.wait_until(&id, |s| s.phase == ContainerPhase::Running).await;
         assert!(state.pid > 0);
         assert_eq!(state.ports.len(), 1, "{:?}", state.ports);
@@ -58,7 +59,7 @@ async fn container_lifecycle() {
         b.engine.stop(&id, Duration::from_secs(10)).await.unwrap();
         let state = b.engine.inspect(&id).await.unwrap().unwrap();
         assert_eq!((state.phase, state.exit_code, state.pid), (ContainerPhase::Exited, Some(3), 0));
-        b.engine.stop(&id, Duration::from_secs(10)).await.unwrap(); // again: no error
+        b.engine.stop(&id, Duration::from_secs(10)).await.unwrap(); // idempotent
 
         b.engine.remove(&id).await.unwrap();
         assert_eq!(b.engine.inspect(&id).await.unwrap(), None);
@@ -87,7 +88,7 @@ async fn events_start_at_the_time_of_the_call() {
     with_fixture("events", |b| async move {
         let id = b.engine.create(&b.container("exit 7")).await.unwrap();
         let mut events = b.engine.events(&b.label).await.unwrap();
-        // The stream is not polled before the start: what happens meanwhile must not be lost.
+        // The stream is first polled after the start, and must not miss the events in between.
         b.engine.start(&id).await.unwrap();
         b.wait_until(&id, |s| s.phase == ContainerPhase::Exited).await;
         let mut actions = Vec::new();
@@ -123,7 +124,7 @@ async fn health_check_results_are_reported() {
         let bad = b.engine.create(&bad).await.unwrap();
         b.engine.start(&bad).await.unwrap();
         b.wait_until(&bad, |s| s.health == Health::Unhealthy).await;
-        // The agent needs this to tell why it stopped the container.
+        // The agent needs this to report why it stopped the container.
         b.engine.stop(&bad, Duration::ZERO).await.unwrap();
         assert_eq!(b.engine.inspect(&bad).await.unwrap().unwrap().phase, ContainerPhase::Exited);
     })
@@ -148,7 +149,7 @@ async fn paused_or_exited_container_is_not_unhealthy() {
 
         let mut service = NewContainer { name: format!("{}-paused", b.name), ..job };
         service.spec.args = vec!["-c".into(), "while :; do sleep 0.05; done".into()];
-        // After the pause nothing is known for as long.
+        // After the pause, the health is unknown for one interval.
         service.spec.healthcheck.as_mut().unwrap().interval = Some(Duration::from_secs(3));
         let id = b.run(&service).await;
         b.wait_until(&id, |s| s.health == Health::Healthy).await;
@@ -201,7 +202,7 @@ async fn logs_include_stream_and_timestamp() {
         let id =
             b.run(&b.container("echo one; sleep 0.2; echo two >&2; sleep 0.2; echo three; sleep 1; echo four")).await;
         let all = LogOptions { stdout: true, stderr: true, ..LogOptions::default() };
-        // Follow sees everything to the end of the container, although it begins early.
+        // Following returns all output until the container exits, even if it starts early.
         let followed: Vec<_> = b.engine.logs(&id, LogOptions { follow: true, ..all }).await.unwrap().collect().await;
         let followed: Vec<_> = followed.into_iter().map(Result::unwrap).collect();
         let mut texts: Vec<_> =
@@ -253,7 +254,7 @@ async fn errors_are_classified_and_keep_engine_message() {
         let created = b.engine.create(&command).await.unwrap();
         let Err(EngineError::Rejected(text)) = b.engine.start(&created).await else { panic!() };
         assert!(text.contains("no such file or directory"), "{text}");
-        // The engine keeps the error with the container: an agent that was restarted meanwhile finds it there.
+        // The engine stores the error with the container, where a restarted agent finds it.
         let state = b.engine.inspect(&created).await.unwrap().unwrap();
         assert!(state.phase == ContainerPhase::Created && !state.error.is_empty(), "{state:?}");
 
@@ -269,14 +270,14 @@ async fn offline_pull_quickly_uses_local_image() {
     let started_at = Instant::now();
     engine.pull(IMAGE, None).await.unwrap();
     assert!(started_at.elapsed() < Duration::from_secs(30), "{:?}", started_at.elapsed());
-    // The result is remembered for the next tasks.
+    // The result is cached for later tasks.
     let again = Instant::now();
     for _ in 0..10 {
         engine.pull(IMAGE, None).await.unwrap();
     }
     assert!(again.elapsed() < Duration::from_secs(2), "{:?}", again.elapsed());
 
-    // Nobody listens on port 1.
+    // Nothing listens on port 1.
     let Err(EngineError::NotFound(text)) = engine.pull("127.0.0.1:1/swarmlite/none", None).await else { panic!() };
     assert!(text.starts_with("No such image: 127.0.0.1:1/swarmlite/none:latest (pull failed: "), "{text}");
     let options = DockerOptions { host: host(), prefer_offline_images: true, ..DockerOptions::default() };
@@ -288,7 +289,7 @@ async fn offline_pull_quickly_uses_local_image() {
 #[tokio::test]
 async fn unresponsive_registry_falls_back_to_local_image() {
     make_image().await;
-    // A registry that accepts and says nothing, on an address that the engine takes for an insecure one.
+    // A registry that accepts connections but never responds, on an address that the engine treats as insecure.
     let unresponsive = seams::real::env().net.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let repository = format!("127.0.0.1:{}/silent", unresponsive.local_addr().unwrap().port());
     let image = format!("{repository}:1");

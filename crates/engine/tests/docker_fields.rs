@@ -1,5 +1,5 @@
-//! Every field of a container on a real dockerd: what `docker inspect` says of it, and what the container sees. What the engine
-//! is too old for must be refused.
+//! Checks every container field against a real dockerd, both in `docker inspect` and from inside the container. Fields
+//! that the engine is too old for must be rejected.
 
 use crate::support::{self, Fixture, client, tmpfs, with_fixture};
 use bollard::query_parameters::InspectContainerOptions;
@@ -12,14 +12,14 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use swarmlite_engine::{ContainerPhase, Engine, EngineError, LogOptions, NewContainer};
 
-/// What is asked for, how, and where the engine shows it (JSON pointers).
+/// A test case: its name, a function that sets the field, and the expected inspect values by JSON pointer.
 type FieldCase = (&'static str, fn(&mut NewContainer), Vec<(&'static str, Value)>);
 
 fn text(s: &str) -> String {
     s.to_owned()
 }
 
-/// A profile that allows everything but making directories.
+/// A seccomp profile that allows everything except creating directories.
 const NO_MKDIR: &str =
     r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir","mkdirat"],"action":"SCMP_ACT_ERRNO"}]}"#;
 
@@ -240,7 +240,7 @@ fn mount_cases() -> Vec<FieldCase> {
             },
             vec![
                 ("/HostConfig/Mounts/0/VolumeOptions/NoCopy", json!(true)),
-                // Newer engines add one of their own to a volume without a name.
+                // Newer engines add their own label to an anonymous volume.
                 ("/HostConfig/Mounts/0/VolumeOptions/Labels/l", json!("1")),
                 ("/HostConfig/Mounts/0/VolumeOptions/DriverConfig/Name", json!("local")),
                 ("/HostConfig/Mounts/0/VolumeOptions/DriverConfig/Options/o", json!("size=1m")),
@@ -249,7 +249,7 @@ fn mount_cases() -> Vec<FieldCase> {
         (
             "a bind mount that makes its path",
             |c| set_mount(c, MountKind::Bind, "/tmp", |m| m.bind_create_mountpoint = true),
-            // Old engines take it in another form.
+            // Old engines receive it as a legacy bind.
             vec![("/Mounts/0/Source", json!("/tmp")), ("/Mounts/0/RW", json!(true))],
         ),
         (
@@ -269,7 +269,7 @@ fn set_mount(c: &mut NewContainer, kind: MountKind, source: &str, change: impl F
     c.spec.mounts = vec![mount];
 }
 
-/// What newer engines have, with the API version that began with it.
+/// Returns the cases that need a newer engine, each with its minimum API minor version.
 fn newer_engine_cases() -> Vec<(usize, FieldCase)> {
     vec![
         (
@@ -337,7 +337,7 @@ async fn newer_fields_are_applied_or_rejected_by_version() {
     .await;
 }
 
-/// Where `docker inspect` does not show what it should.
+/// Returns the mismatches between `docker inspect` and the expected values.
 async fn differences(id: &str, name: &str, expected_values: Vec<(&'static str, Value)>) -> Vec<String> {
     let inspected = client().inspect_container(id, None::<InspectContainerOptions>).await.unwrap();
     let inspected = serde_json::to_value(inspected).unwrap();
@@ -363,7 +363,7 @@ async fn every_field_appears_in_docker_inspect() {
     .await;
 }
 
-/// What a container that runs this script prints.
+/// Runs the script in a container and returns its output.
 async fn script_output(b: &Fixture, configure: impl FnOnce(&mut NewContainer), script: &str) -> String {
     let mut new = b.container(script);
     configure(&mut new);

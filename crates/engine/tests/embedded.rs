@@ -1,4 +1,4 @@
-//! The embedded engine through the trait, with virtual time.
+//! Tests of the embedded engine through the `Engine` trait, in virtual time.
 
 use futures::StreamExt as _;
 use model::{ContainerSpec, Healthcheck, PortConfig, Protocol, PublishMode};
@@ -14,7 +14,7 @@ use swarmlite_engine::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// Counts.
+/// A deterministic RNG that returns an incrementing byte.
 struct CountingRng(AtomicU8);
 
 impl Rand for CountingRng {
@@ -156,7 +156,7 @@ async fn events_arrive_on_time_and_match_the_label() {
     assert!(timeout(Duration::from_secs(5), others.next()).await.is_err());
     let listed: Vec<_> = engine.list("owner").await.unwrap().into_iter().map(|c| c.name).collect();
     assert_eq!((listed, engine.list("owner=you").await.unwrap().len()), (vec!["a".to_owned()], 0));
-    // A stream begins with what comes after it.
+    // A new stream contains only later events.
     let mut late = engine.events("owner").await.unwrap();
     engine.remove(&id).await.unwrap();
     assert_eq!(late.next().await.unwrap().action, "destroy");
@@ -258,7 +258,7 @@ async fn containers_attach_only_to_existing_networks() {
 
     run(&engine, &container("host", "web")).await;
     let id = run(&engine, &new).await;
-    // The second place was to be given before the start, and may be given twice.
+    // Additional networks are normally connected before the start. Connecting is idempotent.
     for _ in 0..2 {
         engine.network_connect(&id, &back).await.unwrap();
     }

@@ -1,5 +1,5 @@
-//! Commands in containers: what the embedded engine pretends, and what a real one does (see `support` for how it is found);
-//! without one its test fails and says so.
+//! Exec tests for the embedded engine and a real one. See `support` for how the real engine is located; its test fails
+//! with an explanation if there is none.
 
 use crate::support;
 use bollard::Docker;
@@ -39,23 +39,23 @@ fn command(args: &[&str]) -> NewExec {
     }
 }
 
-/// Runs a command with this input; its output as it came, and its exit code.
+/// Runs a command with this input, and returns its raw output and exit code.
 async fn run(engine: &dyn Engine, container: &str, exec: &NewExec, input: &[u8]) -> (Vec<u8>, Option<i64>) {
     let id = engine.exec_create(container, exec).await.expect("the container runs");
     assert_eq!(engine.exec_inspect(&id).await.unwrap().unwrap().container, container);
     let start = ExecStart { tty: exec.tty, ..ExecStart::default() };
     let ExecIo { input: mut to, output } = engine.exec_start(&id, start).await.unwrap().expect("attached");
-    // Both at once: neither side has room for everything.
+    // Write and read concurrently, because neither side buffers everything.
     let send = async {
         to.write_all(input).await.unwrap();
-        // The end of a terminal's input ends the terminal.
+        // Closing a terminal's input would close the terminal.
         if !exec.tty {
             to.shutdown().await.unwrap();
         }
     };
     let (chunks, ()) = tokio::join!(output.collect::<Vec<_>>(), send);
     let output: Vec<u8> = chunks.into_iter().flat_map(|p| p.unwrap()).collect();
-    // A real engine may learn of the end a moment after the last byte.
+    // A real engine may record the exit shortly after the last byte.
     loop {
         let state = engine.exec_inspect(&id).await.unwrap().unwrap();
         if !state.running {
@@ -65,7 +65,7 @@ async fn run(engine: &dyn Engine, container: &str, exec: &NewExec, input: &[u8])
     }
 }
 
-/// The content of frames from one stream.
+/// Returns the concatenated payload of one stream's frames.
 fn demux(stream: u8, mut bytes: &[u8]) -> Vec<u8> {
     let mut content = Vec::new();
     while let [from, 0, 0, 0, a, b, c, d, rest @ ..] = bytes {
@@ -140,7 +140,7 @@ async fn exec_starts_once_and_resizes_while_running() {
     assert_eq!(engine.exec_inspect(&detached).await.unwrap().unwrap().exit_code, Some(0));
 }
 
-// === the real one ===
+// === Docker ===
 
 /// Imports an image that holds a static busybox and nothing else.
 async fn make_image(host: &str) {
@@ -184,7 +184,7 @@ async fn commands_run_in_real_containers() {
     let log_driver = Some(LogDriver { name: "json-file".into(), options: options.into() });
     let new = NewContainer { name: name.clone(), spec, log_driver, ..NewContainer::default() };
     let id = engine.create(&new).await.unwrap();
-    // Removed whatever becomes of the test.
+    // Remove the container even if the scenario times out.
     let outcome = timeout(Duration::from_secs(60), run_scenario(&engine, &id, &name)).await;
     engine.remove(&id).await.unwrap();
     outcome.expect("in time");
@@ -204,7 +204,7 @@ async fn run_scenario(engine: &DockerEngine, id: &str, name: &str) {
     let (output, code) = run(engine, id, &exec, b"").await;
     assert_eq!((demux(1, &output), demux(2, &output)), (b"out\ny in /bin\n".to_vec(), b"err\n".to_vec()));
     assert_eq!(code, Some(7));
-    // Bytes of a terminal that look like the head of a frame are the terminal's all the same.
+    // Terminal output that looks like a frame header must pass through unchanged.
     let exec = NewExec {
         tty: true,
         ..command(&["sh", "-c", "stty -opost; printf '\\001\\000\\000\\000\\000\\000\\000\\005'"])

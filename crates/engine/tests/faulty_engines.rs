@@ -1,6 +1,6 @@
-//! Engines that hang, are slow, or were replaced by another: what is made of what they say, and of their silence.
+//! Tests against mock engines that hang, respond slowly, or are replaced by another version.
 
-#![allow(clippy::disallowed_methods)] // a server of the test's own
+#![allow(clippy::disallowed_methods)] // the test runs its own server
 
 use crate::mock_engine::{self, MockResponse, mock_engine};
 use futures::StreamExt as _;
@@ -45,7 +45,7 @@ async fn hung_container_does_not_block_others() {
 #[tokio::test(start_paused = true)]
 async fn slow_calls_wait_while_connection_is_open() {
     let engine = mock_engine(|request| match request {
-        // There is an older copy, which must not be taken for the newest.
+        // An older local copy exists, and must not be mistaken for the newest.
         "GET /v1.51/images/web:1/json" => MockResponse::Json(200, "{}"),
         a if a.starts_with("POST /v1.51/images/create") => {
             let line = |text: &str| format!("{{\"status\":\"{text}\"}}\n").into_bytes();
@@ -124,7 +124,8 @@ async fn volume_driver_conflict_is_not_busy() {
     );
 }
 
-/// An engine of 20.10 that becomes one of 29 behind a socket that somebody else holds.
+/// Returns a mock engine that can be upgraded from 20.10 to 29 while its socket stays open, as with systemd socket
+/// activation.
 fn upgraded() -> (mock_engine::MockEngine, Arc<AtomicBool>) {
     let upgraded = Arc::new(AtomicBool::new(false));
     let is_new = Arc::clone(&upgraded);
@@ -171,11 +172,11 @@ async fn rejected_api_version_triggers_renegotiation() {
     let (engine, upgraded) = upgraded();
     engine.engine.describe().await.unwrap();
     upgraded.store(true, Ordering::Relaxed);
-    // Nobody followed its events. The call is made again, as after every loss of the engine.
+    // No event stream noticed the upgrade. The call fails as unavailable, so the caller retries it.
     let lost = engine.engine.list("x").await.unwrap_err();
     assert!(lost.is_unavailable() && lost.to_string().contains("1.41 is too old"), "{lost}");
     assert_eq!(engine.engine.list("x").await, Ok(vec![]));
-    // The same of calls that do not go through bollard.
+    // The same applies to raw requests.
     upgraded.store(false, Ordering::Relaxed);
     assert!(engine.engine.log_details("aa").await.unwrap_err().is_unavailable());
     assert!(matches!(engine.engine.log_details("aa").await, Err(EngineError::NotFound(_))));
@@ -186,13 +187,13 @@ async fn rejected_api_version_triggers_renegotiation() {
 async fn engine_restart_is_not_a_voluntary_exit() {
     let engine = mock_engine(|request| match request {
         "GET /v1.51/info" => MockResponse::Json(200, r#"{"SystemTime":"2026-01-02T03:04:05Z"}"#),
-        // Without an end in time the answer would have none.
+        // Without `until`, the response would never end.
         a if a.starts_with("GET /v1.51/events?") && !a.contains("until=1767323045") => MockResponse::Never,
         a if a.contains("finished") => MockResponse::Json(200, "{\"Type\":\"container\",\"Action\":\"die\"}\n"),
-        // It was killed itself, and stopped what it found running.
+        // The engine crashed, and on restart stopped the containers that were still running.
         a if a.contains("found") => MockResponse::Json(200, "{\"Action\":\"die\"}\n{\"Action\":\"stop\"}\n"),
         a if a.starts_with("GET /v1.51/events?") => MockResponse::Json(200, ""),
-        // What it does not remember it may have forgotten: one that runs was there before.
+        // The event may have been evicted: a running container started before this one exited.
         "GET /v1.51/containers/json" => MockResponse::Json(200, r#"[{"Id":"runs"}]"#),
         "GET /v1.51/containers/runs/json" => {
             MockResponse::Json(200, r#"{"State":{"StartedAt":"2026-01-02T02:00:00Z"}}"#)
@@ -244,7 +245,7 @@ async fn filtered_logs_get_a_longer_timeout() {
     let all = LogOptions { stdout: true, stderr: true, ..LogOptions::default() };
     assert_eq!(read(LogOptions { since_unix_ns: 1_000_000_000, ..all }).await, [Ok(7)]);
     assert_eq!(read(LogOptions { stderr: false, ..all }).await, [Ok(7)]);
-    // Nothing is looked for, so there is nothing to be silent about.
+    // An unfiltered request gets the short idle timeout.
     let read = read(all).await;
     assert!(matches!(read[..], [Err(EngineError::Timeout { .. })]), "{read:?}");
 }
@@ -260,7 +261,7 @@ async fn member_aliases_include_short_id_and_hostname() {
             r#"{"Name":"/db","NetworkSettings":{"Networks":{"front":{"EndpointID":"e1","Aliases":["sql"],
                 "DNSNames":["db","sql","aa","host"]}}}}"#,
         ),
-        // One of before Docker 26.
+        // The format before Docker 26.
         "GET /v1.51/containers/bb/json" => MockResponse::Json(
             200,
             r#"{"Name":"/old","NetworkSettings":{"Networks":{"front":{"EndpointID":"e2","Aliases":["sql","bb"]}}}}"#,

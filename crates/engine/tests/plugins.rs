@@ -1,7 +1,6 @@
-//! What an engine is told when a plugin is to be installed, and what it says meanwhile. (With a real engine: the agent's
-//! `docker_plugins`.)
+//! Tests of plugin requests and responses against a mock engine. The agent's `docker_plugins` tests use a real one.
 
-#![allow(clippy::disallowed_methods)] // a server of the test's own
+#![allow(clippy::disallowed_methods)] // the test runs its own server
 
 use model::PluginPrivilege;
 use std::sync::Arc;
@@ -10,10 +9,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 
-/// The requests that came, head and body, as they came.
+/// The received requests (head and body), in order.
 type Requests = Arc<Mutex<Vec<String>>>;
 
-/// An engine that says this of every pull.
+/// Starts a mock engine that responds to every pull with `progress`.
 async fn engine(progress: &'static [&'static str]) -> (DockerEngine, Requests) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let host = format!("tcp://{}", listener.local_addr().expect("an address"));
@@ -53,7 +52,7 @@ async fn serve(mut stream: TcpStream, requests: Requests, progress: &[&str]) {
         path if path.ends_with("/enable?timeout=30") => full_response("200 OK", ""),
         _ => full_response("404 Not Found", r#"{"message": "plugin not found"}"#),
     };
-    // A client that is gone has its answer in the assertions.
+    // Ignore write errors: the assertions catch a client that disconnected.
     stream.write_all(response.as_bytes()).await.ok();
 }
 
@@ -109,13 +108,13 @@ async fn error_in_progress_stream_fails_the_pull() {
         failed(&["{\"status\":\"Pulling\"}\r\n", "{\"errorDetail\":{\"message\":\"boom\"},\"error\":\"boom\"}\r\n"])
             .await;
     assert_eq!(error, EngineError::Failed("boom".into()));
-    // Without an end of the line, too; and what the plugin asks for does not change by asking again.
+    // An error without a final newline is detected too. A privilege mismatch is permanent.
     let error = failed(&["{\"error\":\"incorrect privileges\"}"]).await;
     assert!(
         matches!(&error, EngineError::Rejected(message) if message.starts_with("incorrect privileges: ")),
         "{error}"
     );
-    // The name was free when it began.
+    // The name was taken during the pull.
     let error = failed(&["{\"error\":\"plugin net:latest already exists\"}"]).await;
     assert_eq!(error, EngineError::Conflict("plugin net:latest already exists".into()));
 }

@@ -1,6 +1,6 @@
-//! What an engine is told when an image is to be pulled. (With a real engine: `docker.rs`.)
+//! Tests of image pull requests against a mock engine. `docker.rs` uses a real one.
 
-#![allow(clippy::disallowed_methods)] // a server of the test's own
+#![allow(clippy::disallowed_methods)] // the test runs its own server
 
 use std::sync::Arc;
 use swarmlite_engine::{DockerEngine, DockerOptions, Engine as _};
@@ -8,10 +8,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 
-/// The heads of the requests that came, as they came.
+/// The received request heads, in order.
 type Heads = Arc<Mutex<Vec<String>>>;
 
-/// An engine that has no image and pulls all that it is asked for.
+/// Starts a mock engine that has no images and accepts every pull.
 async fn engine() -> (DockerEngine, Heads) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let host = format!("tcp://{}", listener.local_addr().expect("an address"));
@@ -43,7 +43,7 @@ async fn serve(mut stream: TcpStream, heads: Heads) {
     let response = format!(
         "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
     );
-    // A client that is gone has its answer in the assertions.
+    // Ignore write errors: the assertions catch a client that disconnected.
     stream.write_all(response.as_bytes()).await.ok();
 }
 

@@ -1,6 +1,6 @@
 //! Pulls from registries that hang or reject a login, and of images for another platform.
 
-#![allow(clippy::disallowed_methods)] // a server and a file of the test's own
+#![allow(clippy::disallowed_methods)] // the test uses its own server and file
 
 use crate::mock_engine::{MockResponse, mock_engine};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Our container in Docker's terms, as Docker Swarm's executor maps it (moby daemon/cluster/executor/container).
+//! Converts a [`NewContainer`] to Docker's create request, as Docker Swarm's executor does (moby
+//! daemon/cluster/executor/container).
 
 mod access;
 mod mounts;
@@ -15,7 +16,7 @@ use model::{Healthcheck, Mount, MountKind, PortConfig, Protocol};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The body of the create call. What this engine's API version would silently drop is refused.
+/// Builds the body of the create request. Rejects options that this API version would silently ignore.
 pub(super) fn create_body(
     container: &NewContainer,
     version: ClientVersion,
@@ -56,7 +57,7 @@ fn host_config(container: &NewContainer, version: ClientVersion) -> Result<HostC
     let spec = &container.spec;
     let (binds, mounts) = mounts::mounts(container, version)?;
     let dns = spec.dns.clone().unwrap_or_default();
-    // Options alone are for the engine's own driver.
+    // Options without a driver name apply to the engine's default driver.
     let log = container.log_driver.as_ref().filter(|l| !l.name.is_empty() || !l.options.is_empty());
     let ulimits: Vec<ResourcesUlimits> = spec
         .ulimits
@@ -90,20 +91,19 @@ fn host_config(container: &NewContainer, version: ClientVersion) -> Result<HostC
             typ: non_empty(&l.name),
             config: non_empty_map(&l.options).map(|m| m.into_iter().collect()),
         }),
-        // Whether it runs again is for the cluster to say, never for the engine.
+        // Restarts are decided by the orchestrator, never by the engine.
         restart_policy: Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None }),
         ..HostConfig::default()
     })
 }
 
-/// The addresses on its first network. Older engines take no more than one here.
+/// Returns the endpoint settings for the first network only, because older engines accept just one at creation.
 fn networking_config(container: &NewContainer) -> Option<NetworkingConfig> {
     let endpoint = container.networks.first().filter(|endpoint| !endpoint.addresses.is_empty())?;
     Some(NetworkingConfig { endpoints_config: Some([(endpoint.network.clone(), endpoint_settings(endpoint))].into()) })
 }
 
-/// Docker's sum of memory and swap, of which swap alone was asked for. Without a limit of memory there is nothing to add to, and
-/// Docker Swarm leaves it out.
+/// Returns Docker's `MemorySwap`, the sum of memory and swap. Like Docker Swarm, omits it if there is no memory limit.
 fn memory_swap(container: &NewContainer) -> Option<i64> {
     let memory = positive(container.limits.memory_bytes)?;
     match container.swap_bytes? {
@@ -116,7 +116,7 @@ fn reject_unsupported_options(container: &NewContainer, version: ClientVersion) 
     let spec = &container.spec;
     let any = |is: fn(&Mount) -> bool| spec.mounts.iter().any(is);
     let start_interval = spec.healthcheck.as_ref().is_some_and(|h| h.start_interval.is_some());
-    // The first API version of each (moby daemon/server/router/container/container_routes.go).
+    // The minimum API version of each option (moby daemon/server/router/container/container_routes.go).
     for (is_used, option, minor) in [
         (start_interval, "a health check's start interval", 44),
         (any(|m| m.bind_read_only_non_recursive), "a bind mount that is read-only by itself only", 44),
@@ -135,7 +135,7 @@ fn reject_unsupported_options(container: &NewContainer, version: ClientVersion) 
     Ok(())
 }
 
-/// `IP name [name…]` lines as Docker's `name:IP`.
+/// Converts `IP name [name…]` lines to Docker's `name:IP` format.
 fn extra_hosts(lines: &[String]) -> Vec<String> {
     let split = |line: &String| {
         let mut fields = line.split_whitespace().map(str::to_owned);

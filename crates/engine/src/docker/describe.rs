@@ -1,11 +1,12 @@
-//! What Docker says of itself and its machine, in our terms.
+//! Converts Docker's system info to a node description.
 
 use bollard::models::{GenericResourcesInner, SystemInfo};
 use model::{EngineDescription, GenericResource, NodeDescription, Platform, Resources};
 use std::collections::BTreeSet;
 
-/// `managed`: the plugins that the engine runs itself, as (type, name), which it does not tell with the others. `besides`: what
-/// the machine has by our own settings, which count for a kind that both know.
+/// Builds the node description. `managed` lists the engine's managed plugins as (type, name), which the system info
+/// omits. `configured` lists the generic resources from the daemon's configuration; they override the engine's
+/// resources of the same kind.
 pub(super) fn node_description(
     info: SystemInfo,
     managed: Vec<(String, String)>,
@@ -14,7 +15,7 @@ pub(super) fn node_description(
     let generic = info.generic_resources.unwrap_or_default().into_iter().filter_map(generic);
     let generic = generic.filter(|g| configured.iter().all(|b| b.kind() != g.kind())).chain(configured.iter().cloned());
     let plugins = info.plugins.unwrap_or_default();
-    // By kind and name, as Docker's nodes list them.
+    // Sorted by kind and name, as Docker lists them for a node.
     let kinds = [
         ("Authorization", plugins.authorization),
         ("Log", plugins.log),
@@ -25,7 +26,7 @@ pub(super) fn node_description(
         names.unwrap_or_default().into_iter().map(|name| (kind.to_owned(), name)).collect::<Vec<_>>()
     };
     let mut plugins: BTreeSet<(String, String)> = kinds.into_iter().flat_map(pairs).chain(managed).collect();
-    // Such an engine names it all the same.
+    // A rootless engine lists the overlay driver although it cannot use it.
     if info.security_options.unwrap_or_default().iter().any(|option| option == "name=rootless") {
         plugins.remove(&("Network".to_owned(), "overlay".to_owned()));
     }
@@ -52,7 +53,7 @@ pub(super) fn node_description(
     }
 }
 
-/// Who the root of containers is on their machine.
+/// The host user and group that root in a container maps to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct ContainerRoot {
     pub(super) uid: u32,
@@ -62,8 +63,8 @@ pub(super) struct ContainerRoot {
 // === impl ContainerRoot ===
 
 impl ContainerRoot {
-    /// The machine's own root, unless dockerd runs with `userns-remap`: then its directory is called after another user
-    /// (moby daemon/daemon_unix.go, `setupDaemonRoot`).
+    /// Returns the host's root, unless dockerd runs with `userns-remap`. In that case its data directory is named
+    /// `UID.GID` (moby daemon/daemon_unix.go, `setupDaemonRoot`).
     pub(super) fn from_info(info: &SystemInfo) -> ContainerRoot {
         let is_remapped = info.security_options.iter().flatten().any(|option| option == "name=userns");
         let dir = info.docker_root_dir.as_deref().filter(|_| is_remapped).unwrap_or_default();
@@ -73,7 +74,7 @@ impl ContainerRoot {
     }
 }
 
-/// dockerd's `node-generic-resources`; one without a kind or a value is none.
+/// Converts one of dockerd's `node-generic-resources`. Returns `None` if the kind or value is missing.
 fn generic(resource: GenericResourcesInner) -> Option<GenericResource> {
     if let Some(named) = resource.named_resource_spec {
         return Some(GenericResource::Named { kind: named.kind?, value: named.value? });

@@ -1,4 +1,4 @@
-//! Commands in containers, through the engine's own exec.
+//! Runs commands in containers through Docker's exec API.
 
 use super::raw::{RawResponse, response_error};
 use super::{DockerEngine, READ_TIMEOUT, WRITE_TIMEOUT};
@@ -15,9 +15,9 @@ use seams::BoxStream as Tunnel;
 use std::io;
 use tokio::io::{AsyncReadExt as _, ReadHalf};
 
-/// Bytes of an answer that says what went wrong.
+/// Size limit for an error response.
 const MAX_ERROR_BYTES: usize = 64 << 10;
-/// Since this version a terminal has a size from its start.
+/// The first API version that accepts an initial terminal size.
 const CONSOLE_SIZE_MIN_VERSION: ClientVersion = ClientVersion { major_version: 1, minor_version: 42 };
 
 #[async_trait]
@@ -100,13 +100,13 @@ fn invalid_response() -> EngineError {
     EngineError::Failed("cannot understand what the Docker Engine answered when asked about a command".into())
 }
 
-/// An id that goes into a path as it is: ids of containers and commands are hexadecimal.
+/// Checks that an ID is safe to use as a URL path segment. Container and exec IDs are hexadecimal.
 pub(super) fn path_segment(id: &str) -> Result<&str, EngineError> {
     let is_valid = !id.is_empty() && id.bytes().all(|b| b.is_ascii_alphanumeric());
     if is_valid { Ok(id) } else { Err(EngineError::NotFound("no such id: it is not one of the engine's".into())) }
 }
 
-/// What comes through the tunnel, beginning with what came with the answer.
+/// Streams the output of an upgraded connection, starting with the bytes that were read with the response.
 fn output_stream(output: ReadHalf<Tunnel>, first: Bytes) -> BoxStream<'static, io::Result<Bytes>> {
     let first = stream::iter((!first.is_empty()).then_some(Ok(first)));
     let rest = stream::unfold(Some(output), |output| async move {

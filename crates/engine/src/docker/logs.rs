@@ -1,4 +1,4 @@
-//! A container's output.
+//! Reads and decodes a container's logs.
 
 use super::exec::path_segment;
 use super::raw::{BodyStream, RawResponse, response_error};
@@ -11,23 +11,25 @@ use http::Request;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Bytes of one piece of output with its details.
+/// Size limit for one log record, including its details.
 const MAX_RECORD_BYTES: usize = 1 << 20;
-/// Bytes after which an engine cuts a line, by the driver of its output: all but one have 16 KiB (moby daemon/logger/copier.go), and
-/// `awslogs` as much as its service takes.
+/// Sizes at which the engine splits a long line: 16 KiB for all log drivers (moby daemon/logger/copier.go) except
+/// `awslogs`, which uses the limit of its service.
 const LINE_SPLIT_BYTES: [usize; 2] = [16 << 10, 262_144 - 26];
-/// Longest time in front of a piece, with the space after it.
+/// Maximum length of a record's timestamp prefix, including the trailing space.
 const MAX_TIMESTAMP_BYTES: usize = 36;
-/// How an engine begins when it tells that it cannot read the output (moby api/server/httputils/write_log_stream.go).
+/// Prefix of the message that the engine sends when it cannot read the logs (moby
+/// api/server/httputils/write_log_stream.go).
 const LOG_ERROR_PREFIX: &[u8] = b"Error grabbing logs: ";
 
-/// Without `follow` the engine only reads files: silence for so long means that it hangs.
+/// Without `follow` the engine only reads files, so it is considered hung after this long without data.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same of an engine that looks for something: it passes over what was written before without a word, which takes
-/// minutes when that is some gigabytes. Who does not want to wait hangs up.
+/// The idle timeout when the engine filters the logs. It sends nothing while it skips records, which takes minutes for
+/// gigabytes of logs. A client that does not want to wait can disconnect.
 const FILTERED_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The output of a container; `tty` when it has a terminal. The request goes out when the stream is first polled.
+/// Streams a container's logs. `tty` is whether the container has a terminal. The request is sent when the stream is
+/// first polled.
 pub(super) fn stream(
     endpoint: Endpoint,
     version: ClientVersion,
@@ -36,7 +38,7 @@ pub(super) fn stream(
     options: LogOptions,
 ) -> BoxStream<'static, Result<LogChunk, EngineError>> {
     let tail = options.tail.map_or_else(|| "all".to_owned(), |n| n.to_string());
-    // The engine takes whole seconds here; the rest is cut off below.
+    // The engine accepts only whole seconds; the filter below handles the fraction.
     let since = options.since_unix_ns / 1_000_000_000;
     let LogOptions { stdout, stderr, follow, .. } = options;
     let path = format!(
@@ -53,7 +55,7 @@ pub(super) fn stream(
             let timed_out = EngineError::Timeout { call: "send more output", after: idle_timeout };
             tokio::time::timeout(idle_timeout, output.next()).await.unwrap_or(Some(Err(timed_out)))
         };
-        // Nothing comes after an error.
+        // An error ends the stream.
         next.map(|next| if next.is_ok() { (next, Some(output)) } else { (next, None) })
     })
     .filter(move |c| {
@@ -62,11 +64,11 @@ pub(super) fn stream(
     .boxed()
 }
 
-/// A container's output on its way.
+/// An in-flight logs request.
 struct LogReader {
     endpoint: Endpoint,
     path: String,
-    /// Once it was asked for.
+    /// The response body, once the request has been sent.
     body: Option<BodyStream>,
     decoder: LogDecoder,
 }
@@ -95,9 +97,9 @@ impl LogReader {
     }
 }
 
-/// Cuts what an engine sends of a container's output into the pieces in which it was kept.
+/// Splits the engine's log stream into the records that the engine stored.
 struct LogDecoder {
-    /// The container has a terminal: there are no frames then, and nothing but the time in front of a piece tells where it begins.
+    /// With a terminal the stream has no frames, so only the timestamp prefix marks the start of a record.
     tty: bool,
     buffer: BytesMut,
 }
@@ -105,12 +107,12 @@ struct LogDecoder {
 // === impl LogDecoder ===
 
 impl LogDecoder {
-    /// The next piece; `None` when more has to come first, or when that was the `last`.
+    /// Returns the next record, or `None` if more data is needed. `at_eof` means that no more data will arrive.
     fn next(&mut self, at_eof: bool) -> Option<Result<LogChunk, EngineError>> {
         if self.tty { self.line(at_eof) } else { self.frame() }
     }
 
-    /// Frames of an 8-byte head (which stream, and the length) and the piece (moby api/pkg/stdcopy).
+    /// Decodes a frame: an 8-byte header (stream and length), then the record (moby api/pkg/stdcopy).
     fn frame(&mut self) -> Option<Result<LogChunk, EngineError>> {
         let [kind, _, _, _, a, b, c, d] = *self.buffer.first_chunk::<8>()?;
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
@@ -124,7 +126,7 @@ impl LogDecoder {
         }
         self.buffer.advance(8);
         let record = self.buffer.split_to(length).freeze();
-        // The engine's own word, and none of the container's.
+        // Stream 3 carries an error from the engine, not container output.
         Some(if kind == 3 { Err(log_error(&record)) } else { Ok(chunk(kind == 2, &record)) })
     }
 
@@ -134,7 +136,7 @@ impl LogDecoder {
         Some(if record.starts_with(LOG_ERROR_PREFIX) { Err(log_error(&record)) } else { Ok(chunk(false, &record)) })
     }
 
-    /// Bytes of the piece at the beginning: a line, or as much of a long one as the engine keeps in one piece.
+    /// Returns the length of the first record: a line, or one part of a long line that the engine split.
     fn record_len(&self, at_eof: bool) -> Option<usize> {
         let end = self.buffer.iter().position(|b| *b == b'\n').map(|at| at + 1);
         let known = end.unwrap_or(self.buffer.len());
@@ -142,7 +144,7 @@ impl LogDecoder {
         let cuts = LINE_SPLIT_BYTES.iter().map(|bytes| head + bytes).filter(|cut| *cut < known);
         let cut = cuts.filter(|cut| timestamp(&self.buffer[*cut..]).is_some()).min();
         let over = (at_eof || known > MAX_RECORD_BYTES).then_some(known).filter(|n| *n > 0);
-        // What follows may begin in the middle of a time.
+        // The buffer may end in the middle of a timestamp.
         let whole = end.or(over);
         cut.or(whole)
     }
@@ -157,7 +159,7 @@ fn chunk(stderr: bool, record: &Bytes) -> LogChunk {
     LogChunk { stderr, at_unix_ns, data: record.slice(head..) }
 }
 
-/// Reads `2026-01-02T03:04:05.678901234Z rest`: the time, and how many bytes it takes.
+/// Parses the prefix of `2026-01-02T03:04:05.678901234Z rest` and returns the time and the prefix length.
 fn timestamp(record: &[u8]) -> Option<(u64, usize)> {
     let space = record.iter().take(MAX_TIMESTAMP_BYTES).position(|b| *b == b' ')?;
     let time: jiff::Timestamp = std::str::from_utf8(&record[..space]).ok()?.parse().ok()?;
@@ -165,7 +167,8 @@ fn timestamp(record: &[u8]) -> Option<(u64, usize)> {
 }
 
 impl DockerEngine {
-    /// The details in front of the newest line: `KEY=VALUE,…` with URL escapes, then a space. bollard does not ask for them.
+    /// Reads the details that precede the newest log line: URL-encoded `KEY=VALUE,…`, then a space. bollard cannot
+    /// request them.
     pub(super) async fn read_log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError> {
         let version = self.client().await?.client_version();
         let path = format!("/v{version}/containers/{}/logs?stdout=1&stderr=1&tail=1&details=1", path_segment(id)?);
@@ -178,11 +181,11 @@ impl DockerEngine {
     }
 }
 
-/// Takes the details out of a line, which may be in a frame.
+/// Parses the details of a log line, which may be framed.
 fn details(line: &[u8]) -> BTreeMap<String, String> {
     let line = match line {
         [1 | 2, 0, 0, 0, _, _, _, _, content @ ..] => content,
-        // The engine's own word.
+        // An error from the engine.
         [3, 0, 0, 0, ..] => &[],
         raw => raw,
     };
@@ -220,7 +223,7 @@ mod tests {
 
     const TIME: &str = "1970-01-01T00:00:01.000000000Z ";
 
-    /// What is read of this output, whatever the pieces in which it comes: text, or the error.
+    /// Decodes `sent` with several chunk sizes, checks that the results agree, and returns each record's text or error.
     fn read(tty: bool, sent: &[u8]) -> Vec<Result<(bool, String), String>> {
         let sizes = if sent.len() < 1000 { [1, 7, 1000] } else { [5000, 16 << 10, sent.len()] };
         let all = sizes.map(|size| {

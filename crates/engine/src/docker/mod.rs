@@ -1,4 +1,4 @@
-//! A Docker Engine, through bollard.
+//! The [`Engine`] implementation for Docker, based on bollard.
 
 mod create;
 mod describe;
@@ -32,41 +32,43 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Oldest API version that has all we need (Docker 20.10).
+/// The oldest supported API version (Docker 20.10).
 const MIN_API_VERSION: ClientVersion = ClientVersion { major_version: 1, minor_version: 41 };
-/// Running containers that are asked how long they have been there.
+/// Maximum number of running containers whose start time `is_outlived` inspects.
 const MAX_INSPECTED_CONTAINERS: usize = 8;
-/// For calls that only read.
+/// Timeout for read-only calls.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
-/// For calls that change something.
+/// Timeout for calls that change state.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// For creating and starting containers. Creating copies an image's files into volumes, starting waits for mounts: the engine says
-/// nothing meanwhile, and as long as it holds the connection open it works. Newer ones give up what their caller gave up.
+/// Timeout for creating and starting containers. The engine sends nothing while it copies image files into volumes or
+/// waits for mounts, but an open connection means that it is still working. Newer engines abort the operation if the
+/// caller disconnects.
 const CREATE_START_TIMEOUT: Duration = Duration::from_secs(3600);
-/// What the engine gets beyond the grace period to kill a container and answer.
+/// Time beyond the grace period for the engine to kill a container and respond.
 const STOP_MARGIN: Duration = Duration::from_secs(20);
-/// bollard's own timeout is switched off with this: each call has one of ours.
+/// Effectively disables bollard's timeout, because each call has its own.
 const NO_TIMEOUT_SECS: u64 = 24 * 3600;
 
-/// How to reach a Docker Engine, and how to treat it.
+/// Configuration of a [`DockerEngine`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerOptions {
     /// `unix:///path`, an absolute path, or `tcp://host:port` (without TLS).
     pub host: String,
-    /// Docker's `DOCKER_SERVICE_PREFER_OFFLINE_IMAGE`: an image that is there is not asked for again.
+    /// Docker's `DOCKER_SERVICE_PREFER_OFFLINE_IMAGE`: do not pull an image that is already present.
     pub prefer_offline_images: bool,
-    /// Where files for containers that must never be on a disk are kept (secrets and configs): a tmpfs is mounted in it for
-    /// each node.
+    /// Directory for files that must never reach a disk (secrets and configs). Each node mounts a tmpfs below it.
     pub run_dir: PathBuf,
-    /// What its machine has beyond CPU and memory, besides what the engine itself says of that.
+    /// Generic resources of the host, in addition to those that the engine reports.
     pub generic: Vec<GenericResource>,
     /// Docker's `config.json` with the node's own registry logins, for pulls that a registry rejects.
     pub docker_config: Option<PathBuf>,
 }
 
-/// A Docker Engine. Connects at the first call. What was learned of it (the API version) is forgotten when it is lost, and when a
-/// stream of its events ends: another version may have taken its place, with no connection refused meanwhile when systemd holds
-/// the socket. `describe` asks whether it is reachable. Clones are one engine.
+/// A client for a Docker Engine. It connects on the first call, and clones share their state.
+///
+/// The negotiated API version is discarded when the connection fails or an event stream ends. The engine may have been
+/// replaced by another version, and if systemd holds the socket no connection is refused in between. Use `describe` to
+/// check reachability.
 #[derive(Debug, Clone)]
 pub struct DockerEngine {
     endpoint: Endpoint,
@@ -75,7 +77,7 @@ pub struct DockerEngine {
     generic: Vec<GenericResource>,
     docker_config: Option<PathBuf>,
     client: Arc<Mutex<Option<Docker>>>,
-    /// By its last description.
+    /// Cached from the most recent system info.
     root: Arc<Mutex<Option<ContainerRoot>>>,
     /// See [`crate::Networks::mapped_hosts_dir`].
     mapped_hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
@@ -88,7 +90,7 @@ enum Endpoint {
     Tcp(String),
 }
 
-/// A Docker host that cannot be used.
+/// The error for a malformed Docker host address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a Docker host: give unix:///path/to/docker.sock, an absolute path, or tcp://host:port")]
 pub struct InvalidDockerHost(pub String);
@@ -136,7 +138,7 @@ impl std::fmt::Display for Endpoint {
 // === impl DockerEngine ===
 
 impl DockerEngine {
-    /// An engine at this host. Does not connect yet.
+    /// Creates a client without connecting to the engine.
     pub fn new(options: &DockerOptions) -> Result<DockerEngine, InvalidDockerHost> {
         Ok(DockerEngine {
             endpoint: options.host.parse()?,
@@ -151,7 +153,7 @@ impl DockerEngine {
         })
     }
 
-    /// Where the engine is, as a URL.
+    /// Returns the engine's address as a URL.
     pub fn endpoint(&self) -> String {
         self.endpoint.to_string()
     }
@@ -173,13 +175,13 @@ impl DockerEngine {
                 self.endpoint
             )));
         }
-        // bollard leaves the version out of its paths, which means the newest that the engine has.
+        // bollard omits the version from its paths, which would select the engine's newest API.
         let client = client.with_request_modifier(move |request| versioned(request, version));
         *self.client.lock() = Some(client.clone());
         Ok(client)
     }
 
-    /// Who the root of its containers is on this machine.
+    /// Returns the host user and group that root in a container maps to.
     async fn root(&self) -> Result<ContainerRoot, EngineError> {
         if let Some(cached) = *self.root.lock() {
             return Ok(cached);
@@ -202,7 +204,7 @@ impl DockerEngine {
             if driver == "local" {
                 match self.call_with_timeout("inspect a volume", READ_TIMEOUT, client.inspect_volume(&name)).await {
                     Ok(volume) => options.extend(volume.options),
-                    // The container has just been removed, and the volume after it.
+                    // The container and then the volume have just been removed.
                     Err(EngineError::NotFound(_)) => {}
                     Err(error) => return Err(error),
                 }
@@ -214,7 +216,8 @@ impl DockerEngine {
         Ok(non_local)
     }
 
-    /// Whether a container runs that was there before this one ended: an engine stops all of them, or none.
+    /// Returns whether a running container started before this one exited. If so, an engine shutdown did not stop it,
+    /// because a shutdown stops all containers or none.
     async fn is_outlived(&self, client: &Docker, id: &str) -> bool {
         let state = async |id: &str| {
             let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
@@ -223,7 +226,7 @@ impl DockerEngine {
         let Some(ended) = state(id).await.and_then(|state| state.finished_at) else { return false };
         let call = client.list_containers(None::<query::ListContainersOptions>);
         let running = self.call_with_timeout("list containers", READ_TIMEOUT, call).await.unwrap_or_default();
-        // The oldest come last.
+        // The list is sorted newest first.
         for other in running.iter().rev().filter_map(|other| other.id.as_deref()).take(MAX_INSPECTED_CONTAINERS) {
             if state(other).await.and_then(|state| state.started_at).is_some_and(|started| started < ended) {
                 return true;
@@ -236,7 +239,7 @@ impl DockerEngine {
         *self.root.lock().insert(ContainerRoot::from_info(info))
     }
 
-    /// Runs one call with a timeout, and its error in our terms.
+    /// Runs one call with a timeout and converts its error.
     async fn call_with_timeout<T>(
         &self,
         call: &'static str,
@@ -250,7 +253,8 @@ impl DockerEngine {
         }
     }
 
-    /// An error in our terms, by status code where the engine answered. A lost connection is negotiated anew.
+    /// Converts a bollard error, using the status code if the engine responded. After a connection failure, the next
+    /// call renegotiates the API version.
     fn error(&self, call: &'static str, after: Duration, error: Bollard) -> EngineError {
         match error {
             Bollard::DockerResponseServerError { status_code, message } => {
@@ -268,7 +272,8 @@ impl DockerEngine {
         }
     }
 
-    /// An error status in our terms. An engine that does not speak the version that was negotiated is another one than before.
+    /// Converts an error status. If the engine rejects the negotiated API version, it has been replaced, and is treated
+    /// as unreachable so that the version is renegotiated.
     fn status_error(&self, status: u16, message: String) -> EngineError {
         let other_version = status == 400 && message.starts_with("client version ");
         if other_version { self.unreachable(message) } else { error_from_status(status, message) }
@@ -280,19 +285,19 @@ impl DockerEngine {
     }
 }
 
-/// The request with the API version in its path.
+/// Prefixes the request's path with the API version.
 fn versioned(mut request: BollardRequest, version: ClientVersion) -> BollardRequest {
     let mut parts = request.uri().clone().into_parts();
     let path = parts.path_and_query.as_ref().map_or("/", |p| p.as_str());
     parts.path_and_query = format!("/v{version}{path}").parse().ok();
-    // Both were valid before.
+    // Cannot fail, because the parts came from a valid URI.
     if let Ok(uri) = http::Uri::from_parts(parts) {
         *request.uri_mut() = uri;
     }
     request
 }
 
-/// What an error status of the engine's means.
+/// Maps an HTTP error status to an [`EngineError`].
 fn error_from_status(status: u16, message: String) -> EngineError {
     match status {
         404 => EngineError::NotFound(message),
@@ -302,13 +307,13 @@ fn error_from_status(status: u16, message: String) -> EngineError {
     }
 }
 
-/// Whether a container's name is taken (moby daemon/errors.go, `nameConflictError`). A volume that another driver has
-/// is a conflict as well, and one that time does not solve.
+/// Returns whether a conflict is about the container's name (moby daemon/errors.go, `nameConflictError`). A volume that
+/// belongs to another driver is also a conflict, but a permanent one.
 fn is_name_taken(conflict: &str) -> bool {
     conflict.contains("The container name")
 }
 
-/// The innermost error: the outer ones of an HTTP client say only that something failed.
+/// Returns the innermost error's message, because an HTTP client's outer errors have no detail.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
@@ -348,7 +353,7 @@ impl Engine for DockerEngine {
         let options = query::CreateContainerOptionsBuilder::new().name(&container.name).build();
         let call = client.create_container(Some(options), body);
         let created = match self.call_with_timeout("create a container", CREATE_START_TIMEOUT, call).await {
-            // The engine reserves the name first and shows the container last (moby daemon/create.go).
+            // The engine reserves the name before the container becomes visible (moby daemon/create.go).
             Err(EngineError::Conflict(message))
                 if is_name_taken(&message) && self.inspect(&container.name).await?.is_none() =>
             {
@@ -364,7 +369,7 @@ impl Engine for DockerEngine {
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
-        // "Not modified" (it runs already) is a success for bollard too.
+        // bollard treats "Not Modified" (already running) as success.
         self.call_with_timeout(
             "start a container",
             CREATE_START_TIMEOUT,
@@ -392,7 +397,7 @@ impl Engine for DockerEngine {
             .await
         {
             Err(EngineError::NotFound(_)) => Ok(()),
-            // "removal of container … is already in progress": not done yet, and not refused either.
+            // "removal of container … is already in progress" is transient, so the caller should retry.
             Err(EngineError::Conflict(message)) => Err(EngineError::Failed(message)),
             done => done,
         }
@@ -418,11 +423,11 @@ impl Engine for DockerEngine {
         let ends = self
             .call_with_timeout("tell its past events", READ_TIMEOUT, observe::exit_events(&client, id, &now))
             .await?;
-        // After a crash it stops what still runs as soon as it is back, and remembers that.
+        // After a crash, the restarted engine stops the remaining containers and records `stop` events for them.
         if ends.iter().any(|action| action == "stop") {
             return Ok(false);
         }
-        // It remembers a few hundred events: health checks alone may have filled that since.
+        // The engine keeps only a few hundred events, so health checks may have evicted the `die` event.
         Ok(!ends.is_empty() || self.is_outlived(&client, id).await)
     }
 
@@ -448,7 +453,8 @@ impl Engine for DockerEngine {
 
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError> {
         let client = self.client().await?;
-        // bollard sends the request when the stream is first polled; the engine's own time of now closes the gap.
+        // bollard sends the request when the stream is first polled. Starting at the engine's current time avoids
+        // missing events until then.
         let info = self.call_with_timeout("say its time", READ_TIMEOUT, client.info()).await?;
         self.cache_root(&info);
         let since = info.system_time.as_deref().and_then(observe::unix_seconds);

@@ -1,4 +1,4 @@
-//! Networks, in Docker's terms.
+//! The [`Networks`] implementation for Docker.
 
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, sockets};
 use crate::{ContainerState, EngineError, NetworkEndpoint, NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
@@ -73,11 +73,11 @@ impl Networks for DockerEngine {
         let mut members = Vec::new();
         for (container, end) in attached {
             let call = client.inspect_container(&container, None::<InspectContainerOptions>);
-            // One that is being started is there a moment later.
+            // A container that is still starting will appear on the next call.
             let Ok(found) = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await else { continue };
             let endpoint = end.endpoint_id.unwrap_or_default();
             let endpoints = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
-            // One that it is about to join has no id here yet.
+            // A network that the container is still joining has no ID yet.
             let id = |(name, attachment): (&String, &EndpointSettings)| {
                 attachment.network_id.clone().filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone())
             };
@@ -85,7 +85,8 @@ impl Networks for DockerEngine {
             let attachment =
                 endpoints.into_values().find(|attachment| attachment.endpoint_id.as_ref() == Some(&endpoint));
             let name = found.name.unwrap_or_default().trim_start_matches('/').to_owned();
-            // Since API 1.45 (Docker 26) the aliases are only those that somebody asked for, without the short id and the host name.
+            // Since API 1.45 (Docker 26), `Aliases` holds only user-defined aliases, without the short ID and the
+            // hostname.
             let names =
                 attachment.and_then(|attachment| attachment.dns_names.or(attachment.aliases)).unwrap_or_default();
             members.push(NetworkMember {
@@ -109,7 +110,7 @@ impl Networks for DockerEngine {
         let mut found = Vec::new();
         for id in ended.into_iter().filter_map(|container| container.id) {
             let call = client.inspect_container(&id, None::<InspectContainerOptions>);
-            // One that is being removed needs no start.
+            // A container that is being removed does not need to be started.
             let Ok(container) = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await else {
                 continue;
             };
@@ -160,7 +161,7 @@ fn create_request(network: &NewNetwork) -> NetworkCreateRequest {
         name: network.name.clone(),
         driver: Some(network.driver.clone()),
         internal: Some(network.internal),
-        // The driver gives the addresses, too, and is to know for which network.
+        // The driver also acts as the IPAM driver, and needs the options to identify the network.
         ipam: Some(Ipam { driver: Some(network.driver.clone()), config: Some(subnets.collect()), options: options() }),
         enable_ipv6: Some(has_v6),
         options: options(),
@@ -169,7 +170,7 @@ fn create_request(network: &NewNetwork) -> NetworkCreateRequest {
     }
 }
 
-/// A container's place on a network.
+/// Converts a network endpoint to Docker's settings.
 pub(super) fn endpoint_settings(endpoint: &NetworkEndpoint) -> EndpointSettings {
     let address = |is_v6: bool| endpoint.addresses.iter().find(|a| a.is_ipv6() == is_v6).map(ToString::to_string);
     let (ipv4_address, ipv6_address) = (address(false), address(true));

@@ -1,4 +1,4 @@
-//! Docker's containers and events in our terms.
+//! Converts Docker's container descriptions and events to this crate's types.
 
 use crate::{ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health};
 use bollard::Docker;
@@ -13,11 +13,11 @@ use model::{PortStatus, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Events that may change what [`state`] says. Health checks make `exec_*` events by the dozen; they are left out.
+/// Events that may change the result of [`state`]. Excludes the many `exec_*` events that health checks generate.
 const ACTIONS: [&str; 10] =
     ["create", "start", "restart", "die", "oom", "destroy", "health_status", "pause", "unpause", "stop"];
 
-/// Health checks that must fail in a row when the container does not say how many (moby daemon/health.go).
+/// Docker's default number of consecutive failed health checks (moby daemon/health.go).
 const DEFAULT_HEALTH_RETRIES: i64 = 3;
 
 pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
@@ -79,9 +79,11 @@ pub(super) fn writes_to(listed: &Listed, volume: &str) -> bool {
     listed.mounts.iter().flatten().any(|m| m.name.as_deref() == Some(volume) && m.rw != Some(false))
 }
 
-/// What the health check found. An engine says `unhealthy` of every container that it has stopped checking, because it is paused or
-/// has ended, and goes on saying so until the first check after a pause (moby daemon/container/health.go, `CloseMonitorChannel`).
-/// What it counts of failures tells that from a verdict.
+/// Returns the health check result.
+///
+/// The engine reports `unhealthy` for any container that it has stopped checking because it is paused or has exited,
+/// and keeps doing so until the first check after a pause (moby daemon/container/health.go, `CloseMonitorChannel`). The
+/// failing streak distinguishes this from a real failure.
 fn health(probes: &Probes, retries: i64, is_paused: bool) -> Health {
     let failed = probes.failing_streak.is_none_or(|n| n >= retries);
     match probes.status {
@@ -92,8 +94,8 @@ fn health(probes: &Probes, retries: i64, is_paused: bool) -> Health {
     }
 }
 
-/// What a list says of a container. It comes from a copy that the engine keeps of all containers (moby daemon/container/view.go), and
-/// waits for none of them.
+/// Converts an entry of the container list. The engine serves the list from an in-memory copy (moby
+/// daemon/container/view.go), so it never waits for a container.
 pub(super) fn summary(listed: Listed) -> ContainerSummary {
     let phase = match listed.state {
         Some(ListedStatus::RUNNING | ListedStatus::PAUSED | ListedStatus::RESTARTING | ListedStatus::STOPPING) => {
@@ -115,7 +117,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
             ports.push(port);
         }
     }
-    // Its own name, without those that links give it.
+    // Skip the names that legacy links add.
     let names = listed.names.unwrap_or_default();
     let name = names.iter().map(|n| n.trim_start_matches('/')).find(|n| !n.contains('/')).unwrap_or_default();
     ContainerSummary {
@@ -128,7 +130,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
     }
 }
 
-/// Docker lists a binding for IPv4 and one for IPv6; a container port counts once here for each port of the node.
+/// Converts port bindings, merging the separate IPv4 and IPv6 entries that Docker lists for each host port.
 fn ports(map: PortMap) -> Vec<PortStatus> {
     let map: BTreeMap<_, _> = map.into_iter().collect();
     let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
@@ -151,7 +153,7 @@ fn ports(map: PortMap) -> Vec<PortStatus> {
     ports
 }
 
-/// `seconds.nanoseconds` since the epoch, the form in which the events call wants a time.
+/// Converts a time to `seconds.nanoseconds` since the epoch, the format of the events API.
 pub(super) fn unix_seconds(rfc3339: &str) -> Option<String> {
     let time: jiff::Timestamp = rfc3339.parse().ok()?;
     Some(format!("{}.{:09}", time.as_second(), time.subsec_nanosecond()))
@@ -168,7 +170,7 @@ pub(super) fn events(docker: &Docker, label: &str, since: Option<String>) -> Box
     }
     docker
         .events(Some(options.build()))
-        // Any error ends the stream: whoever reads it lists again.
+        // Any error ends the stream, and the consumer lists the containers again.
         .take_while(|event| std::future::ready(event.is_ok()))
         .filter_map(|event| async move {
             let event = event.ok()?;
@@ -177,7 +179,7 @@ pub(super) fn events(docker: &Docker, label: &str, since: Option<String>) -> Box
         .boxed()
 }
 
-/// What the engine remembers of a container's ends until `now`: `die` of each, and `stop` where it was stopped.
+/// Returns the container's recorded exit events up to `now`: `die` for each exit, and `stop` if it was stopped.
 pub(super) async fn exit_events(docker: &Docker, id: &str, now: &str) -> Result<Vec<String>, bollard::errors::Error> {
     let filters = [("type", vec!["container"]), ("container", vec![id]), ("event", vec!["die", "stop"])];
     let filters = filters.into_iter().collect();

@@ -1,4 +1,4 @@
-//! Plugins, for which bollard has no calls.
+//! The [`Plugins`] implementation for Docker. It uses raw requests, because bollard has no plugin API.
 
 use super::pull::{PULL_IDLE_TIMEOUT, PULL_TIMEOUT, sensitive_header};
 use super::raw::{RawResponse, response_error};
@@ -9,11 +9,11 @@ use async_trait::async_trait;
 use http::{Method, Request, request};
 use serde_json::{Value, json};
 
-/// Bytes of a plugin's description.
+/// Size limit for a plugin's description.
 const MAX_DESCRIPTION_BYTES: usize = 1 << 20;
-/// Bytes of the descriptions of all plugins.
+/// Size limit for the list of all plugins.
 const MAX_LIST_BYTES: usize = 8 << 20;
-/// How long a plugin may take to open its socket once it was started (Docker Swarm's).
+/// How long a started plugin may take to open its socket (the same as in Docker Swarm).
 const ENABLE_TIMEOUT_SECS: u32 = 30;
 
 #[async_trait]
@@ -40,7 +40,7 @@ impl Plugins for DockerEngine {
         }
         let path = format!("/plugins/{name}/set");
         match self.plugin_post("change a plugin's settings", &path, &json!(changes)).await {
-            // What the plugin does not know, or lets nobody set: it would be refused again.
+            // The setting is unknown or not settable, so a retry would fail too.
             Err(EngineError::Failed(message)) => Err(EngineError::Rejected(message)),
             done => done,
         }
@@ -53,7 +53,7 @@ impl Plugins for DockerEngine {
     }
 
     async fn plugin_disable(&self, name: &str) -> Result<(), EngineError> {
-        // The engine calls it an error when there is nothing to disable.
+        // The engine returns an error for a plugin that is already disabled.
         if !self.plugin(name).await?.is_some_and(|p| p.enabled) {
             return Ok(());
         }
@@ -84,7 +84,7 @@ impl DockerEngine {
         match self.raw_request("look at a plugin", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {
             RawResponse::Complete(status, body) if status.is_success() => {
                 match serde_json::from_slice::<Value>(&body) {
-                    // By its id alone it is told from one that somebody installed by hand.
+                    // The ID is required, because only it distinguishes the plugin from a manually installed one.
                     Ok(json) if json["Id"].as_str().is_some_and(|id| !id.is_empty()) => Ok(Some(json)),
                     _ => Err(invalid_response()),
                 }
@@ -95,7 +95,7 @@ impl DockerEngine {
         }
     }
 
-    /// The plugins that run, as (type, name). An engine that knows no plugins has none.
+    /// Returns the enabled plugins as (type, name). Empty if the engine does not support plugins.
     pub(super) async fn enabled_plugins(&self) -> Result<Vec<(String, String)>, EngineError> {
         let version = self.client().await?.client_version();
         let request = Request::get(format!("/v{version}/plugins"));
@@ -152,11 +152,11 @@ impl DockerEngine {
                     source.remote
                 )))
             }
-            // Somebody else installed one of that name while it was pulled.
+            // Another client installed a plugin with this name during the pull.
             Err(EngineError::Failed(message)) if message.ends_with(" already exists") => {
                 Err(EngineError::Conflict(message))
             }
-            // It is the registry that does not answer.
+            // The registry is unresponsive, not the engine.
             Err(timeout @ EngineError::Timeout { .. }) => Err(EngineError::Failed(timeout.to_string())),
             done => done,
         }
@@ -183,7 +183,7 @@ fn state(json: &Value) -> PluginState {
     }
 }
 
-/// What the plugins that run are good for, in the words in which Docker's nodes say it.
+/// Returns (type, name) for each capability of the enabled plugins, using the type names of Docker's node descriptions.
 fn enabled(list: &Value) -> Vec<(String, String)> {
     let plugins = list.as_array().into_iter().flatten().filter(|p| p["Enabled"] == true);
     let types = plugins.flat_map(|p| {
@@ -205,8 +205,8 @@ fn strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
-/// What must be set so that the plugin has these settings, and its own defaults for all others. What the plugin does not know,
-/// or does not let anybody set, is for the engine to refuse.
+/// Returns the settings to send so that the plugin has `env` and its defaults for everything else. The engine rejects
+/// unknown or read-only settings.
 fn changes(json: &Value, env: &[String]) -> Vec<String> {
     let current: Vec<&str> = strings(&json["Settings"]["Env"]).collect();
     let key = |line: &str| line.split_once('=').map_or(line, |(key, _)| key).to_owned();
@@ -215,7 +215,7 @@ fn changes(json: &Value, env: &[String]) -> Vec<String> {
         let (name, value) = (e["Name"].as_str()?, e["Value"].as_str().unwrap_or_default());
         (settable && !env.iter().any(|line| key(line) == name)).then(|| format!("{name}={value}"))
     });
-    // A variable that nobody ever set and that has no default is not there, which is as good as empty.
+    // A variable with no default that was never set is absent, which is equivalent to empty.
     let unset = |line: &str| line.ends_with('=') && !current.iter().any(|h| key(h) == key(line));
     let desired = env.iter().cloned().chain(defaults.filter(|line| !unset(line)));
     desired.filter(|line| !current.contains(&line.as_str())).collect()

@@ -1,14 +1,14 @@
-//! Pulling images.
+//! Image pulls.
 //!
-//! As Docker Swarm's executor: every task pulls, a failed pull is fatal only when the image is not there, and a reference
-//! by digest that is there needs no pull. Beyond it, so that a dead registry or a hundred tasks at once cost little:
-//! pulls of one image run one after another and share a result that is fresh.
+//! As in Docker Swarm's executor, every task pulls its image, a failed pull is fatal only if the image is missing, and
+//! an image referenced by digest is not pulled if it is present. In addition, pulls of the same image are serialized
+//! and share a recent result, so that a dead registry or a hundred concurrent tasks cost little.
 //!
-//! The engine reports its first progress when it has the manifest. If the node already has the image, the registry gets only
-//! [`MANIFEST_TIMEOUT`] for that. Otherwise the engine decides whether a pull has failed: it can be silent for a long time while a pull
-//! waits for its turn, or for a slow registry.
+//! The engine reports its first progress when it has the manifest. If the node already has the image, the registry gets
+//! only [`MANIFEST_TIMEOUT`] for that. Otherwise the engine decides whether a pull has failed: it may send nothing for
+//! a long time while a pull is queued or the registry is slow.
 //!
-//! A pull that the registry rejects is repeated with the node's own login, and then without any.
+//! A pull that the registry rejects is retried with the node's own login, and then anonymously.
 
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT};
@@ -21,20 +21,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time without a word after which an engine that holds the connection open is taken to hang.
+/// The engine is considered hung if a pull reports no progress for this long.
 pub(super) const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// No pull takes longer than this.
 pub(super) const PULL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// How long a task whose image is already on the node waits for the registry to send the manifest.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest description of an image that is read.
+/// Size limit for an image description.
 const MAX_DESCRIPTION_BYTES: usize = 16 << 20;
-/// For so long a pull's result is good for other tasks that want the same image and have it.
+/// How long a pull's result is reused by other tasks, provided that the image is present.
 const RESULT_TTL: Duration = Duration::from_secs(10);
-/// Images whose last pull is remembered.
+/// Maximum number of images whose last pull is tracked.
 const MAX_TRACKED_IMAGES: usize = 256;
 
-/// Which images were pulled lately. Keyed by reference.
+/// Recent pulls, keyed by image reference.
 #[derive(Debug, Default)]
 pub(super) struct RecentPulls(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Instant>>>>>);
 
@@ -50,11 +50,11 @@ enum LocalImage {
 // === impl RecentPulls ===
 
 impl RecentPulls {
-    /// The lock of one image's pulls, holding when the last one ended.
+    /// Returns the lock that serializes pulls of an image. It guards the time at which the last pull ended.
     fn lock_for(&self, image: &str) -> Arc<tokio::sync::Mutex<Option<Instant>>> {
         let mut pulls = self.0.lock();
         if pulls.len() >= MAX_TRACKED_IMAGES {
-            // What nobody waits for can be forgotten; at worst it is pulled again.
+            // Evict unused entries. At worst an image is pulled again.
             pulls.retain(|_, p| Arc::strong_count(p) > 1);
         }
         Arc::clone(pulls.entry(image.to_owned()).or_default())
@@ -65,14 +65,14 @@ fn is_fresh(ended: Instant) -> bool {
     ended.elapsed() < RESULT_TTL
 }
 
-/// What a reference says without asking a registry.
+/// A parsed image reference.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ImageReference {
     /// With `:latest` when it has neither tag nor digest.
     pub(super) full: String,
-    /// Names content that never changes.
+    /// Whether the reference has a digest, and therefore names immutable content.
     by_digest: bool,
-    /// An engine's image id: no registry has it.
+    /// Whether the reference is a local image ID, which no registry has.
     local_id: bool,
 }
 
@@ -113,7 +113,7 @@ impl DockerEngine {
         if let Err(e) = &pulled
             && e.is_unavailable()
         {
-            // That says nothing of the registry, nor whether the image here is the newest.
+            // The engine failed, so nothing is known about the registry or whether the local image is current.
             return pulled;
         }
         *last = Some(Instant::now());
@@ -129,7 +129,7 @@ impl DockerEngine {
 
     async fn can_skip_pull(&self, reference: &ImageReference) -> Result<bool, EngineError> {
         if reference.local_id {
-            // Nothing to pull: creating the container will say when it is not there.
+            // There is nothing to pull. If the image is missing, creating the container fails.
             return Ok(true);
         }
         let may_skip = reference.by_digest || self.prefer_offline_images;

@@ -1,6 +1,7 @@
-//! Single requests over connections of their own, for what bollard does not do: it takes a terminal's output for frames when
-//! it happens to look like one and the engine's own errors for output, leaves out what it does not know of a description, and knows
-//! no plugins.
+//! Raw HTTP requests to the engine, each on its own connection, for the cases that bollard cannot handle.
+//!
+//! bollard misparses terminal output that looks like a frame, treats the engine's log errors as output, drops unknown
+//! fields of descriptions, and has no plugin API.
 
 use super::{DockerEngine, Endpoint};
 use crate::EngineError;
@@ -19,19 +20,19 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-/// What the engine answered.
+/// The engine's response to a raw request.
 pub(super) enum RawResponse {
-    /// A whole answer.
+    /// A complete response.
     Complete(StatusCode, Bytes),
-    /// The connection is now a tunnel; these bytes have come through it already.
+    /// The upgraded connection, and the bytes already read from it.
     Upgraded(BoxStream, Bytes),
 }
 
 // === impl DockerEngine ===
 
 impl DockerEngine {
-    /// Sends one request (path without a version) and reads the answer, of at most `bytes_max` bytes. With `upgrade` it asks
-    /// for a tunnel.
+    /// Sends one request and reads a response of at most `max_bytes`. If the request asks for an upgrade, the result
+    /// may be the upgraded connection.
     pub(super) async fn raw_request(
         &self,
         call: &'static str,
@@ -46,7 +47,7 @@ impl DockerEngine {
         };
         match tokio::time::timeout(after, exchange).await {
             Ok(Ok(RawResponse::Complete(StatusCode::BAD_REQUEST, body))) => {
-                // Another engine than before, perhaps: then nothing is answered, and the next try is in its version.
+                // The engine may have been replaced by another version. If so, fail, and the next call renegotiates.
                 let error = self.status_error(400, message(&body));
                 if error.is_unavailable() {
                     Err(error)
@@ -59,8 +60,8 @@ impl DockerEngine {
         }
     }
 
-    /// Sends one request and follows what the engine says of its progress, line by line, to the end. Given up when nothing
-    /// comes for `stall`, or after `total`.
+    /// Sends one request and reads its progress lines to the end. Times out after `stall` without data, or after
+    /// `total`.
     pub(super) async fn raw_progress(
         &self,
         call: &'static str,
@@ -91,7 +92,7 @@ impl DockerEngine {
 // === impl Endpoint ===
 
 impl Endpoint {
-    #[allow(clippy::disallowed_methods)] // this crate is the seam to the engine; bollard dials likewise
+    #[allow(clippy::disallowed_methods)] // this crate is the I/O boundary to the engine; bollard also connects directly
     async fn dial(&self) -> io::Result<BoxStream> {
         Ok(match self {
             Endpoint::Unix(path) => Box::new(tokio::net::UnixStream::connect(path).await?),
@@ -101,7 +102,8 @@ impl Endpoint {
         })
     }
 
-    /// Sends one request and gives the answer's body as it comes. The engine may take its time before it begins to answer.
+    /// Sends one request and streams the response body. There is no timeout, because the engine may take long to start
+    /// responding.
     pub(super) async fn stream_response(&self, request: http::request::Builder) -> Result<BodyStream, EngineError> {
         let lost =
             |reason: &dyn Display| EngineError::Unreachable { endpoint: self.to_string(), reason: reason.to_string() };
@@ -147,13 +149,13 @@ impl Endpoint {
     }
 }
 
-/// The body of an answer, piece by piece.
+/// A streamed response body.
 pub(super) type BodyStream = stream::BoxStream<'static, Result<Bytes, EngineError>>;
 
-/// What moves a connection on; over when the connection is.
+/// The future that drives a connection. It completes when the connection closes.
 type ConnectionDriver = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// An answer that is being read. The connection has no task of its own, so that it ends with whoever reads.
+/// A response body that is being read. The reader polls the connection itself, so dropping the reader closes it.
 struct BodyReader {
     body: Incoming,
     driver: Option<ConnectionDriver>,
@@ -196,20 +198,20 @@ fn build_request(
         .map_err(|e| EngineError::Rejected(format!("cannot ask the engine to {call}: {e}")))
 }
 
-/// An answer with an error status, in our terms.
+/// Converts an error response to an [`EngineError`].
 pub(super) fn response_error(status: StatusCode, body: &[u8]) -> EngineError {
     super::error_from_status(status.as_u16(), message(body))
 }
 
-/// What the engine says went wrong.
+/// Extracts the error message from a response body.
 fn message(body: &[u8]) -> String {
     let json: Option<serde_json::Value> = serde_json::from_slice(body).ok();
     let message = json.as_ref().and_then(|j| j.get("message")).and_then(|m| m.as_str());
     message.map_or_else(|| String::from_utf8_lossy(body).trim().to_owned(), str::to_owned)
 }
 
-/// Sends the request and drives the connection until there is an answer. There is no task of its own for the connection, so
-/// that it ends with whoever waits for the answer.
+/// Sends the request and drives the connection until the response arrives. The connection has no separate task, so
+/// dropping the future closes it.
 async fn exchange(stream: BoxStream, request: Request<Full<Bytes>>, max_bytes: usize) -> Result<RawResponse, String> {
     let text = |e: &dyn Display| e.to_string();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| text(&e))?;
@@ -238,7 +240,7 @@ async fn exchange(stream: BoxStream, request: Request<Full<Bytes>>, max_bytes: u
     Ok(RawResponse::Upgraded(parts.io.into_inner(), parts.read_buf))
 }
 
-/// How following an answer ended.
+/// The outcome of reading a progress stream.
 enum ProgressOutcome {
     Done,
     Failed(EngineError),
@@ -246,7 +248,7 @@ enum ProgressOutcome {
     Stalled,
 }
 
-/// Bytes of a line of progress, and of an answer that says why there is none.
+/// Size limit for a progress line or an error response.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
 async fn read_progress(stream: BoxStream, request: Request<Full<Bytes>>, stall: Duration) -> ProgressOutcome {
@@ -289,7 +291,7 @@ async fn read_progress(stream: BoxStream, request: Request<Full<Bytes>>, stall: 
     }
 }
 
-/// What a line of progress says: an error comes in one too, when the engine had begun to answer.
+/// Checks a progress line for an error. Once the response has started, the engine reports errors this way.
 fn parse_progress_line(line: &[u8]) -> ProgressOutcome {
     let json: Option<serde_json::Value> = serde_json::from_slice(line).ok();
     let error = json.as_ref().and_then(|j| j.get("error")).and_then(|e| e.as_str());

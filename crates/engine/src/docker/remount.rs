@@ -1,5 +1,5 @@
-//! A file of this machine in a container that runs, after another file has taken its place: a bind mount goes on showing the one that
-//! was there when it was made.
+//! Remounts a host file in a running container after the file was replaced. A bind mount otherwise keeps showing the
+//! original file.
 
 use crate::EngineError;
 use bollard::models::{ContainerInspectResponse, MountPoint};
@@ -12,7 +12,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use tokio::sync::oneshot;
 
-/// Where a path is mounted in a container that runs.
+/// The bind mounts of one host path in a running container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BindMounts {
     /// The container's main process.
@@ -30,7 +30,7 @@ struct MountTarget {
 // === impl BindMounts ===
 
 impl BindMounts {
-    /// Where the container has this path; `None` when it does not run, or has it nowhere.
+    /// Finds the container's bind mounts of `source`. Returns `None` if it has none or is not running.
     pub(super) fn find(container: ContainerInspectResponse, source: &Path) -> Option<BindMounts> {
         let pid = container.state.and_then(|state| state.pid).filter(|pid| *pid > 0)?;
         let is_match = |mount: &MountPoint| {
@@ -43,11 +43,11 @@ impl BindMounts {
         (!targets.is_empty()).then(|| BindMounts { pid, source: source.to_owned(), targets })
     }
 
-    /// Puts what is at the path now in the place of what was there.
+    /// Replaces each mount with a mount of the file that is now at the source path.
     pub(super) async fn remount(self) -> Result<(), EngineError> {
         let context = format!("cannot mount {} again in the container", self.source.display());
         let (done, outcome) = oneshot::channel();
-        // A thread of its own: one that was among the mounts of a container must not go back to others' work.
+        // Use a dedicated thread, because a thread that has entered a container's mount namespace must not be reused.
         let thread = std::thread::Builder::new().name("swarmlite-mount".into());
         let spawned = thread.spawn(move || drop(done.send(self.remount_blocking())));
         let outcome = match spawned {
@@ -63,7 +63,7 @@ impl BindMounts {
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
             rustix::mount::open_tree(CWD, &self.source, flags)
         };
-        // They are made of this machine's mounts, and put among the container's.
+        // Clone the mounts in the host's namespace, then attach them in the container's.
         let new: Result<Vec<OwnedFd>, Errno> = self.targets.iter().map(|_| clone()).collect();
         let new = new?;
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;
@@ -72,7 +72,8 @@ impl BindMounts {
         if is_same_file(&rustix::fs::fstat(&container)?, &own) {
             return Err(io::Error::other("its process has this machine's own mounts"));
         }
-        #[allow(deprecated)] // the other call is unsafe because of tables of files, which this leaves alone
+        #[allow(deprecated)]
+        // the replacement is unsafe only because of file descriptor tables, which this does not unshare
         rustix::thread::unshare(UnshareFlags::FS)?;
         rustix::thread::move_into_link_name_space(container.as_fd(), Some(LinkNameSpaceType::Mount))?;
         self.targets.iter().zip(new).try_for_each(|(target, new)| target.replace(&source_stat, &new))
@@ -88,7 +89,8 @@ impl MountTarget {
         if is_same_file(&target_stat, source_stat) {
             return Ok(());
         }
-        // The container may have put something else there, and what hides parts of this machine from it are mounts, too.
+        // The container may have replaced the path. Unmounting something else could remove a mount that masks part of
+        // the host.
         if FileType::from_raw_mode(target_stat.st_mode) != FileType::from_raw_mode(source_stat.st_mode) {
             return Err(io::Error::other(format!("{path} is something else by now")));
         }

@@ -1,5 +1,5 @@
-//! The sockets of a container, as this machine's kernel lists them for its main process.
-#![allow(clippy::disallowed_methods)] // the kernel's lists are no files of anybody's
+//! Reads a container's sockets from the `/proc` entries of its main process.
+#![allow(clippy::disallowed_methods)] // `/proc` is kernel state, not files on disk
 
 use crate::{ContainerState, Sockets};
 use model::Listeners;
@@ -7,15 +7,17 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-/// The kernel's words for a TCP socket that takes connections, and for a UDP socket that takes datagrams from anybody.
+/// The kernel's state codes for a listening TCP socket and an unconnected UDP socket.
 const TCP_LISTEN: &str = "0A";
 const UDP_UNCONNECTED: &str = "07";
-/// What the lists begin with: addresses in hexadecimal digits, each group of four bytes in the machine's order.
+/// The first octet of an IPv4 loopback address. The socket tables show addresses in hexadecimal, with each 4-byte group
+/// in host byte order.
 const LOOPBACK_V4: u8 = 127;
 /// The address of the engine's DNS server in each container.
 const ENGINE_DNS: [u8; 4] = [127, 0, 0, 11];
 
-/// The sockets in the network of a process; `None` when it is gone, or has this process's own network.
+/// Returns the sockets in a process's network namespace, or `None` if the process is gone or shares this process's
+/// namespace.
 pub(super) async fn for_process(pid: i64) -> Option<Sockets> {
     if pid <= 0 {
         return None;
@@ -72,7 +74,7 @@ fn read_sockets(process: &Path) -> Option<Sockets> {
     Some(Sockets { listens, accepted: accepted(&list("snmp"))? })
 }
 
-/// True when a socket in this state can be reached from elsewhere. The engine's own name server can not: it is at a loopback address.
+/// Returns whether a socket in this state is bound to a non-loopback address. This excludes the engine's DNS server.
 fn has_open(list: &str, state: &str) -> bool {
     list.lines().skip(1).any(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
@@ -94,7 +96,8 @@ fn is_loopback(address: &str) -> bool {
     }
 }
 
-/// The kernel counts connections that were asked for by others, in a line of figures below one of names.
+/// Reads the count of accepted connections (`PassiveOpens`) from `/proc/net/snmp`, where a line of values follows a
+/// line of names.
 fn accepted(counters: &str) -> Option<u64> {
     let mut tcp_lines = counters.lines().filter_map(|line| line.strip_prefix("Tcp: "));
     let (names, values) = (tcp_lines.next()?, tcp_lines.next()?);

@@ -1,15 +1,16 @@
-//! Files for containers on a tmpfs of this machine.
+//! Stores container files (secrets and configs) on a tmpfs of this host.
 //!
 //! ```text
-//! <run dir>/<space>/          a tmpfs of its own (nodev, noexec, nosuid), 0700
+//! <run dir>/<space>/          a dedicated tmpfs (nodev, noexec, nosuid), 0700
 //!   <owner>/                  0700
-//!     note                    what only we read
+//!     note                    metadata, not visible to containers
 //!     secrets/…               mounted at /run/secrets, 0755
-//!     files/<n>               each mounted where it belongs
+//!     files/<n>               each mounted at its own target
 //! ```
 //!
-//! A process that may not mount uses a directory, if that is on a tmpfs already (as /run is); on a disk it refuses.
-#![allow(clippy::disallowed_methods)] // this is the seam: these files are nobody's durable state
+//! A process without permission to mount uses a plain directory if that is already on a tmpfs (as /run is), and fails
+//! if it is on a disk.
+#![allow(clippy::disallowed_methods)] // this module is the I/O boundary, and these files are not durable state
 
 use super::DockerEngine;
 use super::describe::ContainerRoot;
@@ -25,28 +26,28 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Linux' `TMPFS_MAGIC` and `RAMFS_MAGIC` (magic.h).
+/// Linux's `TMPFS_MAGIC` and `RAMFS_MAGIC` (magic.h).
 const MEMORY_FS_MAGIC: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Held from the look whether a space is mounted to its mount. The tasks of a node begin together: two mounts on top of each
-/// other would hide the files of the first, and nothing would ever remove them.
+/// Held while checking for a mount and creating it. A node's tasks start concurrently, and a second mount would hide
+/// the files of the first, which would then never be removed.
 static MOUNT_LOCK: Mutex<()> = Mutex::new(());
 
-/// The files of one engine on this machine.
+/// The container files of a local engine.
 #[derive(Debug, Clone)]
 pub(super) struct TmpfsFiles {
     base: Arc<Path>,
-    /// Whose containers they are for; `None` when users are the same in them as on the machine.
+    /// The engine, used to look up its user namespace mapping. `None` if IDs are not remapped.
     engine: Option<DockerEngine>,
 }
 
-/// For an engine on another machine: there is no place for files.
+/// The implementation for a remote engine, which cannot mount this host's files.
 #[derive(Debug)]
 pub(super) struct RemoteEngineFiles {
     pub(super) endpoint: String,
 }
 
-/// Something that failed, with what it was done to.
+/// Returns a function that adds the operation and path to an I/O error.
 fn io_error<'a>(operation: &'a str, path: &'a Path) -> impl Fn(io::Error) -> EngineError + 'a {
     move |e| EngineError::Failed(format!("cannot {operation} {}: {e}", path.display()))
 }
@@ -70,7 +71,7 @@ impl TmpfsFiles {
         self.space(id.space()).join(id.owner())
     }
 
-    /// Files are a matter of microseconds, but they are system calls all the same.
+    /// Runs `work` on the blocking pool. It takes only microseconds, but makes blocking system calls.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&TmpfsFiles) -> Result<T, EngineError> + Send + 'static,
@@ -80,7 +81,7 @@ impl TmpfsFiles {
         done.map_err(|e| EngineError::Failed(format!("the thread that writes files for containers ended: {e}")))?
     }
 
-    /// Makes sure that the space is there and in memory.
+    /// Ensures that the space's directory exists and is backed by memory.
     fn ensure_space(&self, space: &str) -> Result<(), EngineError> {
         let dir = self.space(space);
         let _guard = MOUNT_LOCK.lock();
@@ -129,12 +130,12 @@ impl TmpfsFiles {
     }
 }
 
-/// The file with the numbers that its owner and group have on the machine: in containers they count from their root.
+/// Translates the file's owner and group to host IDs, which are offset by those of the container's root.
 fn with_host_ids(file: &HostFile, root: ContainerRoot) -> HostFile {
     HostFile { uid: root.uid.saturating_add(file.uid), gid: root.gid.saturating_add(file.gid), ..file.clone() }
 }
 
-/// A tmpfs; one that is never swapped to a disk where the kernel knows how (Linux 6.4).
+/// Mounts a tmpfs, with `noswap` if the kernel supports it (Linux 6.4).
 fn mount(dir: &Path) -> io::Result<()> {
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     let with = |options: &std::ffi::CStr| rustix::mount::mount("swarmlite", dir, "tmpfs", flags, options);
@@ -143,14 +144,14 @@ fn mount(dir: &Path) -> io::Result<()> {
 
 fn is_in_memory(path: &Path) -> Result<bool, EngineError> {
     let found = rustix::fs::statfs(path).map_err(|e| io_error("look at", path)(e.into()))?;
-    #[allow(clippy::unnecessary_cast)] // its type differs between architectures
+    #[allow(clippy::unnecessary_cast)] // the type differs between architectures
     Ok(MEMORY_FS_MAGIC.contains(&(found.f_type as i64)))
 }
 
-/// A directory that is one, and no link to one.
+/// Ensures that `path` is a directory and not a symlink to one.
 fn ensure_dir(path: &Path, mode: u32) -> Result<(), EngineError> {
     match fs::DirBuilder::new().recursive(false).mode(mode).create(path) {
-        // The mask of this process must not make it narrower than containers need.
+        // Override the umask, which could remove permissions that containers need.
         Ok(()) => fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(io_error("protect", path)),
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => match fs::symlink_metadata(path) {
             Ok(found) if found.is_dir() => Ok(()),
@@ -166,8 +167,8 @@ fn ensure_dir(path: &Path, mode: u32) -> Result<(), EngineError> {
     }
 }
 
-/// Writes one file. One that is there is replaced as a whole when it is in a directory that is mounted; a file that is
-/// mounted itself is written over, because the mount would go on showing the old one.
+/// Writes one file. A file in a mounted directory is replaced atomically. A file that is itself a bind mount is
+/// overwritten in place, because the mount would keep showing the old inode.
 fn write(path: &Path, file: &HostFile, scratch: &Path) -> Result<(), EngineError> {
     let exists = fs::symlink_metadata(path).is_ok();
     let Some(data) = &file.data else {
@@ -193,7 +194,7 @@ fn set_owner_and_mode(path: &Path, file: &HostFile) -> Result<(), EngineError> {
     if (found.uid(), found.gid()) != (file.uid, file.gid) {
         std::os::unix::fs::lchown(path, Some(file.uid), Some(file.gid)).map_err(io_error("give away", path))?;
     }
-    // After the owner: a change of owner may take bits away.
+    // Set the mode last, because changing the owner may clear mode bits.
     fs::set_permissions(path, fs::Permissions::from_mode(file.mode)).map_err(io_error("protect", path))
 }
 
@@ -266,7 +267,7 @@ impl HostFiles for TmpfsFiles {
         }
         let dir = self.space(space);
         self.blocking(move |_| {
-            // Not mounted, or not by us: then it is only a directory.
+            // If nothing was mounted here, this fails and only the directory needs removing.
             let _not_a_mount = rustix::mount::unmount(&dir, UnmountFlags::DETACH);
             ignore_not_found(fs::remove_dir(&dir)).map_err(io_error("remove", &dir))
         })

@@ -1,19 +1,19 @@
-//! What a container of the embedded engine does, by the name of its image.
+//! Derives the behavior of an embedded container from its image name.
 //!
-//! | image | behaviour |
+//! | Image | Behavior |
 //! |---|---|
-//! | `fail:pull` | cannot be pulled and is not there |
-//! | `fail:create` | cannot be created (refused for good) |
-//! | `fail:start` | cannot be started |
-//! | `fail:health` | becomes unhealthy instead of healthy |
-//! | `exit:CODE` or `exit:CODE:MS` | ends on its own with that code, after 1 s or so many milliseconds |
-//! | `slow:MS` | takes so long to pull |
-//! | `stubborn` or `stubborn:…` | does not end before it is killed, with code 137 |
-//! | `lines:N` | prints N lines when it starts (at most [`MAX_LINES`]) |
-//! | anything else | runs until it is stopped, and then ends with code 0 |
+//! | `fail:pull` | The image is missing and cannot be pulled |
+//! | `fail:create` | Creation is permanently rejected |
+//! | `fail:start` | Starting fails |
+//! | `fail:health` | Becomes unhealthy instead of healthy |
+//! | `exit:CODE` or `exit:CODE:MS` | Exits with that code after 1 s, or after `MS` milliseconds |
+//! | `slow:MS` | The pull takes `MS` milliseconds |
+//! | `stubborn` or `stubborn:…` | Ignores the stop signal and is killed, with code 137 |
+//! | `lines:N` | Prints N lines at startup (at most [`MAX_LINES`]) |
+//! | anything else | Runs until it is stopped, then exits with code 0 |
 //!
-//! A container with a health check becomes healthy [`HEALTH_DELAY`] after its start. Every container prints two lines when
-//! it starts and one when it ends. Registry, path and digest of a reference are ignored.
+//! A container with a health check becomes healthy [`HEALTH_DELAY`] after it starts. By default a container prints two
+//! lines at startup and one at exit. The registry, path and digest of a reference are ignored.
 
 use std::time::Duration;
 
@@ -21,23 +21,23 @@ use std::time::Duration;
 pub const HEALTH_DELAY: Duration = Duration::from_secs(1);
 /// Time a well-behaved container takes to stop.
 pub const STOP_DELAY: Duration = Duration::from_millis(30);
-/// Lines that `lines:N` prints at most.
+/// The limit for `N` in `lines:N`.
 pub const MAX_LINES: u64 = 1000;
 
-/// What a container does.
+/// The simulated behavior of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Behavior {
-    /// Neither here nor in a registry.
+    /// The image exists neither locally nor in a registry.
     pub image_missing: bool,
-    /// Creating it is refused.
+    /// Creating the container is rejected.
     pub create_fails: bool,
     /// Starting it fails.
     pub start_fails: bool,
     /// Its health check fails.
     pub unhealthy: bool,
-    /// Ends on its own: after this time, with this code.
+    /// The delay and exit code, if the container exits on its own.
     pub exits: Option<(Duration, i64)>,
-    /// Ignores the signal to stop.
+    /// Ignores the stop signal.
     pub ignores_stop: bool,
     /// Time to pull its image.
     pub pull_duration: Duration,
@@ -48,7 +48,7 @@ pub struct Behavior {
 // === impl Behavior ===
 
 impl Behavior {
-    /// What an image's containers do.
+    /// Returns the behavior of containers of this image.
     pub fn for_image(image: &str) -> Behavior {
         let image = image.split('@').next().unwrap_or(image);
         let image = image.rsplit('/').next().unwrap_or(image);

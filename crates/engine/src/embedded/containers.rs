@@ -1,4 +1,4 @@
-//! The records of the embedded engine's containers. Pure: the time is an argument.
+//! The embedded engine's container state. This module does no I/O and takes the time as an argument.
 
 use super::behavior::{Behavior, HEALTH_DELAY, STOP_DELAY};
 use super::{MAX_CONTAINERS, has_label};
@@ -11,27 +11,27 @@ use model::{MountKind, PortStatus};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Events kept for listeners that are slow.
+/// Number of events buffered for slow subscribers.
 const MAX_EVENTS: usize = 4096;
 /// Lines of output kept for each container.
 const MAX_LOG_LINES: usize = 2000;
-/// First port that the engine chooses, as Linux' ephemeral range.
+/// The first automatically assigned host port, as in Linux's ephemeral range.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// Exit code of a container that was killed.
 pub(super) const KILLED_EXIT_CODE: i64 = 137;
 
-/// That a container was started.
+/// A record of one container start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerStart {
-    /// Its id.
+    /// The container's ID.
     pub id: String,
-    /// Its name.
+    /// The container's name.
     pub name: String,
-    /// When, by the engine's clock, since the Unix epoch.
+    /// The start time on the engine's clock, since the Unix epoch.
     pub at: Duration,
 }
 
-/// All containers and what happened to them.
+/// All containers and their event history.
 #[derive(Default)]
 pub(crate) struct Containers {
     by_id: BTreeMap<String, ContainerRecord>,
@@ -45,9 +45,9 @@ struct ContainerRecord {
     state: ContainerState,
     new: NewContainer,
     behavior: Behavior,
-    /// When it will end, and how.
+    /// The scheduled exit time and code.
     exit_due: Option<(Duration, i64)>,
-    /// When its health will be known.
+    /// The time and result of the pending health check.
     health_due: Option<(Duration, Health)>,
     log: VecDeque<(u64, LogChunk)>,
     lines: u64,
@@ -60,7 +60,7 @@ pub(crate) fn no_such_container(id: &str) -> EngineError {
 // === impl Containers ===
 
 impl Containers {
-    /// Rises with every event.
+    /// Returns a counter that increases with every event.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
@@ -135,7 +135,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Gives it a place on a network, unless it has one there.
+    /// Connects a container to a network, unless it is already connected.
     pub(crate) fn connect(&mut self, id: &str, to: &NetworkEndpoint) -> Result<(), EngineError> {
         let found = self.find(id);
         let record = found.and_then(|id| self.by_id.get_mut(&id)).ok_or_else(|| no_such_container(id))?;
@@ -146,7 +146,6 @@ impl Containers {
         Ok(())
     }
 
-    /// Takes it from a network.
     pub(crate) fn disconnect(&mut self, id: &str, network: &str) {
         if let Some(record) = self.find(id).and_then(|id| self.by_id.get_mut(&id)) {
             record.new.networks.retain(|endpoint| endpoint.network != network);
@@ -157,12 +156,13 @@ impl Containers {
         self.find(id).and_then(|id| self.by_id.get(&id)).map(|r| &r.new)
     }
 
-    /// The files that it was created with.
+    /// Returns the file mounts that the container was created with.
     pub(crate) fn files(&self, id: &str) -> &[FileMount] {
         self.find(id).and_then(|id| self.by_id.get(&id)).map_or(&[], |r| &r.new.files)
     }
 
-    /// Ports as Docker gives them: those asked for, or free ones; a port that another container has is an error.
+    /// Assigns host ports as Docker does: the requested port, or a free one. Fails if another container uses the
+    /// requested port.
     fn bind_ports(&self, id: &str) -> Result<Vec<PortStatus>, EngineError> {
         let running = |r: &&ContainerRecord| r.state.phase == ContainerPhase::Running && r.state.id != id;
         let mut taken: Vec<PortStatus> =
@@ -188,7 +188,7 @@ impl Containers {
         Ok(bound)
     }
 
-    /// Asks it to stop; when it will have.
+    /// Schedules the container's exit and returns its time, or `None` if it is not running.
     pub(crate) fn stop(&mut self, id: &str, now: Duration, grace: Duration) -> Option<Duration> {
         let id = self.find(id)?;
         let record = self.by_id.get_mut(&id)?;
@@ -207,7 +207,7 @@ impl Containers {
         record.exit_due.map(|(at, _)| at)
     }
 
-    /// Ends it now.
+    /// Terminates the container immediately. Returns `false` if it is not running.
     pub(crate) fn kill(&mut self, id: &str, now: Duration, code: i64) -> bool {
         let Some(id) = self.find(id) else { return false };
         let Some(record) = self.by_id.get_mut(&id).filter(|r| r.state.phase == ContainerPhase::Running) else {
@@ -218,7 +218,6 @@ impl Containers {
         true
     }
 
-    /// Ends them all with this code.
     pub(crate) fn kill_all(&mut self, now: Duration, code: i64) {
         let ids: Vec<String> = self.by_id.keys().cloned().collect();
         for id in ids {
@@ -226,7 +225,7 @@ impl Containers {
         }
     }
 
-    /// An engine that is started anew remembers nothing that happened.
+    /// Clears the event history, as an engine restart does.
     pub(crate) fn clear_events(&mut self) {
         self.events.clear();
     }
@@ -254,7 +253,7 @@ impl Containers {
         self.by_id.get(&self.find(id)?).map(|r| r.state.clone())
     }
 
-    /// By name.
+    /// Returns all containers, sorted by name.
     pub(crate) fn all(&self, _now: Duration) -> Vec<ContainerState> {
         let mut all: Vec<ContainerState> = self.by_id.values().map(|r| r.state.clone()).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -265,12 +264,12 @@ impl Containers {
         self.get(id, now).is_none_or(|c| c.phase == ContainerPhase::Exited)
     }
 
-    /// The number that its next line of output will have.
+    /// Returns the number of the container's next log line.
     pub(crate) fn next_line(&self, id: &str) -> u64 {
         self.find(id).and_then(|id| self.by_id.get(&id)).map_or(0, |r| r.lines)
     }
 
-    /// Its output with line numbers; `None` when it is not there.
+    /// Returns the container's numbered log lines, or `None` if it does not exist.
     pub(crate) fn log(&self, id: &str, options: LogOptions, _now: Duration) -> Option<Vec<(u64, LogChunk)>> {
         let record = self.by_id.get(&self.find(id)?)?;
         let selected = |c: &LogChunk| {
@@ -284,7 +283,8 @@ impl Containers {
         Some(lines)
     }
 
-    /// What its log options name of its labels and its environment; `None` when it is not there.
+    /// Returns the labels and environment variables that the container's log options select, or `None` if it does not
+    /// exist.
     pub(crate) fn log_details(&self, id: &str) -> Option<BTreeMap<String, String>> {
         let record = self.by_id.get(&self.find(id)?)?;
         let options = record.new.log_driver.as_ref().map(|d| &d.options);
@@ -300,7 +300,7 @@ impl Containers {
         Some(details)
     }
 
-    /// Does everything that is due.
+    /// Applies all exits and health results that are due by `now`.
     pub(crate) fn advance(&mut self, now: Duration) {
         while let Some((id, at)) = self.first_due().filter(|(_, at)| *at <= now) {
             let Some(record) = self.by_id.get_mut(&id) else { return };
@@ -326,7 +326,7 @@ impl Containers {
         Some((first.1.clone(), first.0))
     }
 
-    /// The first event after number `from` that carries the label, with its number.
+    /// Returns the first event after sequence number `from` whose container has the label, with its sequence number.
     pub(crate) fn events_after(&self, from: u64, label: &str, _now: Duration) -> Option<(u64, ContainerEvent)> {
         let start = self.events.partition_point(|(n, ..)| *n <= from);
         let (n, state, action) = self.events.range(start..).find(|(_, c, _)| has_label(c, label))?;
@@ -342,7 +342,7 @@ impl Containers {
         }
     }
 
-    /// The id that an id or a name means.
+    /// Resolves a container ID or name to the ID.
     fn find(&self, id_or_name: &str) -> Option<String> {
         if self.by_id.contains_key(id_or_name) {
             return Some(id_or_name.to_owned());
@@ -387,7 +387,7 @@ impl ContainerRecord {
     }
 
     fn print(&mut self, now: Duration, stderr: bool, text: &str) {
-        // Lines of one moment are told apart, as a real engine's nanoseconds would.
+        // Keep timestamps unique, as a real engine's nanosecond timestamps are.
         let after = self.log.back().map_or(0, |(_, c)| c.at_unix_ns + 1);
         let at_unix_ns = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX).max(after);
         self.log.push_back((self.lines, LogChunk { stderr, at_unix_ns, data: Bytes::from(format!("{text}\n")) }));

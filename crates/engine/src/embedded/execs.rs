@@ -1,15 +1,15 @@
-//! Commands in containers of the embedded engine: a few that can be tried out, none of which runs anything.
+//! Simulated exec for the embedded engine. A few commands are built in, and none starts a process.
 //!
-//! | command | behaviour |
+//! | Command | Behavior |
 //! |---|---|
-//! | `cat` | gives back its input until that ends |
-//! | `echo WORD…` | prints the words |
-//! | `hostname` | prints the first characters of the container's id, as Docker's does |
-//! | `exit CODE`, `true`, `false` | ends at once with that code |
-//! | `size` | prints lines and columns of its terminal when its input ends |
-//! | `stall` | reads nothing, prints nothing and does not end |
-//! | `sh -c "COMMAND"` | as the command in it |
-//! | anything else | cannot be found: code 127, as in Docker |
+//! | `cat` | Echoes its input until EOF |
+//! | `echo WORD…` | Prints its arguments |
+//! | `hostname` | Prints the start of the container's ID, as in Docker |
+//! | `exit CODE`, `true`, `false` | Exits immediately with that code |
+//! | `size` | Prints the terminal's rows and columns at EOF |
+//! | `stall` | Hangs without reading or printing |
+//! | `sh -c "COMMAND"` | Runs the inner command |
+//! | anything else | Not found: exit code 127, as in Docker |
 
 use super::containers::no_such_container;
 use super::{EmbeddedEngine, Inner, State};
@@ -24,14 +24,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, DuplexStream};
 
-/// Commands that are remembered; the oldest is forgotten.
+/// Maximum number of exec instances kept. The oldest is evicted first.
 const MAX_EXECS: usize = 1000;
 /// Exit code of a command that cannot be found.
 const NOT_FOUND_EXIT_CODE: i64 = 127;
-/// For each call.
+/// Simulated latency of each call.
 const LATENCY: Duration = Duration::from_millis(3);
 
-/// All commands, oldest first.
+/// All exec instances, oldest first.
 #[derive(Default)]
 pub(crate) struct ExecTable(VecDeque<ExecRecord>);
 
@@ -42,7 +42,7 @@ struct ExecRecord {
     size: Option<TerminalSize>,
 }
 
-/// What a command is about to do.
+/// The next action of a simulated command.
 enum ExecAction {
     Print(Vec<u8>, i64),
     PrintError(Vec<u8>, i64),
@@ -51,7 +51,6 @@ enum ExecAction {
     Stall,
 }
 
-/// A command that runs.
 struct RunningExec {
     inner: Arc<Inner>,
     id: String,
@@ -75,7 +74,7 @@ impl ExecTable {
 // === impl RunningExec ===
 
 impl RunningExec {
-    /// The next piece of output; `None` at the end, when what became of it is known.
+    /// Returns the next chunk of output, or `None` once the command has exited and its exit code is recorded.
     async fn next(&mut self) -> Option<Bytes> {
         match self.action.take()? {
             ExecAction::Print(text, code) => {
@@ -129,7 +128,7 @@ impl RunningExec {
     }
 }
 
-/// What a command does, in a container with this id.
+/// Returns the action for a command in the container with this ID.
 fn action_for(command: &[String], container: &str) -> ExecAction {
     let args: Vec<&str> = match command {
         [shell, flag, script] if shell == "sh" && flag == "-c" => script.split_whitespace().collect(),
@@ -219,7 +218,7 @@ impl Execs for EmbeddedEngine {
         let (inner, id) = (Arc::clone(&self.inner), exec.to_owned());
         let mut running = RunningExec { inner, id, tty: start.tty, action: Some(action), input: input_reader };
         if start.detach || !has_input {
-            // Nobody types anything.
+            // No input is attached.
             running.input = closed_input();
         }
         if start.detach {
@@ -250,7 +249,7 @@ impl Execs for EmbeddedEngine {
     }
 }
 
-/// An input at its end.
+/// Returns a stream that is already at EOF.
 fn closed_input() -> DuplexStream {
     let (reader, _writer_is_gone) = tokio::io::duplex(1);
     reader

@@ -1,4 +1,4 @@
-//! Switches with which the simulation makes the embedded engine misbehave.
+//! Fault injection for the embedded engine, used by the simulation.
 
 use super::Inner;
 use super::containers::KILLED_EXIT_CODE;
@@ -54,13 +54,13 @@ pub enum EngineCall {
     PluginRemove,
 }
 
-/// Makes an [`EmbeddedEngine`](super::EmbeddedEngine) misbehave. Clones act on the same engine.
+/// A handle for injecting faults into an [`EmbeddedEngine`](super::EmbeddedEngine). Clones act on the same engine.
 #[derive(Clone)]
 pub struct Faults {
     inner: Arc<Inner>,
 }
 
-/// What the next call suffers.
+/// The fault to inject into one call.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Fault {
     pub(crate) fail_before: Option<EngineError>,
@@ -69,27 +69,27 @@ pub(crate) struct Fault {
     pub(crate) extra_latency: Duration,
 }
 
-/// What is to go wrong.
+/// All pending faults.
 #[derive(Default)]
 pub(crate) struct FaultPlan {
     next: BTreeMap<EngineCall, VecDeque<Fault>>,
     extra_latency: BTreeMap<EngineCall, Duration>,
     events_to_lose: u64,
-    /// Containers that hang, by id, and until when.
+    /// Hung containers by ID, with the time at which each recovers.
     hanging: BTreeMap<String, Duration>,
     down: bool,
-    /// Rises when the engine stops, so that older event streams end.
+    /// Incremented when the engine stops, which ends existing event streams.
     epoch: u64,
     changed: bool,
 }
 
-/// Faults queued for one call.
+/// Maximum number of faults queued per call.
 const MAX_QUEUED_FAULTS: usize = 10_000;
 
 // === impl EngineCall ===
 
 impl EngineCall {
-    /// All calls that an agent makes by itself for containers; what a user asks for is not among them.
+    /// The container calls that an agent makes on its own. Excludes exec, which only users trigger.
     pub const ALL: [EngineCall; 10] = [
         EngineCall::Describe,
         EngineCall::Pull,
@@ -167,7 +167,7 @@ impl FaultPlan {
         lost
     }
 
-    /// How much longer a container hangs.
+    /// Returns how much longer a container will hang.
     pub(crate) fn hangs_for(&self, id: &str, now: Duration) -> Duration {
         self.hanging.get(id).map_or(Duration::ZERO, |until| until.saturating_sub(now))
     }
@@ -190,34 +190,34 @@ impl Faults {
         Faults { inner }
     }
 
-    /// The next `times` calls fail with this error and do nothing.
+    /// Makes the next `times` calls fail with this error, without effect.
     pub fn fail_next(&self, call: EngineCall, times: u32, error: EngineError) {
         let fault = Fault { fail_before: Some(error), ..Fault::default() };
         self.inner.with(|s, _| s.faults.queue(call, times, &fault));
     }
 
-    /// The next `times` calls do nothing and end with a timeout, after [`CALL_TIMEOUT`](super::CALL_TIMEOUT).
+    /// Makes the next `times` calls time out after [`CALL_TIMEOUT`](super::CALL_TIMEOUT), without effect.
     pub fn hang_next(&self, call: EngineCall, times: u32) {
         self.inner.with(|s, _| s.faults.queue(call, times, &Fault { hang: true, ..Fault::default() }));
     }
 
-    /// The next `times` calls do their work, but the caller is told that they timed out.
+    /// Makes the next `times` calls take effect but report a timeout.
     pub fn lose_response_next(&self, call: EngineCall, times: u32) {
         self.inner.with(|s, _| s.faults.queue(call, times, &Fault { lose_response: true, ..Fault::default() }));
     }
 
-    /// From now on this call takes so much longer.
+    /// Adds latency to all future calls of this kind.
     pub fn slow(&self, call: EngineCall, by: Duration) {
         self.inner.with(|s, _| s.faults.extra_latency.insert(call, by));
     }
 
-    /// A container ends with this code; false when no such container (id or name) runs.
+    /// Terminates a container with this exit code. Returns `false` if it is not running.
     pub fn kill(&self, id_or_name: &str, exit_code: i64) -> bool {
         self.inner.with(|s, now| s.containers.kill(id_or_name, now, exit_code))
     }
 
-    /// A container hangs for so long, as one does whose mount is on a dead server: the engine answers no call that concerns it. False
-    /// when there is no such container.
+    /// Blocks all calls for one container for `duration`, as a mount on a dead server would. Returns `false` if the
+    /// container does not exist.
     pub fn hang_container(&self, id_or_name: &str, duration: Duration) -> bool {
         self.inner.with(|s, now| {
             let Some(container) = s.containers.get(id_or_name, now) else { return false };
@@ -227,42 +227,42 @@ impl Faults {
         })
     }
 
-    /// A container's health changes; false when there is no such container.
+    /// Sets a container's health. Returns `false` if the container does not exist.
     pub fn set_health(&self, id_or_name: &str, health: Health) -> bool {
         self.inner.with(|s, _| s.containers.set_health(id_or_name, health))
     }
 
-    /// A container vanishes, as when somebody removes it by hand.
+    /// Removes a container, as a user could do manually.
     pub fn remove_container(&self, id_or_name: &str) {
         self.inner.with(|s, now| s.containers.remove(id_or_name, now));
     }
 
-    /// A plugin is enabled or disabled by hand; false when it was so, or is not there.
+    /// Enables or disables a plugin, as a user could. Returns `false` if it is missing or already in that state.
     pub fn set_plugin(&self, name: &str, enabled: bool) -> bool {
         self.inner.with(|s, _| s.plugins.set_enabled(name, enabled))
     }
 
-    /// A plugin is removed by hand; false when it was not there.
+    /// Removes a plugin, as a user could. Returns `false` if it does not exist.
     pub fn remove_plugin(&self, name: &str) -> bool {
         self.inner.with(|s, _| s.plugins.remove(name))
     }
 
-    /// A plugin is installed by hand.
+    /// Installs a plugin, as a user could.
     pub fn install_plugin(&self, state: PluginState) {
         self.inner.with(|s, _| s.plugins.put(state));
     }
 
-    /// The next events, so many, are never delivered.
+    /// Drops the next `count` events.
     pub fn lose_events(&self, count: u64) {
         self.inner.with(|s, _| s.faults.events_to_lose = count);
     }
 
-    /// The engine stops answering and its event streams end; its containers go on, or are killed with it.
+    /// Stops the engine: calls fail and event streams end. Containers keep running unless `kill_containers` is set.
     pub fn stop_engine(&self, kill_containers: bool) {
         self.stop_with(kill_containers.then_some(KILLED_EXIT_CODE));
     }
 
-    /// The same, as when the machine is shut down: its containers are asked to stop before, and end with code 0.
+    /// Stops the engine as in a host shutdown: its containers stop gracefully first and exit with code 0.
     pub fn shut_down(&self) {
         self.stop_with(Some(0));
     }
@@ -279,12 +279,12 @@ impl Faults {
         });
     }
 
-    /// Everything that was in the machine's memory is gone, as after a reboot.
+    /// Discards all in-memory container files, as a reboot does.
     pub fn lose_files(&self) {
         self.inner.files.lose_all();
     }
 
-    /// The engine answers again.
+    /// Restarts a stopped engine.
     pub fn start_engine(&self) {
         self.inner.with(|s, _| {
             s.faults.down = false;
@@ -292,7 +292,7 @@ impl Faults {
         });
     }
 
-    /// Nothing goes wrong any more; a stopped engine answers again.
+    /// Clears all faults and restarts a stopped engine.
     pub fn clear(&self) {
         self.inner.with(|s, _| {
             let epoch = s.faults.epoch;

@@ -1,4 +1,4 @@
-//! Files for the embedded engine's containers: a map.
+//! An in-memory map of container files for the embedded engine.
 
 use crate::EngineError;
 use crate::files::{FileMount, FileSetId, HostFile, HostFiles, mounts};
@@ -7,7 +7,7 @@ use model::Data;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// The memory of the embedded engine's machine.
+/// The embedded engine's equivalent of a tmpfs.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryFiles {
     sets: Mutex<BTreeMap<FileSetId, FileSet>>,
@@ -19,10 +19,10 @@ struct FileSet {
     note: Option<String>,
 }
 
-/// A file that is there, for whoever checks from outside.
+/// A stored file, exposed for tests and invariant checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredFile {
-    /// Whose it is.
+    /// The file set that it belongs to.
     pub set_id: FileSetId,
     /// Its path in the container.
     pub path: String,
@@ -50,7 +50,7 @@ impl MemoryFiles {
         self.sets.lock().clear();
     }
 
-    /// The first of these that is not there.
+    /// Returns the first mount whose source does not exist.
     pub(crate) fn missing<'a>(&self, mounts: &'a [FileMount]) -> Option<&'a FileMount> {
         let sets = self.sets.lock();
         mounts.iter().find(|m| {

@@ -1,9 +1,10 @@
-//! An engine in memory, for trying things out and for the simulation. It says `embedded` wherever it is asked.
+//! An in-memory engine for development and for the simulation. It identifies itself as `embedded`.
 //!
-//! It keeps no processes: a container is a record whose life follows from its image's name (see [`behaviour`]). All state
-//! is behind an [`Arc`], so it outlives an agent, and an agent that is started again finds its containers. It is
-//! deterministic: time is the given clock's, ids and latencies come from the given randomness, and nothing happens on its
-//! own: what is due by the clock is done when somebody calls or listens.
+//! It runs no processes: a container is a record whose lifecycle is derived from its image name (see [`behavior`]). All
+//! state is behind an [`Arc`], so it outlives an agent, and a restarted agent finds its containers again.
+//!
+//! The engine is deterministic. Time comes from the injected clock, and IDs and latencies from the injected RNG. It has
+//! no background task: due state changes are applied during calls and while a stream is polled.
 
 pub mod behavior;
 mod containers;
@@ -36,16 +37,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a call may take; a call that hangs ends with [`EngineError::Timeout`] after it.
+/// A hung call fails with [`EngineError::Timeout`] after this long.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Containers of one engine.
+/// Maximum number of containers per engine.
 pub const MAX_CONTAINERS: usize = 10_000;
-/// Signals that are remembered.
+/// Maximum number of recorded signals.
 pub const MAX_SIGNALS: usize = 1000;
-/// Longest sleep of a listener between two looks at the clock, which may have been set.
+/// Longest sleep before the clock is read again, in case it was adjusted.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the engine says of its machine.
+/// The host information that the engine reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EmbeddedOptions {
     /// Host name.
@@ -54,7 +55,7 @@ pub struct EmbeddedOptions {
     pub resources: Resources,
     /// Architecture and operating system.
     pub platform: Platform,
-    /// What else it has.
+    /// Generic resources.
     pub generic: Vec<GenericResource>,
     /// Whether it reports that Docker's own swarm mode is on.
     pub swarm_mode: bool,
@@ -64,7 +65,7 @@ pub struct EmbeddedOptions {
     pub plugins: Vec<(String, String)>,
 }
 
-/// An engine in memory. Clones share their state.
+/// An in-memory engine. Clones share their state.
 #[derive(Clone)]
 pub struct EmbeddedEngine {
     inner: Arc<Inner>,
@@ -77,7 +78,7 @@ pub(crate) struct Inner {
     state: Mutex<State>,
     files: Arc<files::MemoryFiles>,
     driver: OnceLock<Arc<dyn NetworkDriver>>,
-    /// Rises whenever something may have changed; listeners look again.
+    /// Incremented on every possible change, to wake event and log streams.
     changed: watch::Sender<u64>,
 }
 
@@ -88,13 +89,13 @@ pub(crate) struct State {
     signals: Vec<(String, String)>,
     execs: execs::ExecTable,
     networks: networks::NetworkTable,
-    /// Of any container.
+    /// Reported for every container.
     sockets: Option<crate::Sockets>,
     listeners: Option<model::Listeners>,
     plugins: plugins::PluginTable,
 }
 
-/// A clock that follows tokio's time from when it is made: for tests with paused time.
+/// A clock that follows tokio's time from its creation, for tests with paused time.
 #[derive(Debug, Clone, Copy)]
 pub struct TokioClock {
     from: tokio::time::Instant,
@@ -121,7 +122,7 @@ impl Default for EmbeddedOptions {
 // === impl TokioClock ===
 
 impl TokioClock {
-    /// Its epoch is one day after 1970, so that records look like times.
+    /// Starts the clock one day after the Unix epoch, so that its timestamps are nonzero.
     pub fn start() -> TokioClock {
         TokioClock { from: tokio::time::Instant::now() }
     }
@@ -136,51 +137,52 @@ impl Clock for TokioClock {
 // === impl EmbeddedEngine ===
 
 impl EmbeddedEngine {
-    /// An engine without containers. `clock` drives its containers and should not jump.
+    /// Creates an engine without containers. `clock` drives the containers and should not jump.
     pub fn new(options: EmbeddedOptions, clock: Arc<dyn Clock>, rand: Arc<dyn Rand>) -> EmbeddedEngine {
         let (state, files, driver) = (Mutex::new(State::default()), Arc::default(), OnceLock::new());
         let changed = watch::Sender::new(0);
         EmbeddedEngine { inner: Arc::new(Inner { options, clock, rand, state, files, driver, changed }) }
     }
 
-    /// The switches with which the simulation makes it misbehave.
+    /// Returns the handle for injecting faults.
     pub fn faults(&self) -> Faults {
         Faults::new(Arc::clone(&self.inner))
     }
 
-    /// All containers as they are, past every fault: for whoever checks the engine from outside.
+    /// Returns all containers, bypassing injected faults. For tests and invariant checks.
     pub fn containers(&self) -> Vec<ContainerState> {
         self.inner.with(|s, now| s.containers.all(now))
     }
 
-    /// What a container was made from, by its id or name.
+    /// Returns the request that a container was created from.
     pub fn created(&self, id_or_name: &str) -> Option<NewContainer> {
         self.inner.with(|s, _| s.containers.created(id_or_name).cloned())
     }
 
-    /// The last starts of containers, oldest first (at most [`MAX_CONTAINERS`]).
+    /// Returns the most recent container starts, oldest first (at most [`MAX_CONTAINERS`]).
     pub fn starts(&self) -> Vec<ContainerStart> {
         self.inner.with(|s, _| s.containers.starts())
     }
 
-    /// The files that its containers are given, past every fault.
+    /// Returns all stored container files, bypassing injected faults.
     pub fn file_contents(&self) -> Vec<StoredFile> {
         self.inner.files.all()
     }
 
-    /// The signals that containers were sent, oldest first (at most [`MAX_SIGNALS`]): the container's id and the signal.
+    /// Returns the signals sent so far as (container ID, signal), oldest first (at most [`MAX_SIGNALS`]).
     pub fn signals(&self) -> Vec<(String, String)> {
         self.inner.with(|s, _| s.signals.clone())
     }
 
-    /// 64 digits, as a real engine's.
+    /// Generates a 64-digit hexadecimal ID, as a real engine does.
     fn new_id(&self) -> String {
         let mut id = [0; 32];
         self.inner.rand.fill(&mut id);
         id.iter().map(|b| format!("{b:02x}")).collect()
     }
 
-    /// Lets a call take its time and suffer its fault; then does it; then perhaps loses its answer.
+    /// Simulates one call: waits for its latency, applies any injected fault, and runs `work`. A fault may also discard
+    /// the result.
     async fn call<T>(
         &self,
         call: EngineCall,
@@ -205,10 +207,10 @@ impl EmbeddedEngine {
     }
 }
 
-// === Containers that hang ===
+// === Hung containers ===
 
 impl EmbeddedEngine {
-    /// Waits while a container hangs, as an engine's calls wait for its lock.
+    /// Waits while a container is hung, as a real engine's calls wait for the container's lock.
     async fn wait_while_hung(&self, call: EngineCall, id: &str) -> Result<(), EngineError> {
         let remaining = self.inner.with(|s, now| {
             let id = s.containers.get(id, now).map(|c| c.id);
@@ -233,7 +235,7 @@ fn engine_stopped() -> EngineError {
 // === impl Inner ===
 
 impl Inner {
-    /// Does what is due, then `f`, then tells the listeners.
+    /// Applies due state changes, runs `f`, and wakes the streams if anything changed.
     pub(crate) fn with<T>(&self, f: impl FnOnce(&mut State, Duration) -> T) -> T {
         let now = self.clock.unix_now();
         let mut state = self.state.lock();
@@ -312,7 +314,7 @@ impl Engine for EmbeddedEngine {
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError> {
         self.wait_while_hung(EngineCall::Stop, id).await?;
-        // The signal is sent at once; the answer comes when it has ended.
+        // The signal is sent immediately, but the call returns only when the container has exited.
         let exits_at = self
             .call(EngineCall::Stop, Duration::from_millis(5), |s, now| Ok(s.containers.stop(id, now, grace)))
             .await?;
@@ -372,7 +374,7 @@ impl Engine for EmbeddedEngine {
             let label = label.clone();
             async move {
                 loop {
-                    // Marked before looking, so that what changes after the look wakes the wait.
+                    // Mark the version as seen before reading, so that a later change ends the wait.
                     listener.changed.borrow_and_update();
                     let (over, next) = listener.inner.with(|s, now| {
                         (s.faults.is_down() || s.faults.epoch() != epoch, s.containers.events_after(from, &label, now))
@@ -456,7 +458,7 @@ impl Engine for EmbeddedEngine {
     }
 
     async fn remount(&self, _id: &str, _path: &Path) -> Result<(), EngineError> {
-        // Its containers see no files.
+        // Embedded containers have no real mounts.
         Ok(())
     }
 
@@ -475,7 +477,7 @@ struct ChangeListener {
 }
 
 impl ChangeListener {
-    /// Until something changed or is due.
+    /// Waits until the state changes or the next scheduled change is due.
     async fn wait(&mut self) {
         let due = self.inner.with(|s, now| s.containers.next_due(now).map(|at| at.saturating_sub(now)));
         tokio::select! {

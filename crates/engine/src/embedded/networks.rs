@@ -1,4 +1,4 @@
-//! Networks of the embedded engine: records, as its containers are. Nothing goes over them, unless somebody drives them.
+//! The embedded engine's networks. They are only records, and carry no traffic unless a [`NetworkDriver`] is set.
 
 use super::faults::EngineCall;
 use super::{EmbeddedEngine, State};
@@ -11,38 +11,38 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Networks of one engine.
+/// Maximum number of networks per engine.
 pub const MAX_NETWORKS: usize = 10_000;
-/// Those that every engine has.
+/// The networks that every engine has.
 const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
-/// For each call.
+/// Simulated latency of each call.
 const LATENCY: Duration = Duration::from_millis(5);
 
-/// Who drives the networks that were made, and is asked as a real engine asks its network driver.
+/// Callbacks that the embedded engine invokes as a real engine invokes its network driver.
 #[async_trait]
 pub trait NetworkDriver: Send + Sync + 'static {
-    /// Before a network is there; `id` is the engine's.
+    /// Called before a network is created. `id` is the engine's network ID.
     async fn create_network(&self, id: &str, network: &NewNetwork) -> Result<(), EngineError>;
-    /// When a network has gone.
+    /// Called after a network is removed.
     async fn delete_network(&self, id: &str) -> Result<(), EngineError>;
-    /// Before a container starts, with its places on networks that were made, and the engine's ids of these.
+    /// Called before a container starts, with (network ID, network, endpoint) for each of its user-defined networks.
     async fn attach(
         &self,
         container: &str,
         endpoints: &[(String, NewNetwork, NetworkEndpoint)],
     ) -> Result<(), EngineError>;
-    /// When a container has not started after all. One that has ended the driver is to find by itself.
+    /// Called if the container then fails to start. The driver must detect exited containers itself.
     async fn detach(&self, container: &str);
 }
 
-/// All networks that were made, by id.
+/// The user-defined networks, by ID.
 #[derive(Default)]
 pub(crate) struct NetworkTable(BTreeMap<String, NewNetwork>);
 
 // === impl NetworkTable ===
 
 impl NetworkTable {
-    /// Refuses a place on a network that is not there.
+    /// Fails if the endpoint's network does not exist.
     pub(super) fn check(&self, endpoint: &NetworkEndpoint) -> Result<(), EngineError> {
         let name = endpoint.network.as_str();
         if PREDEFINED.contains(&name) || self.0.values().any(|network| network.name == name) {
@@ -55,12 +55,12 @@ impl NetworkTable {
 // === impl EmbeddedEngine ===
 
 impl EmbeddedEngine {
-    /// The networks that were made, past every fault: for whoever checks the engine from outside.
+    /// Returns the user-defined networks, bypassing injected faults. For tests and invariant checks.
     pub fn created_networks(&self) -> Vec<NewNetwork> {
         self.inner.with(|s, _| s.networks.0.values().cloned().collect())
     }
 
-    /// From now on every container has these. At first none can be seen.
+    /// Sets the sockets reported for every container. Initially none are visible.
     pub fn set_sockets(&self, sockets: Sockets) {
         self.inner.with(|s, _| s.sockets = Some(sockets));
     }
@@ -70,12 +70,12 @@ impl EmbeddedEngine {
         self.inner.with(|s, _| s.listeners = Some(listeners));
     }
 
-    /// Has this driver asked from now on. There is one for an engine's life.
+    /// Sets the network driver. Only the first call has an effect.
     pub fn set_network_driver(&self, driver: Arc<dyn NetworkDriver>) {
         let _already_set = self.inner.driver.set(driver);
     }
 
-    /// Does what starts a container, which is plugged in before.
+    /// Attaches the container through the network driver, then runs `start`. Detaches it again if it fails to start.
     pub(super) async fn start_attached<T>(
         &self,
         id: &str,
@@ -205,7 +205,7 @@ impl Networks for EmbeddedEngine {
     }
 
     async fn network_failed_starts(&self, _: &str, _: &[&str]) -> Result<Vec<String>, EngineError> {
-        // It has no containers but those that it is told to start.
+        // The embedded engine has no restart policies.
         Ok(Vec::new())
     }
 

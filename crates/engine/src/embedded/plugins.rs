@@ -1,6 +1,7 @@
-//! Plugins of the embedded engine: records, as its containers are. What one does follows from its remote reference (see
-//! [`behaviour`](super::behaviour)): `fail:pull` is in no registry, `fail:start` cannot be enabled, `slow:MS` takes so long to come. Each is a volume
-//! driver.
+//! The embedded engine's plugins. They are only records, and each is a volume driver.
+//!
+//! A plugin's remote reference selects its [`behavior`](super::behavior): `fail:pull` cannot be pulled, `fail:start`
+//! cannot be enabled, and `slow:MS` takes that long to pull.
 
 use super::behavior::Behavior;
 use super::faults::EngineCall;
@@ -11,9 +12,9 @@ use async_trait::async_trait;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Plugins of one engine.
+/// Maximum number of plugins per engine.
 pub const MAX_PLUGINS: usize = 100;
-/// For each call but a pull.
+/// Simulated latency of each call except a pull.
 const LATENCY: Duration = Duration::from_millis(10);
 
 /// All plugins by name.
@@ -36,7 +37,7 @@ impl PluginTable {
         self.0.get_mut(name).ok_or_else(|| no_such_plugin(name))
     }
 
-    /// The same, when it is not enabled.
+    /// Like `get_mut`, but fails if the plugin is enabled.
     fn disabled_mut(&mut self, name: &str) -> Result<&mut PluginRecord, EngineError> {
         let record = self.get_mut(name)?;
         if record.state.enabled {
@@ -66,7 +67,7 @@ impl PluginTable {
         self.0.remove(name).is_some()
     }
 
-    /// Each that runs is one.
+    /// Returns every enabled plugin as a volume driver.
     pub(super) fn volume_drivers(&self) -> impl Iterator<Item = (String, String)> {
         self.0.values().filter(|r| r.state.enabled).map(|r| ("Volume".to_owned(), r.state.name.clone()))
     }
@@ -79,12 +80,12 @@ impl PluginTable {
 // === impl EmbeddedEngine ===
 
 impl EmbeddedEngine {
-    /// All plugins as they are, past every fault: for whoever checks the engine from outside.
+    /// Returns all plugins, bypassing injected faults. For tests and invariant checks.
     pub fn plugins(&self) -> Vec<PluginState> {
         self.inner.with(|s, _| s.plugins.0.values().map(|r| r.state.clone()).collect())
     }
 
-    /// Where a plugin was pulled from last, and with what.
+    /// Returns the source that a plugin was last pulled from.
     pub fn plugin_source(&self, name: &str) -> Option<PluginSource> {
         self.inner.with(|s, _| s.plugins.0.get(name).map(|r| r.source.clone()))
     }

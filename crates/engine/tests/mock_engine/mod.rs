@@ -1,5 +1,5 @@
-//! A stand-in for a Docker Engine: an HTTP server on a unix socket of its own that answers as a test wants, late, or never.
-#![allow(clippy::disallowed_methods)] // a server of the test's own
+//! A mock Docker Engine: an HTTP server on its own Unix socket that responds as a test specifies, late, or never.
+#![allow(clippy::disallowed_methods)] // the test runs its own server
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Mutex;
 
-/// What it answers to a request.
+/// The mock's response to a request.
 pub(crate) enum MockResponse {
     /// A status with JSON.
     Json(u16, &'static str),
-    /// The same after this time.
+    /// A status with JSON, after a delay.
     Delayed(Duration, u16, &'static str),
-    /// A success whose body comes in pieces, each after a pause.
+    /// A successful response whose body arrives in chunks, each after a delay.
     Chunked(Vec<(Duration, Vec<u8>)>),
-    /// The beginning of a success, and then the connection breaks.
+    /// The start of a successful response, followed by a broken connection.
     Broken(&'static str),
-    /// The connection stays open, and nothing comes.
+    /// No response, with the connection left open.
     Never,
 }
 
-/// Says what to answer to `METHOD /path?query`.
+/// Chooses the response for `METHOD /path?query`.
 type Handler = dyn Fn(&str) -> MockResponse + Send + Sync;
 
 pub(crate) struct MockEngine {
@@ -33,7 +33,7 @@ pub(crate) struct MockEngine {
     socket: PathBuf,
 }
 
-/// Sets one up. It speaks the API versions 1.24 to 1.51 unless `says` answers to `GET /version` itself.
+/// Starts a mock engine. It supports API versions 1.24 to 1.51 unless `handler` responds to `GET /version` itself.
 pub(crate) fn mock_engine(handler: impl Fn(&str) -> MockResponse + Send + Sync + 'static) -> MockEngine {
     static SOCKETS: AtomicU32 = AtomicU32::new(0);
     let number = SOCKETS.fetch_add(1, Ordering::Relaxed);
@@ -53,7 +53,7 @@ pub(crate) fn mock_engine(handler: impl Fn(&str) -> MockResponse + Send + Sync +
 // === impl MockEngine ===
 
 impl MockEngine {
-    /// What it was asked, `METHOD /path?query` each.
+    /// Returns the received requests as `METHOD /path?query`.
     pub(crate) async fn requests(&self) -> Vec<String> {
         self.requests.lock().await.clone()
     }
@@ -65,7 +65,7 @@ impl Drop for MockEngine {
     }
 }
 
-/// One request for each connection. A client that is gone has its answer in the assertions.
+/// Serves one request per connection. Ignores write errors, because the assertions catch a client that disconnected.
 async fn serve(mut stream: UnixStream, handler: Arc<Handler>, requests: Arc<Mutex<Vec<String>>>) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -106,7 +106,7 @@ async fn serve(mut stream: UnixStream, handler: Arc<Handler>, requests: Arc<Mute
         MockResponse::Broken(body) => {
             stream.write_all(format!("{CHUNKED_HEAD}{:x}\r\n{body}\r\n", body.len()).as_bytes()).await.ok()
         }
-        // Until the client hangs up.
+        // Wait for the client to disconnect.
         MockResponse::Never => stream.read_u8().await.ok().map(drop),
     };
 }

@@ -1,4 +1,4 @@
-//! A bench for tests against a real dockerd.
+//! A fixture for tests against a real dockerd.
 
 use bollard::Docker;
 use bollard::query_parameters::CreateImageOptionsBuilder;
@@ -15,15 +15,15 @@ use tokio::time::Instant;
 pub(crate) const IMAGE: &str = "swarmlite-engine-test:1";
 const LABEL: &str = "swarmlite.engine-test";
 
-/// An engine with the test image, and a label of the test's own.
+/// An engine with the test image, and a label unique to the test.
 pub(crate) struct Fixture {
     pub(crate) engine: DockerEngine,
     pub(crate) label: String,
     pub(crate) name: String,
 }
 
-/// The engine for tests, found as all our tests find it: what `SWARMLITE_TEST_DOCKER_HOST` or `DOCKER_HOST` names, else the
-/// machine's own, else the one of `cargo xtask docker up`.
+/// Locates the test engine as all tests do: `SWARMLITE_TEST_DOCKER_HOST` or `DOCKER_HOST`, then the host's own engine,
+/// then the one started by `cargo xtask docker up`.
 pub(crate) fn host() -> String {
     let named = ["SWARMLITE_TEST_DOCKER_HOST", "DOCKER_HOST"].map(|name| std::env::var(name).unwrap_or_default());
     let default_sockets = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"];

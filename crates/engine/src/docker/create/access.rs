@@ -1,11 +1,11 @@
-//! What a container is kept from, and what it is given of its node, in Docker's terms.
+//! Converts a container's security settings and host access to Docker's `HostConfig`.
 
 use super::non_empty_list;
 use bollard::models::{DeviceMapping, DeviceRequest, HostConfig};
 use model::{AppArmor, Gpus, HostAccess, Privileges, Seccomp};
 
-/// The security options of `docker run`, which Docker Swarm's executor makes of a service's privileges. What says `default` is
-/// left to the engine.
+/// Converts a service's privileges to `docker run` security options, as Docker Swarm's executor does. Settings with the
+/// value `default` are omitted.
 pub(super) fn security_options(privileges: &Privileges) -> Vec<String> {
     let mut options = Vec::new();
     if let Some(selinux) = &privileges.selinux {
@@ -31,7 +31,7 @@ pub(super) fn security_options(privileges: &Privileges) -> Vec<String> {
     options
 }
 
-/// What `docker run --privileged --device --shm-size --gpus` says.
+/// Applies the equivalents of `docker run --privileged --device --shm-size --gpus`.
 pub(super) fn apply_host_access(host: &mut HostConfig, access: &HostAccess) {
     host.privileged = access.privileged.then_some(true);
     let devices: Vec<DeviceMapping> = access
@@ -48,7 +48,7 @@ pub(super) fn apply_host_access(host: &mut HostConfig, access: &HostAccess) {
     host.device_requests = access.gpus.as_ref().map(|gpus| vec![gpu_request(gpus)]);
 }
 
-/// As the CLI's `--gpus` makes it: every GPU is -1 of them.
+/// Builds the same request as the CLI's `--gpus`, where a count of -1 means all GPUs.
 fn gpu_request(gpus: &Gpus) -> DeviceRequest {
     let (count, device_ids) = match gpus {
         Gpus::All => (Some(-1), None),

@@ -1,4 +1,4 @@
-//! A container's file systems in Docker's terms.
+//! Converts a container's mounts to Docker's types.
 
 use super::{non_empty, non_empty_list, non_empty_map, positive};
 use crate::{EngineError, NewContainer};
@@ -9,10 +9,11 @@ use bollard::models::{
 };
 use model::MountKind;
 
-/// The first API version in which a mount can make the path that it binds. Compose asks that of every short one.
+/// The first API version in which a mount can create its source path. Compose requests this for every short-syntax bind
+/// mount.
 const CREATE_MOUNTPOINT_MIN_VERSION: ClientVersion = ClientVersion { major_version: 1, minor_version: 42 };
 
-/// What Docker calls binds, and what it calls mounts.
+/// Returns Docker's `Binds` and `Mounts` for a container.
 pub(super) fn mounts(
     container: &NewContainer,
     version: ClientVersion,
@@ -35,8 +36,8 @@ pub(super) fn mounts(
     Ok((binds, mounts))
 }
 
-/// A bind mount that makes its path, in the form in which it does so on every engine. `None` for what that form cannot
-/// say: there the path has to exist on an old one.
+/// Converts a bind mount that creates its source path to the `Binds` syntax, which does so on every engine. Returns
+/// `None` if that syntax cannot express the mount; an old engine then requires the path to exist.
 fn legacy_bind(mount: &model::Mount) -> Option<String> {
     let (source, target) = (&mount.source, &mount.target);
     let is_expressible = source.starts_with('/') && ![source, target].iter().any(|path| path.contains(':'));

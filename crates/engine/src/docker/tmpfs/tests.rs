@@ -4,7 +4,7 @@ use model::Data;
 use std::os::unix::fs::symlink;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A run directory on the tmpfs that every Linux has, removed with what was mounted in it.
+/// A temporary run directory on `/dev/shm`. Dropping it unmounts and removes its contents.
 struct RunDir {
     base: PathBuf,
     files: TmpfsFiles,
@@ -64,7 +64,8 @@ async fn attack_24_files_are_in_memory_with_strict_modes() {
     {
         assert_eq!((mode(at(path)), fs::read_to_string(at(path)).unwrap().as_str()), (expected, text));
     }
-    // Nobody but us comes this far on the machine; in the container the directory of secrets is open, the files are not.
+    // On the host, only the daemon's user can enter. In the container, the secrets directory is readable and each file
+    // has its own mode.
     assert_eq!([mode(run.base.join("n1")), mode(&dir), mode(at("files"))], [0o700; 3]);
     assert_eq!([mode(at("secrets")), mode(at("secrets/a/b"))], [0o755; 2]);
     assert!(!dir.join("new").exists());
@@ -77,7 +78,7 @@ async fn attack_24_files_are_in_memory_with_strict_modes() {
     }
 }
 
-/// The first tasks of a node begin together: what one of them was given must not be under the mount of another.
+/// A node's first tasks start concurrently. One task's mount must not hide the files of another.
 // Promise: secret-memory
 #[test]
 fn attack_24_concurrent_tasks_share_one_mount() {
@@ -107,7 +108,7 @@ fn attack_24_concurrent_tasks_share_one_mount() {
 async fn file_owners_are_offset_by_container_root() {
     let run = RunDir::new();
     let ours = file("/etc/conf", 0o400, "one");
-    // Only root can give files away.
+    // Only root can change a file's owner.
     let root = if ours.uid == 0 {
         ContainerRoot { uid: 1000, gid: 2000 }
     } else {
@@ -134,14 +135,14 @@ async fn put_keeps_unchanged_files_and_updates_changed() {
     let kept = first.clone().map(|f| HostFile { data: None, ..f });
     run.files.put(&t1, &kept).await.unwrap();
     assert_eq!((inode(&secret), inode(&single)), before);
-    // A file that is mounted itself must stay the same one; one in a mounted directory is replaced as a whole.
+    // A bind-mounted file keeps its inode. A file in a mounted directory is replaced.
     run.files.put(&t1, &[file("/run/secrets/key", 0o440, "uno"), file("/etc/conf", 0o444, "due")]).await.unwrap();
     assert_eq!(
         (fs::read_to_string(&secret).unwrap(), fs::read_to_string(&single).unwrap()),
         ("uno".into(), "due".into())
     );
     assert_eq!((mode(&secret), inode(&single)), (0o440, before.1));
-    // What is gone cannot be kept.
+    // A missing file cannot be restored without its data.
     fs::remove_file(&secret).unwrap();
     let error = run.files.put(&t1, &kept).await.unwrap_err().to_string();
     assert!(error.ends_with("is gone, and so is what it was made from"), "{error}");
@@ -158,7 +159,7 @@ async fn file_sets_are_listed_removed_and_cleared() {
     }
     run.files.set_note(&file_set("t1"), "v1").await.unwrap();
     assert_eq!(run.files.note(&file_set("t1")).await.unwrap().as_deref(), Some("v1"));
-    // Another process of this node finds what is there.
+    // A restarted daemon finds the existing files.
     let again = TmpfsFiles::new(&run.base);
     assert_eq!(again.list("n1").await.unwrap(), ["t1", "t2"]);
     again.put(&file_set("t1"), &[file("/run/secrets/key", 0o400, "one")]).await.unwrap();
