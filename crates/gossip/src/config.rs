@@ -1,4 +1,4 @@
-//! What gossip needs to start, and how it can fail.
+//! Gossip configuration, metadata keys and errors.
 
 use model::{ClusterId, NodeId, SharedKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,85 +6,87 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What each live node says of itself, as text under keys. This node's own facts are among them.
+/// The key-value metadata of each live node, including this one.
 pub type NodeMetadata = BTreeMap<NodeId, BTreeMap<String, String>>;
 
-/// The keys of what every node says of itself.
+/// The metadata keys that every node publishes.
 pub mod metadata_key {
-    /// Its `host:port` for gRPC when it is a manager, else its host.
+    /// The gRPC `host:port` of a manager, or the host of a worker.
     pub const ADDR: &str = "node.addr";
-    /// Its host name.
+    /// The host name.
     pub const HOSTNAME: &str = "node.hostname";
-    /// Billionths of a CPU that it has.
+    /// The CPU capacity, in billionths of a CPU.
     pub const NANO_CPUS: &str = "node.nano-cpus";
-    /// Bytes of memory that it has.
+    /// The memory capacity, in bytes.
     pub const MEMORY_BYTES: &str = "node.memory-bytes";
-    /// The version of its container engine.
+    /// The container engine's version.
     pub const ENGINE: &str = "engine.version";
-    /// The version of Swarmlite that it runs.
+    /// The Swarmlite version.
     pub const VERSION: &str = "swarmlite.version";
-    /// Present when it listens to the [pulse](crate::Gossip::silent) of others.
+    /// Present if the node accepts [fast heartbeats](crate::Gossip::unresponsive).
     pub const FAST_HEARTBEAT: &str = "gossip.pulse";
-    /// Ids of the gossip keys that it can open, the one that it seals with first (`7,6`).
+    /// The IDs of the node's gossip keys, primary key first (`7,6`).
     pub const GOSSIP_KEYS: &str = "gossip.keys";
-    /// Id of the gossip key under which it has sealed so much that another one is due.
+    /// The ID of a gossip key that has reached its usage limit on this node and is due for rotation.
     pub const GOSSIP_KEY_EXHAUSTED: &str = "gossip.key-worn";
-    /// Ids of the keys of its encrypted networks, the one that it seals with first.
+    /// The IDs of the node's keys for encrypted networks, primary key first.
     pub const TUNNEL_KEYS: &str = "tunnel.keys";
 }
 
-/// Facts of one node.
+/// The maximum number of metadata entries of a node.
 pub const METADATA_ENTRIES_MAX: usize = 64;
-/// Bytes of a fact's key.
+/// The maximum length of a metadata key.
 pub const METADATA_KEY_BYTES_MAX: usize = 64;
-/// Bytes of a fact's value: all facts of a node have to fit a few chitchat messages of 64 KiB.
+/// The maximum length of a metadata value. All of a node's metadata must fit in a few 64 KiB chitchat messages.
 pub const METADATA_VALUE_BYTES_MAX: usize = 2048;
 
-/// What a node's gossip needs.
+/// The configuration of a node's gossip.
 #[derive(Debug, Clone)]
 pub struct GossipConfig {
-    /// This node.
+    /// This node's ID.
     pub node_id: NodeId,
-    /// Its cluster; datagrams of another one do not open, even under the same key.
+    /// The cluster ID. Datagrams from another cluster fail to decrypt, even with the same key.
     pub cluster_id: ClusterId,
     /// UDP address to bind.
     pub listen_addr: SocketAddr,
     /// UDP address at which others reach this node.
     pub advertise_addr: SocketAddr,
-    /// The cluster keys: the first seals, all open. To rotate without loss, hand a new key to everybody behind the old one
-    /// first, and only then move it to the front. While empty, nothing is sent and nothing opens.
+    /// The cluster keys. The first encrypts, and all decrypt. To rotate without loss, distribute a new key behind the
+    /// old one first, and then move it to the front. While the list is empty, nothing is sent or received.
     pub keys: watch::Receiver<Vec<SharedKey>>,
-    /// The nodes of the cluster. Datagrams that name another sender are dropped. Empty means not known yet: all pass.
+    /// The cluster's nodes. Datagrams from other senders are dropped. An empty set means unknown and allows all.
     pub members: watch::Receiver<BTreeSet<NodeId>>,
-    /// Gossip addresses to try while a node is not heard of, managers' usually. [`crate::Gossip::set_seeds`] replaces them.
+    /// The addresses to contact while their nodes are not live, usually the managers'. [`crate::Gossip::set_seeds`]
+    /// replaces them.
     pub seeds: BTreeSet<SocketAddr>,
-    /// Whether it speaks and listens at first; [`crate::Gossip::take_part`] changes that.
+    /// Whether gossip initially sends and receives. [`crate::Gossip::set_enabled`] changes this.
     pub enabled: bool,
     /// Periods and thresholds.
     pub timings: GossipTimings,
 }
 
-/// Periods and thresholds. With the defaults a killed node is suspected after 2–3.5 s in clusters of 3 to 5 nodes, by all
-/// within 4.5 s in one of 30 (measured in virtual time by this crate's tests).
+/// Periods and thresholds. With the defaults, a killed node is suspected after 2–3.5 s in clusters of 3 to 5 nodes, and
+/// by all nodes within 4.5 s in a cluster of 30 (measured in virtual time by this crate's tests).
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GossipTimings {
-    /// Between rounds; each round speaks to three live nodes.
+    /// The time between gossip rounds. Each round contacts three live nodes.
     pub interval: Duration,
-    /// A node is suspected when it has been silent for this many times its usual interval.
+    /// A node is suspected after this multiple of its mean heartbeat interval without a heartbeat.
     pub phi_threshold: f64,
-    /// The usual interval before any was measured; counts as five measurements.
+    /// The assumed heartbeat interval before any is measured. It has the weight of five samples.
     pub initial_interval: Duration,
-    /// Measurements kept per node. A short memory keeps `initial_interval` in the mean, and so a floor under it: in a small
-    /// cluster a node is heard many times a round, and the bare mean would suspect it after a hiccup of half a second.
+    /// The number of samples kept per node. A small window keeps `initial_interval` in the mean as a floor: in a small
+    /// cluster, a node is heard many times per round, and the plain mean would suspect it after a half-second stall.
     pub sampling_window: usize,
-    /// Longer intervals are not counted as usual.
+    /// Longer intervals are not sampled.
     pub max_interval: Duration,
-    /// After this a dead node's state is forgotten.
+    /// How long a dead node's state is kept.
     pub dead_node_grace: Duration,
-    /// How long the trace of a removed fact is kept. A node that was cut off for longer gets the whole state anew.
+    /// How long the tombstone of a removed entry is kept. A node that was partitioned for longer receives the full
+    /// state again.
     pub tombstone_grace: Duration,
-    /// Facts of all nodes together, removed ones included. More come from a member that means harm, or from a mistake: gossip
-    /// then begins anew, with an empty memory.
+    /// The maximum number of entries across all nodes, including tombstones. Exceeding it indicates a malicious member
+    /// or a bug, and gossip then restarts with empty state.
     pub state_entries_max: usize,
 }
 
@@ -96,51 +98,52 @@ impl Default for GossipTimings {
             initial_interval: Duration::from_millis(500),
             sampling_window: 5,
             max_interval: Duration::from_secs(10),
-            // Each one kept costs up to 78 bytes in every message for half of this time, and takes the place of another for all of it.
+            // Each dead node adds up to 78 bytes to every message for half of this time, and occupies a member slot for
+            // all of it.
             dead_node_grace: Duration::from_secs(60),
             tombstone_grace: Duration::from_secs(3600),
-            // As many nodes as a message has room for, with all the facts that a node may have.
+            // The number of nodes that fit in a message, times the maximum entries per node.
             state_entries_max: 60_000,
         }
     }
 }
 
-/// Gossip could not start.
+/// An error from starting gossip.
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
-    /// The UDP address.
+    /// The UDP address cannot be bound.
     #[error("cannot bind the gossip address {addr}/udp ({reason}); is another node running on it?")]
     Bind {
         /// The address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The OS error.
         reason: String,
     },
-    /// The timings make no sense.
+    /// The timings are invalid.
     #[error("gossip cannot start: {0}")]
     Timings(&'static str),
 }
 
-/// A fact that will not be spread.
+/// An error from publishing a metadata entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
-    /// The key.
+    /// The key is invalid.
     #[error("gossip fact key `{0}` must be 1 to {METADATA_KEY_BYTES_MAX} characters of a-z 0-9 . _ - / :")]
     Key(String),
-    /// The value.
+    /// The value is too long.
     #[error("gossip fact `{key}` has {bytes} bytes, more than {METADATA_VALUE_BYTES_MAX}")]
     Value {
-        /// Which.
+        /// The key.
         key: String,
-        /// Its size.
+        /// The length of the value.
         bytes: usize,
     },
-    /// Their number.
+    /// The node has too many entries.
     #[error("gossip fact `{0}` is one too many: a node has at most {METADATA_ENTRIES_MAX}")]
     TooMany(String),
 }
 
-/// Checks a fact's key and value.
+/// Validates a metadata key and value.
 pub(crate) fn validate_metadata(key: &str, value: &str) -> Result<(), MetadataError> {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-/:".contains(&b);
     if key.is_empty() || key.len() > METADATA_KEY_BYTES_MAX || !key.bytes().all(allowed) {

@@ -1,79 +1,80 @@
-//! What was sent, heard and dropped.
+//! Counters of sent, received and dropped gossip traffic.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Counts since the start. A drop is counted once, under the first reason that applies.
+/// Counters since startup. A drop is counted once, under the first reason that applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GossipCounters {
     /// Datagrams sent.
     pub sent: u64,
-    /// Datagrams received, good or bad.
+    /// Datagrams received, valid or not.
     pub received: u64,
-    /// Whole messages handed to chitchat.
+    /// Complete messages passed to chitchat.
     pub messages: u64,
-    /// Dropped: longer than any of ours.
+    /// Dropped: longer than the maximum datagram size.
     pub oversized: u64,
-    /// Dropped: too short, another protocol, or fields that make no sense.
+    /// Dropped: too short, another protocol, or invalid fields.
     pub malformed: u64,
-    /// Dropped: its source sent too many.
+    /// Dropped: the source exceeded its rate limit.
     pub rate_limited: u64,
-    /// Dropped: sealed under a key that this node does not have.
+    /// Dropped: encrypted with a key that this node does not have.
     pub unknown_key: u64,
-    /// Dropped: the seal is broken, or another cluster's.
+    /// Dropped: failed authentication, or from another cluster.
     pub forged: u64,
-    /// Dropped: its time is too far from ours.
+    /// Dropped: the timestamp is too far from this node's clock.
     pub stale: u64,
-    /// Dropped: seen before, or our own come back.
+    /// Dropped: a duplicate, or a reflection of this node's own datagram.
     pub replayed: u64,
-    /// Dropped: its sender is no member.
+    /// Dropped: the sender is not a member.
     pub foreign: u64,
-    /// Messages given up because a part did not come in time or too many were open.
+    /// Messages discarded because a fragment timed out or too many messages were incomplete.
     pub incomplete: u64,
-    /// Messages whose content chitchat cannot read.
+    /// Messages that chitchat cannot decode.
     pub unreadable: u64,
-    /// Nodes left out of what was heard, as there was no room for more.
+    /// Nodes omitted from received messages because of the member limit.
     pub omitted_nodes: u64,
-    /// Messages not sent for want of a key.
+    /// Messages not sent because there was no key.
     pub no_key: u64,
     /// Messages not sent because they are too long.
     pub too_long: u64,
-    /// Datagrams that the network refused.
+    /// Datagrams that failed to send.
     pub send_errors: u64,
-    /// Receive errors of the network.
+    /// Socket receive errors.
     pub receive_errors: u64,
-    /// Times that gossip had to be started again.
+    /// The number of times gossip was restarted.
     pub restarts: u64,
-    /// How many of these were because somebody had filled its memory.
+    /// The number of those restarts caused by exceeding the state size limit.
     pub state_overflows: u64,
 }
 
-/// What this node has sealed under the key that it seals with.
+/// The amount of data that this node has encrypted with its primary key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyUsage {
-    /// The key's id.
+    /// The key ID.
     pub key_id: u32,
-    /// Datagrams.
+    /// The number of datagrams.
     pub datagrams: u64,
-    /// Bytes of them.
+    /// Their total size.
     pub bytes: u64,
 }
 
-/// Datagrams that one node seals under one key. Random nonces of 192 bits would allow far more than anybody can send; this
-/// is ten times what a node of a full cluster sends in the twelve hours that a key lasts, so that whatever sends so much (a loop,
-/// a flood of answers) gets a fresh key with a wide margin to any bound of the cipher, and a key that leaks opens that much less.
+/// The number of datagrams that a node encrypts with one key before it requests a rotation. Random 192-bit nonces would
+/// allow far more. This is ten times what a node of a full cluster sends in a key's 12-hour lifetime, so runaway
+/// traffic (a loop or a flood of responses) gets a new key well before any limit of the cipher, and a leaked key
+/// exposes less.
 const DATAGRAMS_MAX: u64 = 1 << 28;
-/// And their bytes.
+/// The same limit in bytes.
 const BYTES_MAX: u64 = 1 << 38;
 
-/// The counters, shared.
+/// Shared, thread-safe counters.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedCounters(Arc<Mutex<(GossipCounters, KeyUsage)>>);
 
 // === impl KeyUsage ===
 
 impl KeyUsage {
-    /// Whether the key has sealed so much that another one is due.
+    /// Returns true if the key has reached its usage limit and is due for rotation.
     pub fn is_exhausted(&self) -> bool {
         self.datagrams >= DATAGRAMS_MAX || self.bytes >= BYTES_MAX
     }
@@ -90,7 +91,7 @@ impl SharedCounters {
         self.0.lock().0
     }
 
-    /// Notes a datagram that was sealed; another key begins at nothing.
+    /// Records an encrypted datagram. The usage resets when the key changes.
     pub(crate) fn record_encrypted(&self, key_id: u32, bytes: usize) {
         let usage = &mut self.0.lock().1;
         if usage.key_id != key_id {
@@ -108,7 +109,7 @@ impl SharedCounters {
 // === impl GossipCounters ===
 
 impl GossipCounters {
-    /// Everything that came in and was dropped.
+    /// Returns the total number of inbound drops.
     pub fn dropped(&self) -> u64 {
         self.oversized
             + self.malformed

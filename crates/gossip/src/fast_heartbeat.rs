@@ -1,5 +1,5 @@
-//! The pulse: small datagrams by which a node hears within a second that another one is gone. They come straight from it, and more
-//! often than gossip's rounds, which tell much more and take longer.
+//! Fast heartbeats: small datagrams that let a node detect the loss of another within a second. They are sent directly,
+//! and more often than gossip rounds, which carry more data and take longer to spread.
 
 use crate::config::GossipConfig;
 use crate::counters::SharedCounters;
@@ -15,33 +15,35 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Between two datagrams to the same node.
+/// The interval between heartbeats to the same node.
 const PERIOD: Duration = Duration::from_millis(250);
-/// In a large swarm it is longer, so that a node sends no more than a thousand of them a second.
+/// The interval per listener. It lengthens the period in a large swarm, so that a node sends at most 1,000 heartbeats
+/// per second.
 const PERIOD_PER_LISTENER: Duration = Duration::from_millis(1);
-/// Who is not heard for so many periods is silent.
+/// The number of missed heartbeats after which a node is unresponsive.
 const MISSED_HEARTBEATS_MAX: u32 = 4;
-/// After so long the managers have said what has become of a node, or it has only ceased to gossip.
+/// How long a node is reported as unresponsive. By then, the managers have decided its status, or it has merely stopped
+/// gossiping.
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(60);
-/// Nodes remembered: as many as chitchat knows.
+/// The maximum number of tracked nodes, the same as chitchat's.
 const TRACKED_MAX: usize = crate::member_limit::KNOWN_MAX;
 
-/// Who has a pulse, and what is needed to have one.
+/// Sends fast heartbeats and tracks those of other nodes.
 #[derive(Default)]
 pub(crate) struct FastHeartbeat {
     last_seen: Mutex<BTreeMap<NodeId, LastHeartbeat>>,
-    /// Gossip's own socket, while there is one.
+    /// The gossip socket, while it is open.
     socket: Mutex<Option<Weak<dyn DatagramSocket>>>,
-    /// Where the nodes are that listen to it.
+    /// The addresses of the nodes that accept fast heartbeats.
     pub(crate) listeners: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
     pub(crate) unresponsive: watch::Sender<BTreeSet<NodeId>>,
 }
 
-/// The last that was heard of a node.
+/// The last heartbeat received from a node.
 #[derive(Debug, Clone, Copy)]
 struct LastHeartbeat {
     at: Instant,
-    /// By its own clock.
+    /// The send time, by the sender's clock.
     sent_unix_ms: u64,
 }
 
@@ -52,7 +54,7 @@ impl FastHeartbeat {
         *self.socket.lock() = Some(socket);
     }
 
-    /// Takes note of an authentic pulse; false when it is none of now. What was recorded cannot be played again, as time only rises.
+    /// Records an authentic heartbeat. Returns false if it is stale. Timestamps must increase, which prevents replay.
     pub(crate) fn record(&self, fragment: &Fragment, now_ms: u64, now: Instant) -> bool {
         let mut last_seen = self.last_seen.lock();
         let last = last_seen.get(&fragment.sender).map_or(0, |heartbeat| heartbeat.sent_unix_ms);
@@ -63,7 +65,7 @@ impl FastHeartbeat {
         is_fresh
     }
 
-    /// Sends a pulse for as long as it is polled, and tells who has none any more.
+    /// Sends heartbeats and updates the unresponsive nodes for as long as it is polled.
     pub(crate) async fn run(
         &self,
         config: &GossipConfig,
@@ -116,7 +118,7 @@ impl FastHeartbeat {
         }
     }
 
-    /// Tells who is silent. What this node itself has slept through is nobody's silence.
+    /// Updates the unresponsive nodes. Time during which this node was stalled does not count against others.
     fn update_unresponsive(&self, now: Instant, stalled: Duration, period: Duration) {
         let mut last_seen = self.last_seen.lock();
         last_seen.retain(|_, heartbeat| now.saturating_duration_since(heartbeat.at) < UNRESPONSIVE_TTL);
@@ -139,10 +141,11 @@ impl FastHeartbeat {
     }
 }
 
-/// The time that a pulse says after one that said `last`. Others take one that is not later for a recording, so a clock
-/// that was set back would silence this node for as long: until it has caught up, each pulse says a millisecond more.
+/// Returns the timestamp for the heartbeat that follows one stamped `last`. Receivers treat a timestamp that does not
+/// increase as a replay, so a clock that was set back would silence this node. Until the clock catches up, each
+/// heartbeat therefore adds one millisecond.
 fn next_timestamp(last: u64, now: u64) -> u64 {
-    // What was further ahead nobody has heard.
+    // A timestamp beyond the skew limit was never accepted, so it is safe to go back.
     if last.saturating_sub(now) > SKEW_MS_MAX { now } else { now.max(last.saturating_add(1)) }
 }
 

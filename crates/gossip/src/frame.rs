@@ -1,37 +1,38 @@
-//! The form of a datagram.
+//! The datagram format.
 //!
 //! ```text
-//! clear:   'S' 'G' | version u8 | key id u32 | nonce 24
-//! sealed:  sender 25 | unix time ms u64 | message id u64 | part u8 | parts u8 | payload      (+ tag 16)
-//! AAD:     "swarmlite-gossip" | version | key id | cluster id
+//! header:     'S' 'G' | version u8 | key id u32 | nonce 24
+//! encrypted:  sender 25 | unix time ms u64 | message id u64 | index u8 | count u8 | payload      (+ tag 16)
+//! AAD:        "swarmlite-gossip" | version | key id | cluster id
 //! ```
-//! Numbers are big-endian. Every part of a message is sealed by itself, so nothing unproven is ever kept for reassembly.
+//! Numbers are big-endian. Each fragment is encrypted separately, so unauthenticated data is never buffered for
+//! reassembly.
 
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use model::{ClusterId, NodeId, SharedKey};
 use seams::Clock;
 
-/// Longest datagram: fits an Ethernet packet through the usual tunnels, and IPv6's guaranteed 1280 bytes.
+/// The maximum datagram size. It fits an Ethernet frame through common tunnels, and IPv6's minimum MTU of 1280 bytes.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1200;
-/// Bytes of the nonce. Random ones never repeat in practice (192 bits).
+/// The nonce length. Random 192-bit nonces never repeat in practice.
 pub(crate) const NONCE_BYTES: usize = 24;
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 2 + 1 + 4 + NONCE_BYTES;
 const SENDER_BYTES: usize = 25;
 const INNER_BYTES: usize = SENDER_BYTES + 8 + 8 + 1 + 1;
 const TAG_BYTES: usize = 16;
-/// Bytes of a message in one datagram.
+/// The maximum payload of one datagram.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES - INNER_BYTES - TAG_BYTES;
-/// Parts of the longest message: chitchat's are at most 65507 bytes.
+/// The maximum number of fragments of a message. chitchat's messages have at most 65507 bytes.
 pub(crate) const FRAGMENTS_MAX: usize = 60;
 
 const _: () = assert!(PAYLOAD_BYTES_MAX * FRAGMENTS_MAX >= 65_507);
 
-/// A nonce, as it travels.
+/// A nonce in its wire form.
 pub(crate) type Nonce = [u8; NONCE_BYTES];
 
-/// One part of a message, opened.
+/// A decrypted fragment of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fragment {
     pub(crate) sender: NodeId,
@@ -42,7 +43,7 @@ pub(crate) struct Fragment {
     pub(crate) payload: Vec<u8>,
 }
 
-/// Why a datagram is dropped.
+/// The reason why a datagram is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrameError {
     Oversized,
@@ -51,7 +52,7 @@ pub(crate) enum FrameError {
     Forged,
 }
 
-/// The clear head of a datagram.
+/// A datagram with its header parsed and its body still encrypted.
 pub(crate) struct EncryptedDatagram<'a> {
     pub(crate) key_id: u32,
     pub(crate) nonce: Nonce,
@@ -69,7 +70,7 @@ fn associated_data(cluster: &ClusterId, key_id: u32) -> Vec<u8> {
 // === impl EncryptedDatagram ===
 
 impl<'a> EncryptedDatagram<'a> {
-    /// Reads the clear head.
+    /// Parses the unencrypted header.
     pub(crate) fn parse(datagram: &'a [u8]) -> Result<EncryptedDatagram<'a>, FrameError> {
         if datagram.len() > DATAGRAM_BYTES_MAX {
             return Err(FrameError::Oversized);
@@ -84,7 +85,7 @@ impl<'a> EncryptedDatagram<'a> {
         Ok(EncryptedDatagram { key_id: u32::from_be_bytes([*k0, *k1, *k2, *k3]), nonce: *nonce, ciphertext })
     }
 
-    /// Opens it with the key of its id.
+    /// Decrypts the datagram with the key that its header names.
     pub(crate) fn open(&self, cluster: &ClusterId, keys: &[SharedKey]) -> Result<Fragment, FrameError> {
         let key = keys.iter().find(|k| k.id == self.key_id).ok_or(FrameError::UnknownKey)?;
         let aad = associated_data(cluster, key.id);
@@ -117,7 +118,7 @@ impl Fragment {
         })
     }
 
-    /// The datagram that carries it. `None` when the payload is too long (it is cut by [`split`]).
+    /// Encrypts the fragment into a datagram. Returns `None` if the payload is too long, which [`split`] prevents.
     pub(crate) fn seal(&self, cluster: &ClusterId, key: &SharedKey, nonce: &Nonce) -> Option<Vec<u8>> {
         let mut inner = Vec::with_capacity(INNER_BYTES + self.payload.len());
         inner.extend(self.sender.as_str().bytes());
@@ -137,7 +138,7 @@ impl Fragment {
     }
 }
 
-/// Cuts a message into payloads; `None` when it is too long.
+/// Splits a message into payloads. Returns `None` if it is too long.
 pub(crate) fn split(message: &[u8]) -> Option<Vec<&[u8]>> {
     if message.is_empty() {
         return Some(vec![message]);
@@ -146,7 +147,7 @@ pub(crate) fn split(message: &[u8]) -> Option<Vec<&[u8]>> {
     (payloads.len() <= FRAGMENTS_MAX).then_some(payloads)
 }
 
-/// What a sender writes into its messages.
+/// Returns the timestamp for outgoing messages.
 pub(crate) fn unix_ms(clock: &dyn Clock) -> u64 {
     u64::try_from(clock.unix_now().as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,4 +1,4 @@
-//! A way in for the fuzz targets: what hears datagrams, without a socket. Nothing in the product uses it.
+//! An entry point for the fuzz targets: the datagram receiver without a socket. The product does not use it.
 
 use crate::config::GossipConfig;
 use crate::frame::Fragment;
@@ -8,33 +8,33 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The listening half of a node's gossip.
+/// The receiving half of a node's gossip.
 pub struct FuzzReceiver {
     receiver: DatagramReceiver,
     config: GossipConfig,
     now: Instant,
 }
 
-/// What became of a datagram.
+/// The outcome of receiving a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReceiveOutcome {
-    /// Dropped.
+    /// The datagram was dropped.
     Dropped,
-    /// It was good; more parts are to come.
+    /// The datagram was a valid fragment of an incomplete message.
     Fragment,
-    /// It completed a message that chitchat can read.
+    /// The datagram completed a message that chitchat can decode.
     Message,
 }
 
 // === impl FuzzReceiver ===
 
 impl FuzzReceiver {
-    /// An ear that has heard nothing.
+    /// Creates a receiver with empty state.
     pub fn new(config: GossipConfig, now: Instant) -> FuzzReceiver {
         FuzzReceiver { receiver: DatagramReceiver::new(now, &config.timings, Arc::default()), config, now }
     }
 
-    /// Hears one datagram.
+    /// Processes one datagram.
     pub fn receive(&mut self, datagram: &[u8], from: SocketAddr, now_unix_ms: u64) -> ReceiveOutcome {
         match self.receiver.accept(datagram, from, now_unix_ms, self.now, &self.config) {
             Err(_) => ReceiveOutcome::Dropped,
@@ -45,7 +45,7 @@ impl FuzzReceiver {
         }
     }
 
-    /// A good seal around whatever a member might say; `None` when it is too long for a datagram.
+    /// Encrypts arbitrary content as a member would. Returns `None` if it is too long for a datagram.
     pub fn seal(
         &self,
         sender: NodeId,

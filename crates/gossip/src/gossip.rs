@@ -1,4 +1,4 @@
-//! The running thing.
+//! The gossip handle and the task that runs chitchat.
 
 use crate::config::{
     GossipConfig, GossipError, GossipTimings, METADATA_ENTRIES_MAX, MetadataError, NodeMetadata, metadata_key,
@@ -20,40 +20,41 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Between two attempts to start again after chitchat died.
+/// The delay between restart attempts after chitchat fails.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// Who is silent says nothing for so long after a start, and after somebody was left out for want of room.
+/// How long no node is suspected after a start, or after a node was omitted because of the member limit.
 const SUSPICION_GRACE: Duration = Duration::from_secs(5);
-/// How long stopping may take; it only closes a socket.
+/// The timeout for stopping, which only closes a socket.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes that all nodes may have said together. The usual facts of a node are some hundred.
+/// The maximum total size of all nodes' metadata. A node normally has a few hundred bytes.
 const STATE_BYTES_MAX: usize = 32 << 20;
 
-/// A node's running gossip. Cheap to clone; it runs until [`Gossip::stop`] or until its tasks are stopped.
+/// A handle to a node's running gossip. It is cheap to clone. Gossip runs until [`Gossip::stop`] is called or its tasks
+/// are stopped.
 #[derive(Clone)]
 pub struct Gossip {
     shared: Arc<Shared>,
-    /// Only for its stop signal: the work is in the owner's group, so that the owner's shutdown awaits it.
+    /// Used only as a stop signal. The work runs in the owner's task group, so that the owner's shutdown awaits it.
     stop: Tasks,
     ended: watch::Receiver<bool>,
 }
 
 struct Shared {
     counters: SharedCounters,
-    /// What this node says of itself.
+    /// This node's metadata.
     own: watch::Sender<BTreeMap<String, String>>,
     seeds: watch::Sender<BTreeSet<SocketAddr>>,
     live: watch::Sender<BTreeSet<NodeId>>,
     suspects: watch::Sender<BTreeSet<NodeId>>,
     metadata: watch::Sender<Arc<NodeMetadata>>,
     enabled: Arc<AtomicBool>,
-    /// It lets nobody hear its pulse.
+    /// Whether sending fast heartbeats is suppressed.
     is_muted: AtomicBool,
     fast_heartbeat: Arc<FastHeartbeat>,
     probes: Probes,
 }
 
-/// What runs it.
+/// The task that runs and restarts chitchat.
 struct Runner {
     shared: Arc<Shared>,
     config: GossipConfig,
@@ -61,17 +62,17 @@ struct Runner {
     stop: Tasks,
     generation: u64,
     next_seed: usize,
-    /// What chitchat was last told of `shared.own`.
+    /// The copy of `shared.own` that chitchat last received.
     published: BTreeMap<String, String>,
-    /// Nobody is suspected before.
+    /// No node is suspected before this time.
     grace_until: Instant,
-    /// Nodes that were left out, as of the last look.
+    /// The count of omitted nodes at the last check.
     omitted_nodes: u64,
 }
 
 type LiveNodes = BTreeMap<ChitchatId, NodeState>;
 
-/// Why a run ended.
+/// The reason why a chitchat instance ended.
 enum RunEnd {
     Stopped,
     Failed(String),
@@ -80,10 +81,10 @@ enum RunEnd {
 // === impl Gossip ===
 
 impl Gossip {
-    /// Binds the address and starts.
+    /// Binds the address and starts gossiping.
     ///
     /// # Errors
-    /// [`GossipError`] when the address cannot be bound or the timings make no sense.
+    /// Fails if the address cannot be bound or the timings are invalid.
     pub async fn start(config: GossipConfig, seams: Env, tasks: &Tasks) -> Result<Gossip, GossipError> {
         validate_timings(&config.timings)?;
         let shared = Arc::new(Shared {
@@ -131,47 +132,49 @@ impl Gossip {
         Ok(Gossip { shared, stop, ended })
     }
 
-    /// The nodes that are heard of, this one included.
+    /// Returns the live nodes, including this one.
     pub fn live(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.shared.live.subscribe()
     }
 
-    /// The members ([`GossipConfig::members`]) that should be heard of and are not: suspected, not known, to be dead. Nobody, while
-    /// this node has not listened for long, or has no room for some: it knows nothing then.
+    /// Returns the members ([`GossipConfig::members`]) that are not live and are suspected to be dead. The set is empty
+    /// shortly after a start and while nodes are omitted because of the member limit, because this node's view is
+    /// incomplete then.
     pub fn suspects(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.shared.suspects.subscribe()
     }
 
-    /// Has this node appear silent to others, or no more.
+    /// Suppresses or resumes this node's fast heartbeats, which makes it appear unresponsive to others.
     pub fn set_muted(&self, is_muted: bool) {
         self.shared.is_muted.store(is_muted, Ordering::Relaxed);
     }
 
-    /// The nodes that this one heard until a moment ago and hears no more: within a second and a half of their loss, in a swarm of some
-    /// hundreds. For a minute at most, and wrong now and then: for whoever had better speak to others meanwhile, and for no verdict.
+    /// Returns the nodes whose fast heartbeats have just stopped. In a swarm of a few hundred nodes, a lost node
+    /// appears within 1.5 s and stays for at most a minute. False positives occur, so use it to prefer other nodes,
+    /// never to declare a node dead.
     pub fn unresponsive(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.shared.fast_heartbeat.unresponsive.subscribe()
     }
 
-    /// Speaks and listens from now on, or does neither.
+    /// Enables or disables sending and receiving.
     pub fn set_enabled(&self, enabled: bool) {
         self.shared.enabled.store(enabled, Ordering::Relaxed);
     }
 
-    /// Whether it speaks and listens.
+    /// Returns true if gossip is sending and receiving.
     pub fn is_enabled(&self) -> bool {
         self.shared.enabled.load(Ordering::Relaxed)
     }
 
-    /// What is in the [probes](crate::probe) that arrive from now on.
+    /// Subscribes to the payloads of incoming [probes](crate::probe).
     pub fn probes(&self) -> broadcast::Receiver<Vec<u8>> {
         self.shared.probes.subscribe()
     }
 
-    /// Spreads a fact about this node; replaces the value that it had. Takes effect with the next round.
+    /// Publishes a metadata entry for this node, replacing any previous value. It takes effect in the next round.
     ///
     /// # Errors
-    /// [`MetadataError`] when key, value or number exceed their bounds; nothing is changed then.
+    /// Fails without any change if the key, the value or the number of entries exceeds its limit.
     pub fn set_metadata(&self, key: &str, value: &str) -> Result<(), MetadataError> {
         validate_metadata(key, value)?;
         let mut too_many = false;
@@ -182,22 +185,22 @@ impl Gossip {
         if too_many { Err(MetadataError::TooMany(key.to_owned())) } else { Ok(()) }
     }
 
-    /// Takes a fact about this node back.
+    /// Removes a metadata entry of this node.
     pub fn remove_metadata(&self, key: &str) {
         self.shared.own.send_if_modified(|own| own.remove(key).is_some());
     }
 
-    /// What the live nodes say of themselves, as far as heard.
+    /// Returns the latest known metadata of the live nodes.
     pub fn metadata(&self) -> Arc<NodeMetadata> {
         self.shared.metadata.borrow().clone()
     }
 
-    /// Tells of every change of [`Gossip::facts`].
+    /// Subscribes to changes of [`Gossip::metadata`].
     pub fn metadata_changes(&self) -> watch::Receiver<Arc<NodeMetadata>> {
         self.shared.metadata.subscribe()
     }
 
-    /// Replaces the addresses to try while a node is not heard of.
+    /// Replaces the seed addresses.
     pub fn set_seeds(&self, seeds: BTreeSet<SocketAddr>) {
         self.shared.seeds.send_if_modified(|old| {
             let changed = *old != seeds;
@@ -206,17 +209,17 @@ impl Gossip {
         });
     }
 
-    /// What was sent, heard and dropped so far.
+    /// Returns the traffic counters.
     pub fn counters(&self) -> GossipCounters {
         self.shared.counters.snapshot()
     }
 
-    /// What this node has sealed under the key that it seals with, since it began to.
+    /// Returns the usage of the primary key since it became primary.
     pub fn key_usage(&self) -> KeyUsage {
         self.shared.counters.key_usage()
     }
 
-    /// Stops and frees the address.
+    /// Stops gossip and releases the address.
     pub async fn stop(&self) {
         self.stop.stop();
         if tokio::time::timeout(STOP_TIMEOUT, self.ended.clone().wait_for(|ended| *ended)).await.is_err() {
@@ -261,7 +264,7 @@ impl Runner {
             cluster_id: config.cluster_id.to_string(),
             gossip_interval: timings.interval,
             listen_addr: config.listen_addr,
-            // Ours can change at run time, chitchat's cannot.
+            // Seeds can change at run time, which chitchat does not support.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig::new(
                 timings.phi_threshold,
@@ -286,7 +289,7 @@ impl Runner {
             handle.abort();
             let reason = match end {
                 RunEnd::Stopped => {
-                    // Awaited, so that the address is free when `stop` returns. Aborted is what it should be.
+                    // Await the shutdown, so that the address is free when `stop` returns. The abort error is expected.
                     let _ = handle.shutdown().await;
                     return;
                 }
@@ -309,11 +312,11 @@ impl Runner {
         }
     }
 
-    /// Runs one chitchat until it ends.
+    /// Runs one chitchat instance until it ends.
     async fn drive(&mut self, handle: &ChitchatHandle) -> RunEnd {
         let mut live = handle.with_chitchat(|c| c.live_nodes_watcher()).await;
         let mut own = self.shared.own.subscribe();
-        // What changed since `spawn` looked.
+        // Pick up changes made since `spawn`.
         own.mark_changed();
         let mut members = self.config.members.clone();
         let mut members_gone = false;
@@ -327,7 +330,7 @@ impl Runner {
                 ended = &mut died => {
                     return RunEnd::Failed(ended.err().map_or_else(|| "it ended by itself".to_owned(), |e| e.to_string()));
                 }
-                // The sender lives in `self.shared`, so this does not end.
+                // The sender lives in `self.shared`, so this cannot fail.
                 _ = own.changed() => {
                     let now = own.borrow_and_update().clone();
                     sync_metadata(handle, &self.published, &now).await;
@@ -356,12 +359,12 @@ impl Runner {
         }
     }
 
-    /// Tells the subscribers what chitchat says, as far as it concerns members.
+    /// Publishes chitchat's view to subscribers, filtered to members.
     fn publish(&mut self, live: &LiveNodes) {
         let members = self.config.members.borrow().clone();
         let mut nodes = BTreeSet::new();
         let (mut metadata, mut listeners) = (NodeMetadata::new(), BTreeMap::new());
-        // Sorted by node id, then by generation: the latest life of a node comes last and wins.
+        // The order is by node ID and then generation, so a node's latest generation comes last and wins.
         for (id, state) in live {
             let Ok(node) = id.node_id.parse::<NodeId>() else { continue };
             if !members.is_empty() && !members.contains(&node) && node != self.config.node_id {
@@ -381,7 +384,7 @@ impl Runner {
         self.update_suspects();
     }
 
-    /// Tells which members are silent, while that means something.
+    /// Updates the set of suspects, which stays empty while this node's view is incomplete.
     fn update_suspects(&mut self) {
         let (now, omitted_nodes) = (Instant::now(), self.shared.counters.snapshot().omitted_nodes);
         if std::mem::replace(&mut self.omitted_nodes, omitted_nodes) != omitted_nodes {
@@ -394,7 +397,7 @@ impl Runner {
         self.shared.suspects.send_if_modified(|old| replace(old, suspects));
     }
 
-    /// Speaks to one seed that is not among the live nodes, in turn.
+    /// Contacts one seed that is not live, in round-robin order.
     fn contact_next_seed(&mut self, handle: &ChitchatHandle, live: &LiveNodes) {
         let live_addrs: BTreeSet<SocketAddr> = live.keys().map(|id| id.gossip_advertise_addr).collect();
         let seeds = self.shared.seeds.borrow().clone();
@@ -404,13 +407,14 @@ impl Runner {
             return;
         }
         self.next_seed = self.next_seed.wrapping_add(1);
-        // Fails only when chitchat has ended, which the caller notices by itself.
+        // This fails only if chitchat has ended, which the caller detects separately.
         let _ = handle.gossip(unreached[self.next_seed % unreached.len()]);
     }
 }
 
-/// Why chitchat has to begin anew, when a member (who holds the key, so nothing else stops it) has made it keep more than all
-/// nodes together should ever say. Removed facts count: each is kept for an hour, lest it come back.
+/// Returns a reason to restart chitchat if its state exceeds what all nodes together should publish. A member holds the
+/// key, so nothing else stops it from flooding the state. Tombstones count, because each is kept for an hour to prevent
+/// resurrection.
 async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option<String> {
     let (entries, bytes) = handle
         .with_chitchat(|chitchat| {
@@ -424,7 +428,7 @@ async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option
         .then(|| format!("its memory was flooded by a member: {entries} facts of {bytes} bytes"))
 }
 
-/// Brings chitchat's copy of this node's facts from `before` to `now`.
+/// Updates chitchat's copy of this node's metadata from `before` to `now`.
 async fn sync_metadata(handle: &ChitchatHandle, before: &BTreeMap<String, String>, now: &BTreeMap<String, String>) {
     handle
         .with_chitchat(|chitchat| {

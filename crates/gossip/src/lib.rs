@@ -1,13 +1,13 @@
-//! Gossip: who is alive, and what each node says of itself, spread among all nodes within a second or two.
+//! Gossip: spreads node liveness and metadata to all nodes within a second or two.
 //!
-//! **Owns** chitchat and everything that stands between it and the network: every datagram is sealed under a cluster key,
-//! split so that it fits a packet, checked against replay, bounded by source, and dropped when its sender is no member.
+//! **Owns** chitchat and the transport below it. Every datagram is encrypted with a cluster key, fragmented to fit a
+//! packet, checked for replay, rate-limited by source, and dropped if its sender is not a member.
 //!
-//! **Must never** decide anything. A group key proves that *a* member spoke, not which one, so what is heard here is a hint:
-//! the leader weighs it together with session heartbeats, and the log has the last word.
+//! **Must never** make decisions. A shared key proves that *some* member sent a message, not which one, so gossip
+//! provides only hints. The leader combines them with session heartbeats, and the Raft log is authoritative.
 //!
-//! All clocks are `tokio::time`, except the replay window's, which has to mean the same on two machines and so is
-//! [`seams::Clock`]'s.
+//! All timing uses `tokio::time`, except the replay window, which must be comparable between hosts and uses
+//! [`seams::Clock`].
 
 #![forbid(unsafe_code)]
 

@@ -1,21 +1,21 @@
-//! How many datagrams a source may send.
+//! Rate limiting of incoming datagrams by source.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Datagrams a second from a source that has proved to hold a key, lasting. A node of a cluster of 300 hears about 30
-/// messages of 20 datagrams a second, from all nodes together.
+/// The sustained datagram rate for a source that has proved that it holds a key. A node in a cluster of 300 receives
+/// about 30 messages of 20 datagrams per second in total.
 const KNOWN_PER_SECOND: u32 = 1000;
-/// And at once.
+/// The burst size for such a source.
 const KNOWN_BURST: u32 = 2000;
-/// The same for all sources that have not, together: opening a forgery costs as much as opening an honest datagram.
+/// The shared rate for all unauthenticated sources. Decrypting a forgery costs as much as decrypting a valid datagram.
 const UNKNOWN_PER_SECOND: u32 = 2000;
 const UNKNOWN_BURST: u32 = 4000;
-/// Sources remembered.
+/// The maximum number of tracked sources.
 const SOURCES_MAX: usize = 4096;
-/// A source that was silent for so long counts as a stranger again.
+/// The idle time after which a source can be evicted and becomes unauthenticated again.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -24,9 +24,8 @@ struct Bucket {
     at: Instant,
 }
 
-/// A token bucket for each proven source, and one for all others. Addresses are easily forged; so that a flood from made-up
-/// ones cannot fill the memory, a source is remembered only once a datagram of its was good.
-///
+/// One token bucket per authenticated source, and a shared one for all others. Source addresses are easy to spoof, so a
+/// source is tracked only after a valid datagram. A flood from spoofed addresses therefore uses no memory.
 #[derive(Debug)]
 pub(crate) struct SourceLimiter {
     known: BTreeMap<SocketAddr, Bucket>,
@@ -55,7 +54,7 @@ impl SourceLimiter {
         SourceLimiter { known: BTreeMap::new(), unknown: Bucket { tokens: f64::from(UNKNOWN_BURST), at: now } }
     }
 
-    /// Whether one more datagram from `source` is looked at.
+    /// Returns true if one more datagram from `source` may be processed.
     pub(crate) fn allow(&mut self, source: SocketAddr, now: Instant) -> bool {
         match self.known.get_mut(&source) {
             Some(bucket) => bucket.take(now, KNOWN_PER_SECOND, KNOWN_BURST),
@@ -63,13 +62,13 @@ impl SourceLimiter {
         }
     }
 
-    /// How many sources are proven.
+    /// Returns the number of authenticated sources.
     #[cfg(test)]
     pub(crate) fn known(&self) -> usize {
         self.known.len()
     }
 
-    /// A datagram of `source` was good: it opened, is fresh, and a member's.
+    /// Records that `source` sent a valid datagram: authentic, fresh and from a member.
     pub(crate) fn mark_authenticated(&mut self, source: SocketAddr, now: Instant) {
         if self.known.contains_key(&source) {
             return;
@@ -77,7 +76,7 @@ impl SourceLimiter {
         if self.known.len() >= SOURCES_MAX {
             self.known.retain(|_, bucket| now.saturating_duration_since(bucket.at) < IDLE_TIMEOUT);
         }
-        // Still full: it stays a stranger, which is slower but not shut out.
+        // If the table is still full, the source keeps using the shared bucket, which is slower but does not block it.
         if self.known.len() < SOURCES_MAX {
             self.known.insert(source, Bucket { tokens: f64::from(KNOWN_BURST), at: now });
         }
@@ -141,7 +140,7 @@ mod tests {
         let (valid, foreign) = (datagram('a', 1), datagram('f', 2));
         assert!(receiver.accept(&valid, source(1), at_ms, now, &config).is_ok());
         for n in 2..500 {
-            // The same again, and one of somebody who was removed; at last, an old one.
+            // A replay, a datagram from a removed node, and finally a stale one.
             assert!(receiver.accept(&valid, source(n), at_ms, now, &config).is_err());
             assert!(receiver.accept(&foreign, source(n), at_ms, now, &config).is_err());
         }

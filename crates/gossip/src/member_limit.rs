@@ -1,30 +1,32 @@
-//! How many nodes chitchat gets to know: so many that its messages have room for them.
+//! Limits the number of nodes that chitchat learns about, so that they fit in its messages.
 //!
-//! Each message begins with a digest, which has a line for every node that its sender knows, dead ones and former lives included.
-//! chitchat sends it whole, and panics when it leaves no room for anything else. So the lines of nodes beyond the bound are taken out
-//! of what comes in: of those nodes gossip knows nothing here, and of the others as much as ever.
+//! Each message starts with a digest that has an entry for every node the sender knows, including dead nodes and
+//! earlier generations. chitchat always sends the whole digest, and panics if it leaves no space for anything else.
+//! This module therefore removes the entries of nodes beyond the limit from incoming messages. This node learns nothing
+//! about those nodes, and the others are unaffected.
 
 use chitchat::{ChitchatId, Deserializable as _, Serializable as _};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Nodes that chitchat knows. A line of a digest has at most 78 bytes (with an IPv6 address), a message 65,507.
+/// The maximum number of nodes that chitchat knows. A digest entry has at most 78 bytes (with an IPv6 address), and a
+/// message at most 65,507.
 pub(crate) const KNOWN_MAX: usize = 800;
-/// What comes before the digest: a magic number (two bytes), the version, and the kind of message.
+/// The size of the header before the digest: a two-byte magic number, the version and the message type.
 const HEADER_BYTES: usize = 4;
-/// The kinds that have a digest.
+/// The message types that have a digest.
 const SYN: u8 = 0;
 const SYN_ACK: u8 = 1;
-/// What a line says of its node: heartbeat and two versions.
+/// The size of a digest entry after its node ID: the heartbeat and two versions.
 const ENTRY_STATE_BYTES: usize = 24;
 
-/// The nodes that chitchat knows, or may still know.
+/// Tracks the nodes that chitchat knows or may still know.
 #[derive(Debug)]
 pub(crate) struct MemberLimit {
-    /// With the time at which somebody named them last.
+    /// The time at which a message last mentioned each node.
     known: BTreeMap<ChitchatId, Instant>,
-    /// How long chitchat may remember a node that nobody names any more.
+    /// How long chitchat may keep a node that no message mentions.
     retention: Duration,
 }
 
@@ -35,7 +37,8 @@ impl MemberLimit {
         MemberLimit { known: BTreeMap::new(), retention }
     }
 
-    /// The message without the nodes for which there is no room, and how many these are. Fails when its digest cannot be read.
+    /// Removes the nodes beyond the limit from a message, and returns it with their number. Fails if the digest is
+    /// malformed.
     pub(crate) fn filter(&mut self, message: Vec<u8>, now: Instant) -> anyhow::Result<(Vec<u8>, u64)> {
         let Some((head, mut rest)) = message.split_first_chunk::<HEADER_BYTES>() else { return Ok((message, 0)) };
         if !matches!(head[3], SYN | SYN_ACK) {
@@ -85,7 +88,7 @@ mod tests {
 
     const RETENTION: Duration = Duration::from_secs(60);
 
-    /// A message as chitchat writes it: with nodes `from..to`, and something behind the digest.
+    /// Encodes a chitchat message with the nodes `from..to` and some data after the digest.
     fn syn(from: u16, to: u16) -> Vec<u8> {
         let mut message = vec![0x53, 0xb0, 0, SYN];
         (to - from).serialize(&mut message);
@@ -109,9 +112,9 @@ mod tests {
         let (first, omitted) = limit.filter(syn(0, most + 90), now).unwrap();
         assert_eq!((&first, omitted), (&syn(0, most), 90));
         assert!(decodes(&first));
-        // Known ones are heard whatever else a message names.
+        // Known nodes are kept, whatever else the message lists.
         assert_eq!(limit.filter(syn(most - 10, most + 10), now).unwrap(), (syn(most - 10, most), 10));
-        // When the first hundred are forgotten there is room for a hundred others.
+        // Once the first 100 nodes expire, 100 others fit.
         let later = now + RETENTION;
         limit.filter(syn(100, most), later - Duration::from_secs(1)).unwrap();
         assert_eq!(limit.filter(syn(1000, 1101), later).unwrap(), (syn(1000, 1100), 1));

@@ -1,20 +1,22 @@
-//! Datagrams that show that the way to a node's gossip is open, and nothing else. Gossip passes what is in them on to whoever waits for
-//! them in this process. They are not sealed: a node without the right key is to be told from one that cannot be reached.
+//! Probe datagrams, which only test whether a node's gossip port is reachable. Gossip forwards their payload to
+//! subscribers in this process. They are unencrypted, so that a node with the wrong key can be distinguished from an
+//! unreachable one.
 
 use tokio::sync::broadcast;
 
-/// What they begin with; gossip's own begin with other letters.
+/// The prefix of a probe. Gossip datagrams have a different one.
 const MAGIC: &[u8; 4] = b"SLWP";
-/// Bytes in one.
+/// The maximum payload size.
 const PAYLOAD_BYTES_MAX: usize = 128;
-/// Those that a slow listener may still read.
+/// The number of probes buffered for a slow subscriber.
 const BUFFERED_MAX: usize = 1024;
 
-/// Tells of those that come in.
+/// Broadcasts incoming probes to subscribers.
 #[derive(Debug, Clone)]
 pub(crate) struct Probes(broadcast::Sender<Vec<u8>>);
 
-/// A datagram for the gossip port of another node, with a few bytes for whoever waits there ([`crate::Gossip::probes`]).
+/// Builds a probe datagram for another node's gossip port. Its subscribers receive the payload
+/// ([`crate::Gossip::probes`]).
 pub fn probe(payload: &[u8]) -> Vec<u8> {
     [MAGIC, payload].concat()
 }
@@ -28,7 +30,7 @@ impl Default for Probes {
 }
 
 impl Probes {
-    /// True when the datagram is one, and so of no further use.
+    /// Consumes the datagram and returns true if it is a probe.
     pub(crate) fn try_consume(&self, datagram: &[u8]) -> bool {
         let Some(payload) = datagram.strip_prefix(MAGIC) else { return false };
         if payload.len() <= PAYLOAD_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Puts messages together from their parts.
+//! Reassembles messages from their fragments.
 
 use crate::frame::Fragment;
 use model::NodeId;
@@ -7,14 +7,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a message waits for its missing parts. The next round sends everything anew anyway.
+/// How long a message waits for its missing fragments. The next round resends everything anyway.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Messages open at once, from all senders: at most 60 parts of 1108 bytes each, 8.5 MB at the very worst.
+/// The maximum number of incomplete messages. With up to 60 fragments of 1108 bytes each, they take at most 8.5 MB.
 const PENDING_MAX: usize = 128;
-/// And from one sender.
+/// The maximum number of incomplete messages per sender.
 const PENDING_PER_SENDER_MAX: usize = 8;
 
-/// Sender, its address, and its number for the message.
+/// The sender, its address and its message ID.
 type MessageKey = (NodeId, SocketAddr, u64);
 
 #[derive(Debug)]
@@ -24,18 +24,18 @@ struct PartialMessage {
     fragments: Vec<Option<Vec<u8>>>,
 }
 
-/// Messages of which some parts are here.
+/// The buffer of incomplete messages.
 #[derive(Debug, Default)]
 pub(crate) struct Reassembly {
     pending: BTreeMap<MessageKey, PartialMessage>,
-    /// Messages given up since [`Reassembly::take_discarded`].
+    /// The number of messages discarded since the last [`Reassembly::take_discarded`].
     discarded: u64,
 }
 
 // === impl Reassembly ===
 
 impl Reassembly {
-    /// Adds a part; the whole message when it was the last one missing.
+    /// Adds a fragment. Returns the message if it is now complete.
     pub(crate) fn add(&mut self, fragment: Fragment, from: SocketAddr, now: Instant) -> Option<Vec<u8>> {
         if fragment.count == 1 {
             return Some(fragment.payload);
@@ -48,7 +48,7 @@ impl Reassembly {
         }
         let message = self.pending.get_mut(&key)?;
         if message.fragments.len() != usize::from(fragment.count) {
-            // Two messages under one number: somebody errs or lies. Neither is worth keeping.
+            // Two messages share an ID, so the sender is faulty or malicious. Discard both.
             self.pending.remove(&key);
             self.discarded += 1;
             return None;
@@ -64,7 +64,7 @@ impl Reassembly {
         self.pending.remove(&key).map(|whole| whole.fragments.into_iter().flatten().flatten().collect())
     }
 
-    /// How many messages were given up since it was last asked.
+    /// Returns and resets the number of discarded messages.
     pub(crate) fn take_discarded(&mut self) -> u64 {
         std::mem::take(&mut self.discarded)
     }

@@ -3,22 +3,22 @@
 use crate::frame::Nonce;
 use std::collections::BTreeSet;
 
-/// A datagram's time may differ from ours by this much, milliseconds. Clocks of a cluster have to agree better than that
-/// for certificates anyway.
+/// The maximum difference between a datagram's timestamp and this node's clock, in milliseconds. Certificates require
+/// closer agreement anyway.
 pub(crate) const SKEW_MS_MAX: u64 = 120_000;
-/// Nonces remembered. A node of a cluster of 300 receives about 600 datagrams a second.
+/// The maximum number of tracked nonces. A node in a cluster of 300 receives about 600 datagrams per second.
 const NONCES_MAX: usize = 65_536;
 
-/// Remembers what was received within the window. What is older than the window is refused for its age, so that nothing
-/// has to be remembered for ever.
+/// Tracks the datagrams received within the window. Older datagrams are rejected by age, so no entry has to be kept
+/// indefinitely.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayWindow {
     seen: BTreeSet<(u64, Nonce)>,
-    /// Nothing older than this is accepted: memory for it was given up.
+    /// Older datagrams are rejected, because their entries were evicted.
     floor_ms: u64,
 }
 
-/// Why a datagram is dropped.
+/// The reason why a datagram is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplayError {
     Stale,
@@ -28,17 +28,18 @@ pub(crate) enum ReplayError {
 // === impl ReplayWindow ===
 
 impl ReplayWindow {
-    /// Takes note of an authentic datagram.
+    /// Records an authentic datagram, or rejects it as stale or replayed.
     pub(crate) fn admit(&mut self, sent_ms: u64, nonce: Nonce, now_ms: u64) -> Result<(), ReplayError> {
         let oldest = now_ms.saturating_sub(SKEW_MS_MAX);
-        // Our clock may have jumped back: the memory of what now lies in the future is still needed, so nothing but age
-        // against the present clock removes it.
+        // The clock may have jumped back, and entries that are now in the future are still needed. Expire entries only
+        // by age against the current clock.
         while self.seen.first().is_some_and(|(at, _)| *at < oldest) {
             self.seen.pop_first();
         }
         let newest = now_ms.saturating_add(SKEW_MS_MAX);
         if self.floor_ms > newest {
-            // It jumped back by more than the window. As it stands, the floor would shut everybody out until the clock is there again.
+            // The clock jumped back by more than the window. The floor would reject everything until the clock catches
+            // up.
             self.floor_ms = 0;
         }
         if sent_ms < oldest || sent_ms < self.floor_ms || sent_ms > newest {
@@ -49,7 +50,8 @@ impl ReplayWindow {
         }
         if self.seen.len() > NONCES_MAX {
             if self.seen.last().is_some_and(|(at, _)| *at > newest) {
-                // From before such a jump: too far ahead to be accepted now, so the last that needs to be remembered.
+                // This entry predates such a jump and is too far ahead to be accepted now, so it is the safest to
+                // evict.
                 self.seen.pop_last();
             } else if let Some((evicted, _)) = self.seen.pop_first() {
                 self.floor_ms = self.floor_ms.max(evicted.saturating_add(1));
@@ -79,7 +81,7 @@ mod tests {
         assert_eq!(window.admit(now - SKEW_MS_MAX - 1, nonce(3), now), Err(ReplayError::Stale));
         assert_eq!(window.admit(now + SKEW_MS_MAX + 1, nonce(4), now), Err(ReplayError::Stale));
         assert_eq!(window.admit(now + SKEW_MS_MAX, nonce(5), now), Ok(()), "a sender whose clock is ahead");
-        // Long after, the memory is gone but the age is not.
+        // Much later, the entry has expired, but the datagram is rejected by age.
         assert_eq!(window.admit(now, nonce(1), now + SKEW_MS_MAX + 1), Err(ReplayError::Stale));
         assert_eq!(window.seen.len(), 1);
     }
@@ -104,7 +106,7 @@ mod tests {
         for n in 0..NONCES_MAX as u32 + 10 {
             assert_eq!(window.admit(ahead + u64::from(n / 4), nonce(n), ahead), Ok(()));
         }
-        // As they come from nodes that are some milliseconds apart.
+        // Interleave senders whose clocks differ by a few milliseconds.
         for (n, late) in (0..1000_u32).zip([0, 30, 5, 80].into_iter().cycle()) {
             let sent = now + u64::from(n) - late;
             assert_eq!(window.admit(sent, nonce(100_000 + n), now + u64::from(n)), Ok(()), "{n}");

@@ -1,4 +1,4 @@
-//! chitchat's transport: sealed datagrams on the network seam.
+//! chitchat's transport: encrypted datagrams over the network I/O trait.
 
 use crate::config::{GossipConfig, GossipTimings};
 use crate::counters::{GossipCounters, SharedCounters};
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After a receive error, so that a broken socket does not spin.
+/// The delay after a receive error, so that a broken socket does not spin.
 const RECEIVE_RETRY: Duration = Duration::from_millis(50);
 
 /// Opens [`EncryptedSocket`]s.
@@ -28,7 +28,7 @@ pub(crate) struct EncryptedTransport {
     pub(crate) config: GossipConfig,
     pub(crate) seams: Env,
     pub(crate) counters: SharedCounters,
-    /// While false, nothing is said and nothing heard.
+    /// While false, nothing is sent or received.
     pub(crate) enabled: Arc<AtomicBool>,
     pub(crate) fast_heartbeat: Arc<FastHeartbeat>,
     pub(crate) probes: Probes,
@@ -45,7 +45,7 @@ struct EncryptedSocket {
     receiver: DatagramReceiver,
 }
 
-/// What decides about a datagram that came in, without I/O.
+/// Validates and reassembles incoming datagrams, without I/O.
 pub(crate) struct DatagramReceiver {
     limiter: SourceLimiter,
     replay: ReplayWindow,
@@ -68,7 +68,7 @@ impl Transport for EncryptedTransport {
             enabled: self.enabled.clone(),
             probes: self.probes.clone(),
             udp,
-            // One more than any honest datagram has, so that a longer one is seen to be longer.
+            // One byte more than the maximum, so that an oversized datagram is detected.
             buffer: vec![0; DATAGRAM_BYTES_MAX + 1],
             receiver: DatagramReceiver::new(Instant::now(), &self.config.timings, self.fast_heartbeat.clone()),
         }))
@@ -78,7 +78,7 @@ impl Transport for EncryptedTransport {
 // === impl EncryptedSocket ===
 
 impl EncryptedSocket {
-    /// The datagrams of a message.
+    /// Encrypts a message into datagrams.
     fn encrypt(&self, message: &ChitchatMessage) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         message.serialize(&mut bytes);
@@ -109,10 +109,10 @@ impl EncryptedSocket {
 
 #[async_trait]
 impl Socket for EncryptedSocket {
-    /// Never fails: chitchat would only log it, and a lost datagram is gossip's daily bread.
+    /// Never fails: chitchat would only log the error, and gossip tolerates lost datagrams.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        // chitchat now and then tries a dead node, and after a restart this node's former life is one, at its own address. What came
-        // back would count as replayed, and a count that rises is an alarm.
+        // chitchat periodically contacts dead nodes. After a restart, this node's previous generation is one, at the
+        // same address. Those datagrams would be counted as replays, which looks like an attack.
         if to == self.config.advertise_addr || !self.enabled.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl Socket for EncryptedSocket {
         Ok(())
     }
 
-    /// Never fails. Safe to drop at any await: what was received is in `self`.
+    /// Never fails. It is cancel-safe, because all received data is kept in `self`.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
             let (length, from) = match self.udp.recv_from(&mut self.buffer).await {
@@ -167,14 +167,14 @@ impl Socket for EncryptedSocket {
     }
 }
 
-/// Which counter a drop is counted under.
+/// Selects the counter for a dropped datagram.
 pub(crate) type DropCounter = fn(&mut GossipCounters) -> &mut u64;
 
 // === impl DatagramReceiver ===
 
 impl DatagramReceiver {
     pub(crate) fn new(now: Instant, timings: &GossipTimings, fast_heartbeat: Arc<FastHeartbeat>) -> DatagramReceiver {
-        // A node is taken for dead after its threshold at the latest, and is forgotten when the grace is over.
+        // A node is declared dead by its threshold at the latest, and is deleted after the grace period.
         let retention = timings.dead_node_grace + timings.max_interval.mul_f64(timings.phi_threshold);
         let (replay, reassembly) = (ReplayWindow::default(), Reassembly::default());
         DatagramReceiver {
@@ -191,7 +191,7 @@ impl DatagramReceiver {
         self.limiter.known()
     }
 
-    /// The message that a datagram completes, if it does. Cheap checks come first, then those that need proof.
+    /// Processes a datagram and returns the message that it completes, if any. Cheap checks come before authentication.
     pub(crate) fn accept(
         &mut self,
         datagram: &[u8],
@@ -223,14 +223,15 @@ impl DatagramReceiver {
         if is_heartbeat && !self.fast_heartbeat.record(&fragment, now_ms, now) {
             return Err(|c| &mut c.replayed);
         }
-        // Only now: a datagram that was recorded opens as well as a fresh one, from as many made-up addresses as one likes.
+        // Only after the replay check: a recorded datagram decrypts like a fresh one, from any number of spoofed
+        // addresses.
         self.limiter.mark_authenticated(from, now);
         Ok(if is_heartbeat { None } else { self.reassembly.add(fragment, from, now) })
     }
 
-    /// A whole message as chitchat may have it, and how many nodes were left out of it for want of room.
+    /// Decodes a complete message, and returns it with the number of nodes omitted because of the member limit.
     pub(crate) fn decode(&mut self, message: Vec<u8>, now: Instant) -> Result<(ChitchatMessage, u64), DropCounter> {
-        // A member wrote it, but a member can be broken: chitchat's reader must not take this node's gossip down with it.
+        // A member sent this, but it may be faulty. A panic in chitchat's decoder must not stop this node's gossip.
         let read = catch_unwind(AssertUnwindSafe(|| {
             let (message, omitted) = self.member_limit.filter(message, now)?;
             Ok::<_, anyhow::Error>((ChitchatMessage::deserialize(&mut message.as_slice())?, omitted))

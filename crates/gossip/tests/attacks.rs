@@ -1,4 +1,4 @@
-//! Attack 21: what reaches a node's gossip port from outside, or from a member that means harm.
+//! Attack 21: datagrams from outsiders or from a malicious member.
 
 use crate::common::{self, TestCluster, addr, key, node_id, wait_for_live, wait_until};
 use model::SharedKey;
@@ -7,7 +7,7 @@ use swarmlite_gossip::METADATA_ENTRIES_MAX;
 
 const EVIL: u8 = 99;
 
-/// The third byte of a datagram is the version, the next four are the key's id.
+/// Rewrites a datagram's header. The third byte is the version, and the next four are the key ID.
 fn with_header(datagram: &[u8], version: u8, key_id: u32) -> Vec<u8> {
     let mut changed = datagram.to_vec();
     changed[2] = version;
@@ -24,7 +24,7 @@ async fn attack_21_bad_datagrams_are_dropped_and_counted() {
     let (_, _, genuine) =
         cluster.net.captured().into_iter().find(|(from, to, _)| (*from, *to) == (addr(1), addr(0))).unwrap();
     let before = nodes[0].gossip.counters();
-    // Every single bit of it flipped: the head is authenticated too.
+    // Flip each bit in turn. The header is authenticated too.
     let bits = genuine.len() * 8;
     for bit in 0..bits {
         let mut forged = genuine.clone();
@@ -64,7 +64,7 @@ async fn attack_21_old_key_or_version_is_rejected() {
     }
     let before = nodes[0].gossip.counters();
     assert_eq!(before.unknown_key, 0, "everybody moved in step");
-    // A recording from the time of the first key, and the same made to look newer, or from another release.
+    // A recording made under the first key, and the same with a newer key ID or another version.
     cluster.net.inject(&old, addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 1, 2), addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 0, 1), addr(1), addr(0));
@@ -83,7 +83,7 @@ async fn attack_21_outsider_without_key_is_isolated() {
     let nodes = cluster.nodes(2).await;
     wait_for_live(&nodes[0], 0..2).await;
     cluster.net.clear_captured();
-    // It has a member's name and the right cluster, but not the key.
+    // The outsider has a member's ID and the right cluster, but not the key.
     let wrong = vec![SharedKey { id: 1, key: [0; 32] }];
     let outsider = cluster.node_in(2, common::id('c'), wrong, Duration::ZERO).await;
     wait_until("it was refused", || nodes[0].gossip.counters().forged > 5).await;
@@ -99,7 +99,7 @@ async fn attack_21_metadata_flood_takes_bounded_memory() {
     cluster.timings.state_entries_max = 2000;
     let nodes = cluster.nodes(3).await;
     wait_for_live(&nodes[0], 0..3).await;
-    // It says and takes back more than all nodes of a full cluster could.
+    // The member sets and removes more entries than a full cluster could have.
     let value = "x".repeat(900);
     let mut n = 0;
     while nodes.iter().all(|node| node.gossip.counters().state_overflows == 0) {
@@ -114,7 +114,7 @@ async fn attack_21_metadata_flood_takes_bounded_memory() {
         tokio::time::sleep(Duration::from_millis(600)).await;
         assert!(n < 10_000, "its memory grew without end");
     }
-    // Whoever had to begin anew is back, and the flood is forgotten.
+    // The nodes that restarted are back, and the flood is gone.
     for node in &nodes {
         wait_for_live(node, 0..3).await;
     }

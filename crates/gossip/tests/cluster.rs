@@ -1,4 +1,4 @@
-//! Nodes that gossip over a network in memory, in virtual time.
+//! Tests of nodes that gossip over an in-memory network, in virtual time.
 
 use crate::common::{TestCluster, TestNode, addr, id, key, node_id, wait_for_live, wait_until};
 use std::collections::BTreeSet;
@@ -9,14 +9,14 @@ use tokio::time::Instant;
 // Promise: gossip-death
 #[tokio::test(start_paused = true)]
 async fn nodes_converge_and_detect_a_failure_in_time() {
-    // chitchat picks its partners at random, so the bounds leave room around what is usual (see `GossipTimings`).
+    // chitchat picks peers at random, so the bounds have a margin around the typical times (see `GossipTimings`).
     for count in [3_u8, 5, 10] {
         let cluster = TestCluster::new();
         let nodes = cluster.nodes(count).await;
         for node in &nodes {
             wait_for_live(node, 0..count).await;
         }
-        // Usual intervals are measured by now.
+        // Let the failure detector collect samples.
         tokio::time::sleep(Duration::from_secs(30)).await;
         let dead = nodes.last().unwrap();
         dead.gossip.stop().await;
@@ -97,7 +97,7 @@ async fn heartbeats_survive_a_clock_set_back() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     let mut unresponsive = node.gossip.unresponsive();
     other.clock_offset.send_replace(Duration::ZERO);
-    // Until long after it has caught up.
+    // Wait until long after the clock has caught up.
     tokio::time::sleep(2 * ahead).await;
     assert!(!unresponsive.has_changed().unwrap(), "it was missed");
     cluster.net.cut(other.addr, true);
@@ -171,7 +171,7 @@ async fn restarted_node_does_not_contact_itself() {
     wait_for_live(&nodes[0], 0..2).await;
     nodes[1].gossip.stop().await;
     wait_for_live(&nodes[0], 0..1).await;
-    // The others remember its former life, which is dead and at its address, and tell it.
+    // The other node still gossips about the previous generation, which is dead and has the same address.
     let again = cluster.node(1).await;
     wait_for_live(&again, 0..2).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -190,7 +190,7 @@ async fn key_rotation_keeps_all_nodes_live() {
     let all_nodes: BTreeSet<_> = (0..5).map(node_id).collect();
     let mut live: Vec<_> = nodes.iter().map(|n| n.gossip.live()).collect();
     live.iter_mut().for_each(|l| l.mark_unchanged());
-    // Behind the old one, then in front of it, then alone; each step reaches the nodes seconds apart.
+    // The new key is staged, then primary, then alone. Each step reaches the nodes seconds apart.
     for keys in [vec![key(1), key(2)], vec![key(2), key(1)], vec![key(2)]] {
         for node in &nodes {
             node.keys.send_replace(keys.clone());
@@ -203,7 +203,7 @@ async fn key_rotation_keeps_all_nodes_live() {
         let counters = node.gossip.counters();
         assert_eq!(counters.dropped(), 0, "{counters:?}");
     }
-    // A node that was left out of the rotation hears nobody.
+    // A node that missed the rotation is isolated.
     nodes[4].keys.send_replace(vec![key(1)]);
     wait_for_live(&nodes[4], [4]).await;
     wait_for_live(&nodes[0], 0..4).await;

@@ -1,4 +1,4 @@
-//! Datagrams that should not count, and do not.
+//! Tests that invalid datagrams are dropped and have no effect.
 
 use crate::common::{TestCluster, addr, id, key, node_id, wait_for_live, wait_until};
 use chitchat::{ChitchatId, Serializable as _};
@@ -44,7 +44,7 @@ async fn invalid_datagrams_are_counted_by_reason() {
     assert_eq!(after.unknown_key - before.unknown_key, 3);
     assert_eq!(after.oversized - before.oversized, 6);
     assert_eq!(after.malformed - before.malformed, 6);
-    // Later it is too old instead.
+    // Later, the same datagram is dropped as stale.
     tokio::time::sleep(Duration::from_secs(121)).await;
     cluster.net.inject(&genuine, addr(1), addr(0));
     wait_until("it was looked at", || count().stale == 1).await;
@@ -163,14 +163,14 @@ async fn address_in_use_and_bad_timings_are_reported() {
     start(GossipTimings::default()).await.unwrap();
 }
 
-/// A message of a member that names nodes `from..to`, as chitchat begins a round, in sealed parts.
+/// Builds the encrypted fragments of a member's SYN message that lists the nodes `from..to`.
 fn syn_datagrams(cluster: &TestCluster, keys: &watch::Receiver<Vec<SharedKey>>, from: u16, to: u16) -> Vec<Vec<u8>> {
     let mut message = vec![0x53, 0xb0, 0, 0];
     (to - from).serialize(&mut message);
     for n in from..to {
         let addr = ([10, 7, (n >> 8) as u8, n as u8], 7946).into();
         ChitchatId::new(format!("{n:025}"), 1, addr).serialize(&mut message);
-        // Its heartbeat and two versions.
+        // The heartbeat and two versions.
         [1_u8; 24].serialize(&mut message);
     }
     id::<ClusterId>('c').to_string().serialize(&mut message);

@@ -1,4 +1,4 @@
-//! UDP in memory, a clock in step with tokio's, and nodes on it.
+//! Test helpers: in-memory UDP, a clock that follows tokio's, and gossip nodes that use them.
 
 use async_trait::async_trait;
 use model::{ClusterId, NodeId, SharedKey};
@@ -25,7 +25,7 @@ pub(crate) fn key(id: u32) -> SharedKey {
     SharedKey { id, key: [id as u8; 32] }
 }
 
-/// 2027 and on, in step with the paused clock; each node's may be off by some seconds.
+/// A wall clock that starts in 2027 and follows the paused tokio clock, with a per-node offset.
 struct OffsetClock {
     start: Instant,
     clock_offset: watch::Receiver<Duration>,
@@ -44,14 +44,14 @@ struct NetState {
     sockets: BTreeMap<SocketAddr, mpsc::UnboundedSender<Packet>>,
     /// (from, to, bytes) of everything sent.
     captured: Vec<(SocketAddr, SocketAddr, Vec<u8>)>,
-    /// Packets to or from these are lost.
+    /// Packets to or from these addresses are dropped.
     down: BTreeSet<SocketAddr>,
-    /// Every so manieth packet is lost; zero for none.
+    /// Every n-th packet is dropped. Zero disables loss.
     lose_one_in: usize,
     sent: usize,
 }
 
-/// Delivers datagrams, remembers them, and can inject.
+/// An in-memory network that delivers, records and injects datagrams.
 #[derive(Clone, Default)]
 pub(crate) struct UdpNet(Arc<Mutex<NetState>>);
 
@@ -143,7 +143,7 @@ impl Drop for MemUdp {
     }
 }
 
-/// Nodes on one network. The first is everybody's seed.
+/// A set of nodes on one network. Node 0 is the seed for all.
 pub(crate) struct TestCluster {
     pub(crate) net: UdpNet,
     pub(crate) start: Instant,
@@ -155,7 +155,7 @@ pub(crate) struct TestCluster {
 pub(crate) struct TestNode {
     pub(crate) gossip: Gossip,
     pub(crate) keys: watch::Sender<Vec<SharedKey>>,
-    /// How far its clock is ahead.
+    /// How far the node's clock is ahead.
     pub(crate) clock_offset: watch::Sender<Duration>,
     pub(crate) addr: SocketAddr,
 }
@@ -164,7 +164,7 @@ pub(crate) fn addr(n: u8) -> SocketAddr {
     ([10, 0, 0, n], 7946).into()
 }
 
-/// Node `n`'s id: its letter, 25 times (digits after `z`).
+/// Returns the ID of node `n`: its letter, or a digit after `z`, repeated 25 times.
 pub(crate) fn node_id(n: u8) -> NodeId {
     let letter = b"abcdefghijklmnopqrstuvwxyz0123456789"[usize::from(n)];
     id(char::from(letter))
@@ -220,7 +220,7 @@ impl TestCluster {
     }
 }
 
-/// Waits until a node's live set is this one; the time that it took.
+/// Waits until a node's live set equals `expected`, and returns the time taken.
 pub(crate) async fn wait_for_live(node: &TestNode, expected: impl IntoIterator<Item = u8>) -> Duration {
     let expected: BTreeSet<NodeId> = expected.into_iter().map(node_id).collect();
     let (mut live, since) = (node.gossip.live(), Instant::now());
@@ -236,7 +236,7 @@ pub(crate) async fn wait_for_live(node: &TestNode, expected: impl IntoIterator<I
     }
 }
 
-/// Waits until a condition holds, looking every 50 ms of virtual time.
+/// Waits until a condition holds, polling every 50 ms of virtual time.
 pub(crate) async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..1200 {
         if condition() {
