@@ -1,84 +1,85 @@
-//! Whether a node takes traffic, and changes; else the one word that says why not.
+//! Decides whether a node should receive traffic or changes, and names the reason if not.
 
 use model::Availability;
 use std::time::Duration;
 
-/// For how long a node that hears nothing of a leader is good for traffic: longer than elections and changes of managers take.
+/// How long a node stays healthy without contact with a leader. It exceeds the duration of elections and manager
+/// changes.
 pub const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a node is.
+/// The lifecycle state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeLifecycle {
-    /// Its daemon does not know yet.
+    /// The daemon has not determined the state yet.
     Starting,
-    /// In no swarm.
+    /// The node is not in a swarm.
     NoSwarm,
-    /// On its way into one.
+    /// The node is joining a swarm.
     Joining,
-    /// On its way out of it.
+    /// The node is leaving its swarm.
     Leaving,
-    /// Its disk needs the unlock key.
+    /// The node needs the unlock key.
     Locked,
-    /// A member by its disk that cannot act as one.
+    /// The node is a member according to its disk, but cannot act as one.
     Broken,
-    /// A member.
+    /// The node is a worker.
     Worker,
-    /// Likewise.
+    /// The node is a manager.
     Manager,
-    /// Its daemon ends.
+    /// The daemon is shutting down.
     Stopping,
 }
 
-/// What a node knows of itself that others' traffic depends on.
+/// The local state that decides whether a node should receive traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeHealth {
-    /// What it is.
+    /// The lifecycle state.
     pub state: NodeLifecycle,
-    /// Whether it should have tasks.
+    /// The node's availability.
     pub availability: Availability,
-    /// How long ago it heard of a leader; `None` if it never did.
+    /// The time since the last contact with a leader. `None` if there was none.
     pub since_leader_contact: Option<Duration>,
-    /// Its container engine does not answer.
+    /// Whether the container engine is unresponsive.
     pub engine_lost: bool,
-    /// The swarm's networks are on this machine, and as they should be.
+    /// Whether the swarm's networks are set up correctly on this host.
     pub has_networks: bool,
 }
 
-/// Why not. Load balancers match these words: they stay as they are.
+/// The reason why a health check fails. Load balancers match the status words, so they must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnhealthyReason {
-    /// The daemon starts.
+    /// The daemon is starting.
     Starting,
-    /// The daemon stops.
+    /// The daemon is stopping.
     Stopping,
-    /// The node is in no swarm.
+    /// The node is not in a swarm.
     NoSwarm,
-    /// The node is being taken in.
+    /// The node is joining a swarm.
     Joining,
-    /// The node leaves its swarm.
+    /// The node is leaving its swarm.
     Leaving,
     /// The manager needs the unlock key.
     Locked,
-    /// The node cannot act as the member that it is.
+    /// The node is a member but cannot act as one.
     Error,
-    /// An operator has drained it.
+    /// An operator has drained the node.
     Drained,
-    /// An operator has paused it.
+    /// An operator has paused the node.
     Paused,
-    /// It has not heard of a leader.
+    /// The node has no contact with a leader.
     NoLeader,
-    /// Its engine does not answer.
+    /// The container engine is unresponsive.
     Engine,
-    /// It lacks the swarm's networks.
+    /// The swarm's networks are not set up.
     Network,
-    /// It is no manager.
+    /// The node is not a manager.
     Worker,
 }
 
 // === impl NodeLifecycle ===
 
 impl NodeLifecycle {
-    /// Whether it is a manager; or why it is no member that works.
+    /// Returns whether the node is a manager, or the reason why it is not a working member.
     fn is_manager(self) -> Result<bool, UnhealthyReason> {
         Err(match self {
             NodeLifecycle::Worker => return Ok(false),
@@ -97,7 +98,7 @@ impl NodeLifecycle {
 // === impl UnhealthyReason ===
 
 impl UnhealthyReason {
-    /// All, in the order in which they are looked for.
+    /// All reasons, in the order in which they are checked.
     pub const ALL: [UnhealthyReason; 13] = [
         UnhealthyReason::Starting,
         UnhealthyReason::Stopping,
@@ -114,7 +115,7 @@ impl UnhealthyReason {
         UnhealthyReason::Worker,
     ];
 
-    /// The word.
+    /// Returns the status word.
     pub fn as_str(self) -> &'static str {
         match self {
             UnhealthyReason::Starting => "starting",
@@ -134,10 +135,10 @@ impl UnhealthyReason {
     }
 }
 
-/// Whether others should send the node their traffic. What an operator has decided is said before what is wrong besides.
+/// Checks whether the node should receive traffic. An operator's drain or pause is reported before any fault.
 ///
 /// # Errors
-/// They should not.
+/// Returns the reason why it should not.
 pub fn check_traffic(health: &NodeHealth) -> Result<(), UnhealthyReason> {
     health.state.is_manager()?;
     match health.availability {
@@ -154,10 +155,10 @@ pub fn check_traffic(health: &NodeHealth) -> Result<(), UnhealthyReason> {
     if health.has_networks { Ok(()) } else { Err(UnhealthyReason::Network) }
 }
 
-/// Whether the swarm can be changed through the node, given whether a leader with a majority answers it.
+/// Checks whether the node can accept changes to the swarm, given whether a leader with a quorum responds.
 ///
 /// # Errors
-/// It cannot.
+/// Returns the reason why it cannot.
 pub fn check_changes(state: NodeLifecycle, leader_responds: bool) -> Result<(), UnhealthyReason> {
     match (state.is_manager()?, leader_responds) {
         (false, _) => Err(UnhealthyReason::Worker),

@@ -1,9 +1,11 @@
-//! What a node tells strangers: whether to send it traffic, whether the swarm can be changed through it, and a few figures.
+//! Unauthenticated health checks and metrics: whether a node should receive traffic, and whether it can accept changes
+//! to the swarm.
 //!
-//! **Owns** the judgement of a node's facts, the words for it, the metrics' names, and the plain HTTP port that all of that is
-//! served on.
+//! **Owns** the evaluation of a node's health, its status words, the metric names, and the plain HTTP port that serves
+//! them.
 //!
-//! **Must never** name anybody or anything (a node, a service, an address), nor change anything: whoever reaches the port may ask.
+//! **Must never** reveal a name (of a node or service) or an address, or change anything, because any client that
+//! reaches the port may query it.
 
 #![forbid(unsafe_code)]
 

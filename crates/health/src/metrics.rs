@@ -1,35 +1,35 @@
-//! Figures in Prometheus' text form. Every label has a handful of values.
+//! Metrics in the Prometheus text format. Every label has only a few values.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// What a node counts and measures.
+/// A node's metrics.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Metrics {
-    /// Of the swarm; `None` on a node that is no manager.
+    /// The swarm's metrics. `None` on a worker.
     pub manager: Option<ManagerMetrics>,
-    /// How long the engine took to answer; `None` when it did not.
+    /// The latency of the last engine request. `None` if it failed.
     pub engine_latency: Option<Duration>,
-    /// Answers of the API by the first digit of their status, from 1 to 5.
+    /// API responses by status class, from 1xx to 5xx.
     pub api_requests: [u64; 5],
-    /// The same of HTTP requests that were for services' routes; `None` on a node that takes none.
+    /// Route responses by status class. `None` unless this is a route node.
     pub route_requests: Option<[u64; 5]>,
 }
 
-/// What a manager knows besides.
+/// The metrics that only a manager has.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ManagerMetrics {
     /// Nodes by state.
     pub nodes: Vec<(&'static str, u64)>,
     /// Tasks by state.
     pub tasks: Vec<(&'static str, u64)>,
-    /// Raft's term.
+    /// The current Raft term.
     pub term: u64,
-    /// Whether this manager leads.
+    /// Whether this manager is the leader.
     pub is_leader: bool,
-    /// Log entries that it has and has not applied.
+    /// The number of log entries received but not yet applied.
     pub lag: u64,
-    /// Elections won by anybody that it has heard of since it became a manager.
+    /// The number of leader elections observed since this node became a manager.
     pub elections: u64,
     /// Hosts whose last certificate order or renewal failed.
     pub failing_certificates: u64,
@@ -37,13 +37,13 @@ pub struct ManagerMetrics {
     pub failing_certificate_expiry: Option<Duration>,
 }
 
-/// The text under way.
+/// Builds the text output.
 struct MetricsWriter(String);
 
 // === impl Metrics ===
 
 impl Metrics {
-    /// The text form, version 0.0.4.
+    /// Renders the metrics in text format 0.0.4.
     pub fn render(&self) -> String {
         let mut text = MetricsWriter(String::new());
         if let Some(m) = &self.manager {

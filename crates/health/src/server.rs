@@ -1,4 +1,4 @@
-//! The port: plain HTTP/1.1, one question a connection, and little time for it.
+//! The health port: plain HTTP/1.1, with one request per connection and a short timeout.
 
 use crate::checks::{NodeHealth, NodeLifecycle, UnhealthyReason, check_changes, check_traffic};
 use crate::metrics::Metrics;
@@ -17,32 +17,32 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Connections at once. When there are more, those that take longest give way.
+/// The maximum number of connections. Beyond it, the oldest are evicted.
 const CONNECTIONS_MAX: usize = 256;
-/// The same from one source.
+/// The maximum number of connections from one source.
 const PER_SOURCE_MAX: usize = 64;
-/// For a connection, from its first byte to its last.
+/// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest head of a request, and its lines.
+/// The maximum size of a request head, and its number of headers.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
-/// For the leader to answer: AWS gives up after 2 s.
+/// The timeout for the leader check. AWS health checks time out after 2 s.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How old its answer may be, and the figures, for which all tasks are counted.
+/// How long the leader check is cached. Metrics are cached longer, because they count all tasks.
 const LEADER_CHECK_TTL: Duration = Duration::from_secs(1);
 const METRICS_TTL: Duration = Duration::from_secs(5);
-/// The text form's own.
+/// The content type of the Prometheus text format.
 const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 const STATUS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
-/// What is known of a node.
+/// Provides a node's health and metrics.
 #[async_trait]
 pub trait HealthSource: Send + Sync + 'static {
-    /// What others' traffic depends on. Costs nothing.
+    /// Returns the state that decides whether the node should receive traffic. It must be cheap.
     fn health(&self) -> NodeHealth;
-    /// Whether this manager's leader answers, and has a majority. The caller bounds the time that it takes.
+    /// Returns true if this manager's leader responds and has a quorum. The caller applies a timeout.
     async fn leader_responds(&self) -> bool;
-    /// The figures.
+    /// Collects the metrics.
     fn metrics(&self) -> Metrics;
 }
 
@@ -54,7 +54,7 @@ struct HealthServer {
 
 type HealthResponse = Response<Full<Bytes>>;
 
-/// Answers on a listener until `tasks` stop.
+/// Serves requests on a listener until `tasks` stop.
 pub async fn serve(listener: Box<dyn Listener>, source: Arc<dyn HealthSource>, tasks: Tasks) {
     let (leader_responds, metrics) = (TtlCache::new(LEADER_CHECK_TTL), TtlCache::new(METRICS_TTL));
     let server = Arc::new(HealthServer { source, leader_responds, metrics });
@@ -65,7 +65,7 @@ pub async fn serve(listener: Box<dyn Listener>, source: Arc<dyn HealthSource>, t
             () = tasks.stopped() => return,
             accepted = seams::accept_with_retry("a connection to the health port", || listener.accept()) => accepted,
         };
-        // Over its bound a source's connection is closed before it costs anything.
+        // Close a connection over the source's limit before spending anything on it.
         let Some(slot) = slots.try_acquire(remote.ip()) else { continue };
         let server = server.clone();
         tasks.spawn("health connection", async move {
@@ -84,7 +84,7 @@ pub async fn serve(listener: Box<dyn Listener>, source: Arc<dyn HealthSource>, t
 impl HealthServer {
     async fn serve_connection(&self, stream: BoxStream) {
         let mut builder = hyper::server::conn::http1::Builder::new();
-        // The whole connection has its time.
+        // The timeout for the whole connection makes a header timeout unnecessary.
         builder.header_read_timeout(None::<Duration>).keep_alive(false).half_close(true);
         builder.max_headers(HEADERS_MAX).max_buf_size(HEAD_BYTES_MAX);
         let service = service_fn(async |request: Request<Incoming>| {
@@ -140,7 +140,7 @@ fn build_response(status: StatusCode, content_type: HeaderValue, body: Bytes) ->
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, content_type);
-    // What is true now may be false in a second.
+    // The status can change within a second.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

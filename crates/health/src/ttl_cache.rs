@@ -1,10 +1,10 @@
-//! Answers that are good for a moment, so that what asking costs does not grow with the number of those who ask.
+//! A short-lived cache, so that the cost of a query does not grow with the number of clients.
 
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// The last answer to a question.
+/// Caches one value for a fixed time.
 pub(crate) struct TtlCache<T> {
     ttl: Duration,
     last: Mutex<Option<(Instant, T)>>,
@@ -17,7 +17,7 @@ impl<T: Clone> TtlCache<T> {
         TtlCache { ttl, last: Mutex::new(None) }
     }
 
-    /// The last answer, or a new one. Whoever comes while somebody asks waits for that.
+    /// Returns the cached value, or computes a new one. Concurrent callers wait for the same computation.
     pub(crate) async fn get(&self, compute: impl Future<Output = T>) -> T {
         let mut last = self.last.lock().await;
         if let Some((at, value)) = &*last

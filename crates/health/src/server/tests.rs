@@ -37,11 +37,11 @@ impl HealthSource for FakeManager {
     }
 }
 
-/// Clients from these addresses.
+/// Client addresses.
 const CLIENT: [u8; 4] = [10, 0, 0, 1];
 const OTHER_CLIENT: [u8; 4] = [10, 0, 0, 2];
 
-/// Connections that need no network, so that time can be the test's own.
+/// An in-memory listener, which lets the tests use virtual time.
 struct MemoryListener(Mutex<mpsc::UnboundedReceiver<(BoxStream, SocketAddr)>>);
 
 #[async_trait]
@@ -76,7 +76,7 @@ impl TestServer {
         client
     }
 
-    /// The whole answer to these bytes. The connection ends with it.
+    /// Sends raw bytes and reads the response until the connection closes.
     async fn send(&self, request: &str) -> String {
         let mut stream = self.connect(CLIENT);
         stream.write_all(request.as_bytes()).await.expect("sent");
@@ -113,7 +113,7 @@ async fn only_three_paths_accept_get_and_head() {
     }
     let (status, text) = server.request("GET /metrics").await;
     assert!(status == "200" && text.contains("\nswarmlite_raft_leader 0\n"), "{text}");
-    // As HAProxy asks by default.
+    // HAProxy uses HTTP/1.0 by default.
     let old = server.send("GET /health HTTP/1.0\r\n\r\n").await;
     assert!(old.starts_with("HTTP/1.0 200 ") && old.ends_with("\r\n\r\nok"), "{old}");
     let oversized = server.send(&format!("GET /health HTTP/1.1\r\nX: {}\r\n\r\n", "y".repeat(HEAD_BYTES_MAX))).await;
@@ -138,7 +138,7 @@ async fn hung_leader_fails_before_checkers_time_out() {
 async fn idle_connections_time_out_and_block_no_others() {
     let server = TestServer::open();
     let idle: Vec<DuplexStream> = (0..PER_SOURCE_MAX).map(|_| server.connect(CLIENT)).collect();
-    // One source has its bound, and another one its own.
+    // Each source has its own limit.
     let request = async |from| {
         let (mut stream, mut response) = (server.connect(from), String::new());
         let _may_be_closed = stream.write_all(b"GET /health HTTP/1.1\r\n\r\n").await;
