@@ -1,8 +1,8 @@
-//! What the applied state says of a caller (docs/internals/adr/0003, and 0009 for swarms whose certificates are signed elsewhere).
+//! Determines a caller's role from the applied state (docs/internals/adr/0003, and 0009 for external CAs).
 //!
-//! A certificate carries the log index of the state that granted it. A copy of the state that is as new knows all that the
-//! certificate knows, so that what it says of the node is the truth or newer than the certificate. Only of a certificate that
-//! is newer than the copy nothing can be said: its node may have joined, or been promoted, meanwhile.
+//! A certificate carries the log index of the state that approved it. A replica that has applied that index knows
+//! everything the certificate does, so its record of the node is authoritative. A replica cannot evaluate a newer
+//! certificate, because the node may have joined or been promoted since.
 
 use ca::IssuanceClaim;
 use model::{NodeId, Role};
@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use store::{Snapshot, StoreClient};
 
-/// Admits callers by what this manager has applied.
+/// Authorizes callers against this manager's applied state.
 pub struct StoreAdmission(pub Arc<dyn StoreClient>);
 
 impl Admission for StoreAdmission {
@@ -31,30 +31,33 @@ impl Admission for StoreAdmission {
     }
 }
 
-/// The log index of the state that granted a certificate; `None` for one that the swarm never granted, whoever signed it.
+/// Returns the log index of the state that approved a certificate, or `None` if the swarm never approved it.
 fn approved_at(state: &Snapshot, issued: &IssuanceClaim) -> Option<u64> {
     issued.verified_index(state.cluster().and_then(|c| c.security.attestation.as_ref()))
 }
 
-/// What a caller may do at most.
+/// Returns the highest role that a caller may act in.
 fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Role> {
     if was_removed(state, node) {
         return None;
     }
     match state.node(node) {
         Some(_) if is_from_before_promotion(state, node, issued_from) => Some(Role::Worker),
-        // Out of the Raft group is what ends a demoted manager's rights; until then it has to take part in its removal.
+        // A demoted manager keeps its rights until it leaves the Raft group, because it must take part in its own
+        // removal.
         Some(node) if node.manager.is_some() => Some(Role::Manager),
         Some(node) => Some(node.spec.role),
-        // This manager would know it: it is no member any more.
+        // This replica is recent enough to know the node, so it is no longer a member.
         None if has_applied(state, issued_from) => None,
-        // It may have joined a moment ago, at another manager: the least rights, and each service looks again.
+        // The node may have just joined through another manager. Grant the least privilege, and let each service check
+        // again.
         None => Some(Role::Worker),
     }
 }
 
-/// Whether the holder of a manager's certificate may speak Raft. A copy that is behind may know a manager of today as a worker
-/// of yesterday, or not at all, and would never catch up if it refused it; a copy that knows better does refuse.
+/// Returns true if the holder of a manager certificate may send Raft messages. A lagging replica may know a current
+/// manager as a worker or not at all, and would never catch up if it rejected it. A replica that is recent enough does
+/// reject it.
 fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     if was_removed(state, node) {
         return false;
@@ -62,7 +65,8 @@ fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     !has_applied(state, issued_from) || current_role(state, node, issued_from) == Some(Role::Manager)
 }
 
-/// Whether this state is as new as the one that a certificate was granted from. A manager without a cluster knows nothing.
+/// Returns true if this state is at least as recent as the one that approved a certificate. A state without a cluster
+/// never is.
 fn has_applied(state: &Snapshot, issued_from: u64) -> bool {
     state.cluster().is_some() && issued_from <= state.index()
 }
@@ -71,8 +75,8 @@ fn was_removed(state: &Snapshot, node: &NodeId) -> bool {
     state.cluster().is_some_and(|c| c.removed_nodes.contains_key(node))
 }
 
-/// A manager's certificate from an earlier time as a manager is worth nothing after a demotion, though the node was promoted
-/// again. (A worker's certificate opens no manager's door anyhow.)
+/// Returns true if the certificate predates the node's latest promotion. A manager certificate from before a demotion
+/// stays invalid even if the node is promoted again.
 fn is_from_before_promotion(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     let promoted = state.cluster().and_then(|c| c.security.certificates.promoted_after.get(node));
     promoted.is_some_and(|after| issued_from <= *after)
@@ -85,7 +89,7 @@ mod tests {
     use proptest::prelude::*;
     use store::{Store, Transaction};
 
-    /// A history of one node, as it is written down in steps of the log.
+    /// An event in one node's history, applied as one log entry.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum NodeEvent {
         Join(Role),
@@ -124,7 +128,7 @@ mod tests {
             self.store.apply(self.index, tx).unwrap();
         }
 
-        /// As the API, the leader and the joiner's manager write these.
+        /// Applies an event as the API, the leader or the admitting manager would.
         fn apply_event(&mut self, event: NodeEvent) {
             let state = self.state();
             let mut cluster = model::Cluster::clone(state.cluster().unwrap());
@@ -176,7 +180,7 @@ mod tests {
     fn attack_08_demoted_manager_loses_manager_access() {
         use NodeEvent::{Demote, EnterGroup, Join, LeaveGroup, Promote, Remove};
         let manager = NodeEvent::Join(Role::Manager);
-        // (what, history, index of the certificate, role, may speak Raft)
+        // (case, history, certificate index, role, may use Raft)
         for (case, events, issued, role, raft) in [
             ("a manager", vec![manager, EnterGroup], 2, Some(Role::Manager), true),
             (
@@ -215,7 +219,7 @@ mod tests {
         assert!(!is_raft_peer(&fixture.state(), &id(), 2));
     }
 
-    /// A manager's certificate as the cluster of a state grants it.
+    /// Issues a manager certificate from the cluster's state.
     fn certificate(cluster: &model::Cluster, index: u64) -> IssuanceClaim {
         use ca::{CertificateGrant, Csr, Identity, LocalCa, NodeKey};
         let key = NodeKey::generate().unwrap();
@@ -289,9 +293,8 @@ mod tests {
     }
 
     proptest! {
-        /// Certificates are issued in the role of the state they are granted from. However far behind a copy is: a node that is a
-        /// manager now, with the newest certificate it can have, is never locked out of Raft; and whoever is none now, and
-        /// whose end every copy in question has applied, speaks Raft to nobody.
+        /// However far a replica lags, it never locks a current manager with its newest certificate out of Raft. An
+        /// up-to-date replica never admits a former manager.
         // Promise: cert-behind
         #[test]
         fn replicas_admit_current_but_not_former_managers(

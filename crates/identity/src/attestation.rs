@@ -1,8 +1,8 @@
-//! From when on a certificate needs the managers' mark (docs/internals/adr/0009).
+//! Decides when attestations in certificates become mandatory (docs/internals/adr/0009).
 //!
-//! Marks begin with the first authority elsewhere. Nodes whose certificates have none renew them; when every node has said that
-//! its certificate has one, those without are worth nothing any more, whoever signed them. A node that is away is waited for; one
-//! that will not come back has to be removed.
+//! Attestations start with the first external CA, and nodes then renew their unattested certificates. Once every node
+//! reports an attested certificate, unattested ones are rejected, regardless of their signer. The rollout waits for
+//! nodes that are down, so a node that will not return must be removed.
 
 use crate::progress::RolloutProgress;
 use model::{Cluster, Node, NodeState};
@@ -10,10 +10,10 @@ use rpc::Channels;
 use std::sync::Arc;
 use store::{Event, Object, Snapshot, StoreClient};
 
-/// Nodes named in one word.
+/// The maximum number of nodes listed in a message.
 const LISTED_NODES_MAX: usize = 5;
 
-/// How far the swarm is from needing marks.
+/// Returns the progress of making attestations mandatory.
 pub fn progress(state: &Snapshot) -> RolloutProgress {
     if let Some(cluster) = with_attestation_required(state) {
         let done = "every node's certificate is marked; those without a mark open nothing any more";
@@ -24,7 +24,7 @@ pub fn progress(state: &Snapshot) -> RolloutProgress {
     })
 }
 
-/// The cluster in which marks are needed, when the time has come for it.
+/// Returns the cluster with mandatory attestations, once every node has an attested certificate.
 fn with_attestation_required(state: &Snapshot) -> Option<Cluster> {
     let cluster = state.cluster()?;
     let attestation_key = cluster.security.attestation.as_ref()?;
@@ -40,7 +40,7 @@ fn reports_attestation(node: &Node) -> bool {
     node.description.as_ref().and_then(|d| d.tls.as_ref()).is_some_and(|tls| tls.attested)
 }
 
-/// Which nodes are waited for, for people; `None` when none is.
+/// Describes the nodes that still lack an attestation, or returns `None` if there are none.
 fn describe_pending_nodes(state: &Snapshot) -> Option<String> {
     state.cluster()?.security.attestation.as_ref().filter(|attestation_key| !attestation_key.required)?;
     let waiting: Vec<&Arc<Node>> = state.nodes().filter(|node| !reports_attestation(node)).collect();
@@ -54,7 +54,8 @@ fn describe_pending_nodes(state: &Snapshot) -> Option<String> {
     (!waiting.is_empty()).then(|| format!("{} of the nodes: {}{more}", waiting.len(), named.join("; ")))
 }
 
-/// Tells this manager's channels the key of the marks: who it calls must have been granted a certificate, too.
+/// Keeps this manager's channels updated with the attestation key, so that they also verify the managers that they
+/// call.
 pub async fn sync_attestation_key(client: Arc<dyn StoreClient>, channels: Channels) {
     let mut changes = client.changes();
     loop {
@@ -68,7 +69,7 @@ pub async fn sync_attestation_key(client: Arc<dyn StoreClient>, channels: Channe
                 }
                 Event::Resync => break,
                 Event::Closed => {
-                    // A manager no more: the key is none of this node's business.
+                    // This node is no longer a manager, so it must not keep the key.
                     channels.set_attestation_key(None);
                     return;
                 }

@@ -1,17 +1,17 @@
-//! What is said when there is no certificate, or no other root.
+//! The error type for certificate issuance and root CA rotation.
 
 use ca::RejectedRoot;
 
-/// A certificate, or another root, that could not be had. The texts are for whoever asked.
+/// An error from obtaining a certificate or rotating the root CA. The message is returned to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// What was asked for cannot be: the text says what, why, and what works.
+    /// The request is invalid. The message explains why and how to fix it.
     #[error("{0}")]
     Invalid(String),
-    /// It could be, but not now.
+    /// The request is valid but cannot be served now.
     #[error("{0}")]
     Unavailable(String),
-    /// Something that should have worked.
+    /// An unexpected failure.
     #[error("{0}")]
     Internal(String),
 }

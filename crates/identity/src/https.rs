@@ -1,4 +1,4 @@
-//! A question to a server elsewhere, over a connection of its own, and the answer whole.
+//! A minimal HTTPS client: one request per connection, with a buffered response.
 
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Bytes;
@@ -13,28 +13,29 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// The longest answer (SwarmKit `CertificateMaxSize`).
+/// The maximum response size (SwarmKit `CertificateMaxSize`).
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
-/// Addresses of one host name that are tried.
+/// The maximum number of a host's addresses to try.
 const ADDRS_MAX: usize = 4;
-/// For a connection to one of them while there is another: a host that cannot be reached at one may be well at the next.
+/// The connect timeout while other addresses remain. A host that is unreachable at one address may be reachable at the
+/// next.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// For a connection to the last.
+/// The connect timeout for the last address.
 const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How it is said that there is no TLS with a server.
+/// The message prefix for a failed TLS handshake.
 pub(crate) const NO_TLS: &str = "no TLS connection";
 
-/// A server.
+/// A server's host and port.
 pub(crate) struct Target {
     pub(crate) host: String,
     pub(crate) port: u16,
 }
 
-/// Asks a server, by an address that begins with `https://`.
+/// Sends a request to an `https://` URL and returns the full response.
 ///
 /// # Errors
-/// Why there is no answer, in words for people.
+/// Returns a human-readable reason if there is no response.
 pub async fn send(
     net: &dyn Net,
     tls: Arc<ClientConfig>,
@@ -45,7 +46,7 @@ pub async fn send(
     exchange(stream, to_origin_form(request)?).await
 }
 
-/// The request as the server itself wants it.
+/// Converts a request to origin form, with `Host` and `Connection: close` headers.
 fn to_origin_form(mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, String> {
     let invalid = |error: &dyn std::fmt::Display| format!("it cannot be asked: {error}");
     let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
@@ -85,7 +86,7 @@ pub(crate) async fn connect(
     Err(last)
 }
 
-/// Sends a request, and reads the answer whole.
+/// Sends a request and reads the full response.
 async fn exchange(stream: TlsStream<BoxStream>, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
@@ -99,20 +100,20 @@ async fn exchange(stream: TlsStream<BoxStream>, request: Request<Full<Bytes>>) -
                 format!("its answer broke off: {e}")
             }
         })?;
-        // The connection ends with its sender.
+        // Dropping the sender closes the connection.
         drop(sender);
         Ok(Response::from_parts(head, body.to_bytes()))
     };
     tokio::pin!(read_response, connection);
     tokio::select! {
         biased;
-        // The other end closed it; what it sent before may still be there to read.
+        // The server closed the connection, but its response may still be buffered.
         ended = &mut connection => read_response.await.map_err(|reason| ended.err().map_or(reason, |e| describe_error(&e))),
         result = &mut read_response => result,
     }
 }
 
-/// With what is behind it: a server that does not want the certificate it was shown says so only now.
+/// Formats an error with its causes. A server's rejection of the client certificate appears only at this point.
 fn describe_error(error: &hyper::Error) -> String {
     let mut text = format!("no answer: {error}");
     let mut source = std::error::Error::source(error);

@@ -1,4 +1,4 @@
-//! A node's first certificate: a founder grants itself one, a joiner asks the managers.
+//! A node's first certificate. The bootstrap node issues its own, and a joining node requests one from the managers.
 
 use crate::error::{CertificateError, internal};
 use crate::service::role_name;
@@ -14,38 +14,38 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// For one manager's answer.
+/// The timeout for one manager's response.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What a node shows to be let in.
+/// The credentials and settings that a joining node presents.
 pub struct JoinCredentials {
     token: JoinToken,
-    /// Makes this node the same one at every manager, however often it asks.
+    /// Determines the node ID, so that retries at any manager yield the same node.
     secret: String,
     availability: Availability,
 }
 
-/// What a manager has made of a joiner.
+/// The result of a successful join.
 pub struct JoinResult {
     /// The manager that issued the certificate.
     pub admitted_by: SocketAddr,
-    /// Its certificate says who it is.
+    /// The node's new identity.
     pub identity: Identity,
-    /// The managers, and where they are.
+    /// The managers and their addresses.
     pub managers: Vec<(NodeId, SocketAddr)>,
-    /// Keys that seal gossip, the one to use first.
+    /// The gossip keys, primary key first.
     pub gossip_keys: Vec<SharedKey>,
-    /// How patient managers are with each other.
+    /// The cluster's Raft timing.
     pub raft_ticks: RaftTicks,
-    /// What its disk is locked under from the first moment on.
+    /// The unlock key, so that a manager's disk is locked from the start.
     pub unlock_key: Option<UnlockKey>,
 }
 
-/// A manager that did not let this node in.
+/// A failed join attempt at one manager.
 enum JoinFailure {
-    /// It understood and said no: the others would too.
+    /// The manager rejected the request, and the others would too.
     Rejected(CertificateError),
-    /// Another one may do better.
+    /// Another manager may succeed.
     TryNextManager(CertificateError),
 }
 
@@ -55,13 +55,13 @@ impl From<CertificateError> for JoinFailure {
     }
 }
 
-// --- founding ---
+// --- bootstrap ---
 
-/// What the certificates of a new cluster are made with: its first root, and the key of the managers' marks. Where authorities
-/// elsewhere may sign, certificates are marked from the first one on, so that there is none without.
+/// Generates a new cluster's root CA and, if it has external CAs, its attestation key. Attestations are then required
+/// from the first certificate on.
 ///
 /// # Errors
-/// [`CertificateError::Internal`] when no root can be made.
+/// Fails if the root cannot be generated.
 pub fn generate_initial_root(
     spec: &ClusterSpec,
     seams: &Env,
@@ -72,11 +72,11 @@ pub fn generate_initial_root(
     Ok((root, needs_attestation.then(|| AttestationKey { required: true, ..ca::generate_attestation_key(rand) })))
 }
 
-/// The certificate of a manager that begins a cluster, alone, from a state of this log index (0 for a new one). An authority elsewhere
-/// is asked only where the root's key is not in that state.
+/// Issues the certificate of a manager that starts a cluster alone, from the state at `state_index` (0 for a new
+/// cluster). An external CA is used only if that state lacks the root key.
 ///
 /// # Errors
-/// [`SignError`] when there is none.
+/// Fails if the certificate cannot be signed.
 pub async fn bootstrap_identity(
     cluster: &Cluster,
     state_index: u64,
@@ -101,13 +101,13 @@ pub async fn bootstrap_identity(
 // === impl JoinCredentials ===
 
 impl JoinCredentials {
-    /// A node with this join token. `secret` makes it the same one at every manager, however often it asks.
+    /// Parses a join token. `secret` determines the node ID, so that retries at any manager yield the same node.
     ///
     /// # Errors
-    /// [`CertificateError::Invalid`] when the text is no token.
+    /// Fails if the token is malformed.
     pub fn new(token: &str, secret: String, availability: Availability) -> Result<JoinCredentials, CertificateError> {
         if token.is_empty() {
-            // What Docker's managers answer: its nodes ask them without one.
+            // Docker sends an empty token to the manager, so return the error that its managers return.
             return Err(token_rejected(&ca::TokenRejection::Unknown.to_string()));
         }
         let token = token.parse().map_err(|e: InvalidToken| CertificateError::Invalid(e.to_string()))?;
@@ -115,11 +115,13 @@ impl JoinCredentials {
     }
 }
 
-/// Asks the managers, one after the other, for a certificate. One that is behind may not know the root of the token yet, or know it
-/// still, so that its word is not the last; if nobody does better, it says more than the silence of others.
+/// Requests a certificate from each manager in turn.
+///
+/// A root mismatch is not final, because a lagging manager may have an older or newer root than the token. If no
+/// manager succeeds, that error is preferred over a timeout, because it is more informative.
 ///
 /// # Errors
-/// [`CertificateError`] when none gives one.
+/// Fails if no manager issues a certificate.
 pub async fn join(
     seams: &Env,
     managers: &[SocketAddr],
@@ -145,7 +147,8 @@ pub async fn join(
     Err(last)
 }
 
-/// Asks `manager` to remove the node that it created for `joiner`. The manager keeps a node that has had a session.
+/// Asks `manager` to remove the node that it created for `credentials`. The manager keeps a node that has had a
+/// session.
 ///
 /// # Errors
 /// [`CertificateError::Unavailable`] if the manager does not respond in time or predates withdrawals.
@@ -176,7 +179,7 @@ async fn request_certificate(
     credentials: &JoinCredentials,
 ) -> Result<JoinResult, JoinFailure> {
     let addr = manager.to_string();
-    // Nothing is sent to whoever does not hold the root that the token names.
+    // Send nothing to a server that does not hold the root in the token.
     let root_pem = channels.fetch_root(&addr, &credentials.token).await.map_err(|e| match e {
         rpc::JoinError::WrongRoot(_) | rpc::JoinError::Address(_) => CertificateError::Invalid(e.to_string()),
         rpc::JoinError::NoResponse { .. } => CertificateError::Unavailable(e.to_string()),
@@ -192,7 +195,8 @@ async fn request_certificate(
     };
     let response = rpc::node_ca_client(channel).issue_node_certificate(request).await;
     let response = response.map_err(|status| classify_status(manager, &status))?.into_inner();
-    // The manager has shown that it holds the root of the token; while the root is being changed it names the next one, too.
+    // The manager has proved that it holds the token's root, so its list of roots is trusted. During a rotation, the
+    // list includes the new root.
     let identity = Identity::new(response.certificate_pem, key.key_pem(), response.root_certificate_pem);
     let identity = identity.map_err(internal)?;
     if identity.node_id.as_str() != response.node_id || role_name(identity.role) != response.role {
@@ -230,7 +234,7 @@ fn gossip_key(k: pb::GossipKey) -> Option<SharedKey> {
     Some(SharedKey { id: k.id, key: k.key.try_into().ok()? })
 }
 
-/// What a manager says of the swarm's lock.
+/// Converts the unlock key from a manager's response.
 pub(crate) fn unlock_key(key: pb::UnlockKey) -> Option<UnlockKey> {
     Some(UnlockKey { generation: key.generation, key: key.key.try_into().ok()? })
 }

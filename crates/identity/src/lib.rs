@@ -1,11 +1,11 @@
-//! Who gets which certificate, and what it is worth.
+//! Issuance and validation of node certificates.
 //!
-//! **Owns** both ends of the `NodeCa` service (a joiner's and a member's request, and how a manager answers them), join tokens at a
-//! manager's door, the way to authorities elsewhere, the change of the root, the managers' marks, and what the applied state says of
-//! the holder of a certificate.
+//! **Owns** both ends of the `NodeCa` service (the requests of joining nodes and members, and a manager's handling of
+//! them), join token verification, the client for external CAs, root CA rotation, the rollout of attestations, and the
+//! mapping from a certificate to its holder's current role.
 //!
-//! **Must never** keep a certificate or act on it: that is its node's. How certificates are made and read is the `ca` crate's, and
-//! which call needs which role stands in the `rpc` crate's table.
+//! **Must never** store a certificate or act on it, which is the node's job. The `ca` crate creates and parses
+//! certificates, and the `rpc` crate's table defines the role that each call needs.
 
 #![forbid(unsafe_code)]
 

@@ -1,14 +1,14 @@
-//! Changes that need every node.
+//! The progress of changes that every node must adopt.
 
 use model::Cluster;
 
-/// How far a change has come that is over when every node has done its part, and has said so.
+/// The progress of a change that completes when every node reports that it has adopted it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RolloutProgress {
-    /// There is none.
+    /// No change is in progress.
     Idle,
-    /// Some have not: the text says what is waited for, and names them.
+    /// Some nodes are pending. The message names them and what they lack.
     Waiting(String),
-    /// All have. It is over when this is written; the text says what has changed then.
+    /// All nodes are done. Storing this cluster completes the change, and the message describes the result.
     Complete(Box<Cluster>, &'static str),
 }

@@ -1,4 +1,4 @@
-//! When a node gets another certificate, and how it has it from the managers.
+//! Certificate renewal: when a node renews, and how it requests a certificate from the managers.
 
 use crate::joining::unlock_key;
 use crate::service;
@@ -13,88 +13,92 @@ use store::StoreClient;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// The certificate is looked at this often at least: a clock may be set.
+/// The maximum interval between certificate checks, because the clock may be changed.
 pub const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Between two tries that go on failing.
+/// The backoff between failed attempts.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Duration::from_secs(30) };
-/// All nodes are asked to renew at once when the root or the validity changes; they do not all come at once.
+/// The jitter for renewals that all nodes start at once, such as after a change of the root or the validity.
 const RENEWAL_JITTER: Duration = Duration::from_secs(2);
-/// Between two renewals that only a clock that is off asks for, at most: each restarts the connections between managers.
+/// The maximum delay between renewals caused only by clock skew. Each renewal restarts the connections between
+/// managers.
 const CLOCK_SKEW_DELAY_MAX: Duration = Duration::from_secs(3600);
-/// Certificates are cut to whole seconds.
+/// Certificate times are truncated to whole seconds.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
-/// For one manager's answer.
+/// The timeout for one manager's response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// For one manager's answer where authorities elsewhere may sign, which the manager asks in turn.
+/// The timeout for one manager's response if it may have to call external CAs.
 const EXTERNAL_CA_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// What a node's certificate should be, as its managers say. The default is what a node knows that has heard of none.
+/// The certificate that a node should have, according to its managers. The default applies until a manager has
+/// responded.
 #[derive(Debug, Clone, Default)]
 pub struct DesiredCertificate {
-    /// The role that it gives.
+    /// The desired role.
     pub role: Option<Role>,
-    /// One that was granted from a state of this log index, or of an older one, is not good enough for a manager.
+    /// A manager must renew a certificate that was approved at or before this log index.
     pub granted_after: u64,
-    /// The roots to trust, PEM, of which the last signs; empty when no manager named any.
+    /// The PEM roots to trust, of which the last signs. Empty if unknown.
     pub roots_pem: String,
-    /// Managers mark certificates that they grant.
+    /// Whether managers attest the certificates that they approve.
     pub attested: bool,
-    /// How long it is valid from its issue; zero when no manager said.
+    /// The desired validity period. Zero if unknown.
     pub expiry: Duration,
 }
 
-/// Why a node gets another certificate.
+/// The reason for renewing a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RenewalReason {
-    /// It should have another role.
+    /// The node's role has changed.
     Role,
-    /// It was made a manager again, and the certificate is from the time before.
+    /// The certificate predates the node's latest promotion.
     Promotion,
-    /// Another root signs now.
+    /// A different root now signs.
     Issuer,
-    /// Managers mark certificates now, and this one has no mark.
+    /// Managers now attest certificates, and this one has no attestation.
     Attestation,
-    /// Certificates are valid for another time now.
+    /// The validity period has changed.
     Validity,
-    /// It is old enough.
+    /// The certificate has reached its renewal time.
     Age,
-    /// It is from the future: the clock of who signed it was ahead. Members bear with it, others may not.
+    /// The certificate is not valid yet, because the issuer's clock was ahead. Members tolerate this, but other peers
+    /// may not.
     NotYetValid,
-    /// The same by so much that a new one would be over if it is the clocks of now that are wrong, as after a power cut until they are set.
+    /// The certificate starts so far in the future that, if the current clocks are the wrong ones (as after a power
+    /// failure), a new certificate would be expired once they are corrected.
     FarInFuture,
 }
 
-/// When a node's certificate is renewed: what is remembered between two looks.
+/// The renewal schedule of a node's certificate, kept between checks.
 pub struct RenewalSchedule {
     /// When to renew for age, since the Unix epoch.
     renew_at: Duration,
-    /// What is to be done, and not before when.
+    /// The pending renewal and its earliest time.
     due: Option<(RenewalReason, Instant)>,
     failures: u32,
 }
 
-/// Whom a member asks for another certificate.
+/// The managers that a member can request a renewal from.
 pub struct RenewalClient<'a> {
-    /// This node's own part, while it leads. A leader needs no other manager: it signs, or asks who does, and needs no connection for
-    /// which its certificate may be too old.
+    /// The local store and signer, while this node is the leader. A leader renews without a connection, for which its
+    /// certificate may be too old.
     pub local_leader: Option<(&'a dyn StoreClient, &'a CertificateSigner)>,
-    /// The way to the others.
+    /// The channels to the other managers.
     pub channels: &'a Channels,
-    /// Where they are.
+    /// The addresses of the other managers.
     pub addrs: Vec<String>,
 }
 
-/// What a renewal brought.
+/// The result of a renewal.
 pub struct RenewalResult {
     /// The new certificate, and the roots to trust.
     pub identity: Identity,
-    /// Log index of the cluster's last change that the manager knew.
+    /// The log index of the last cluster change that the manager had applied.
     pub cluster_version: u64,
-    /// What a manager's disk is locked under.
+    /// The unlock key, for a manager.
     pub unlock_key: Option<UnlockKey>,
 }
 
-/// Why another certificate is wanted, if one is.
+/// Returns the reason to renew the certificate, if any.
 fn renewal_reason(
     identity: &Identity,
     desired: &DesiredCertificate,
@@ -130,29 +134,29 @@ fn renewal_reason(
 // === impl RenewalSchedule ===
 
 impl RenewalSchedule {
-    /// For a node with this certificate.
+    /// Creates the schedule for a certificate.
     pub fn new(identity: &Identity, rand: &dyn Rand) -> RenewalSchedule {
         RenewalSchedule { renew_at: identity.renew_at(rand), due: None, failures: 0 }
     }
 
-    /// The node has another certificate.
+    /// Resets the schedule after a renewal.
     pub fn renewed(&mut self, identity: &Identity, rand: &dyn Rand) {
         self.renew_at = identity.renew_at(rand);
         self.due = None;
     }
 
-    /// Why another certificate is wanted, if one is.
+    /// Returns the reason to renew the certificate, if any.
     pub fn reason(&self, identity: &Identity, desired: &DesiredCertificate, now: Duration) -> Option<RenewalReason> {
         renewal_reason(identity, desired, now, self.renew_at)
     }
 
-    /// No other certificate is wanted: when to look again.
+    /// Clears any pending renewal and returns the delay until the next check.
     pub fn next_check(&mut self, now: Duration) -> Duration {
         self.due = None;
         self.renew_at.saturating_sub(now).clamp(BACKOFF.initial, RENEWAL_CHECK_INTERVAL)
     }
 
-    /// How long to wait before another one is asked for: zero for now.
+    /// Returns the delay before renewing for this reason. Zero means now.
     pub fn delay_for(&mut self, reason: RenewalReason, rand: &dyn Rand) -> Duration {
         let at = match self.due {
             Some((known, at)) if known == reason => at,
@@ -175,8 +179,8 @@ impl RenewalSchedule {
         at.saturating_duration_since(Instant::now())
     }
 
-    /// There is a new certificate, and the reason for it still holds: when to try again. The session may not have heard yet of what
-    /// the manager knows; or the clocks differ, and then the next one will be no better.
+    /// Handles a renewal after which the reason still applies, and returns the delay until the next check. Either the
+    /// session lags behind the manager, or the clocks differ and another certificate will be no better.
     pub fn renewal_was_ineffective(&mut self, reason: RenewalReason, identity: &Identity, now: Duration) -> Duration {
         let wait = self.failed(reason);
         let problem = match reason {
@@ -188,7 +192,7 @@ impl RenewalSchedule {
         let (begins, ends, clock) = (ca::format_utc(from), ca::format_utc(until), ca::format_utc(now));
         let text = "by this node's clock; compare it with the managers'";
         tracing::warn!(from = begins, until = ends, clock, "a new certificate is {problem} {text}");
-        // An authority elsewhere may begin certificates long ago: one that has an hour left must not be used up by the pause.
+        // An external CA may backdate a lot, so the delay must not outlast the remaining validity.
         let left = until.saturating_sub(now) / 2;
         let left = if left.is_zero() { CLOCK_SKEW_DELAY_MAX } else { left.max(RENEWAL_CHECK_INTERVAL) };
         let delay = (identity.expiry() / 20).min(CLOCK_SKEW_DELAY_MAX).min(left);
@@ -196,9 +200,9 @@ impl RenewalSchedule {
         delay.min(RENEWAL_CHECK_INTERVAL)
     }
 
-    /// It did not work out: when to try again.
+    /// Records a failed attempt and returns the delay before the next one.
     pub fn failed(&mut self, reason: RenewalReason) -> Duration {
-        // A change of role waits for other nodes, which takes no longer than an election.
+        // A role change waits for other nodes for at most one election, so it needs no growing backoff.
         self.failures = if reason == RenewalReason::Role { 1 } else { self.failures + 1 };
         let wait = BACKOFF.delay(self.failures);
         self.due = Some((reason, Instant::now() + wait));
@@ -209,10 +213,10 @@ impl RenewalSchedule {
 // === impl RenewalClient ===
 
 impl RenewalClient<'_> {
-    /// Another certificate for the holder of this one, as the managers think it should be.
+    /// Requests a new certificate for this node. The managers decide its content.
     ///
     /// # Errors
-    /// What the last one said that was asked.
+    /// Returns the error from the last manager that was tried.
     pub async fn renew(&self, current: &Identity, desired: &DesiredCertificate) -> Result<RenewalResult, String> {
         let timeout = if desired.attested { EXTERNAL_CA_REQUEST_TIMEOUT } else { REQUEST_TIMEOUT };
         let key = NodeKey::generate().map_err(|e| e.to_string())?;
@@ -284,7 +288,7 @@ mod tests {
         Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).unwrap()
     }
 
-    /// What a manager says that agrees with the cluster.
+    /// Returns the desired certificate that a manager of this cluster would send.
     fn desired(cluster: &Cluster, role: Role) -> DesiredCertificate {
         let (roots_pem, expiry) = (cluster.trusted_roots_pem(), cluster.spec.node_cert_expiry);
         DesiredCertificate { role: Some(role), roots_pem, expiry, ..DesiredCertificate::default() }
@@ -341,13 +345,13 @@ mod tests {
         ] {
             assert_eq!(renewal_reason(&manager, &reported, now, later), reason, "{case}");
         }
-        // One that has its mark, and that an authority elsewhere made as long as it pleased.
+        // An attested certificate whose validity an external CA chose.
         let mut attesting = cluster.clone();
         attesting.security.attestation = Some(ca::generate_attestation_key(&OsRand));
         let attested = self::identity(&attesting, Role::Manager, 7, NOW);
         let reported = DesiredCertificate { attested: true, expiry: Duration::ZERO, ..good.clone() };
         assert_eq!((renewal_reason(&attested, &reported, NOW, later), attested.state_index()), (None, 7));
-        // A worker's certificate opens no manager's door, whenever it is from.
+        // A worker certificate grants no manager access, so its index does not matter.
         let worker = identity(&cluster, Role::Worker, 7, NOW);
         let reported = DesiredCertificate { granted_after: 9, ..desired(&cluster, Role::Worker) };
         assert_eq!(renewal_reason(&worker, &reported, NOW, later), None);
@@ -381,7 +385,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clock_skew_does_not_cause_rapid_renewals() {
         let mut cluster = crate::testing::cluster();
-        // (Validity, what is left of it by the node's clock, pause.)
+        // (validity, remaining validity by the node's clock, expected delay)
         let s = Duration::from_secs;
         for (expiry_h, left, delay) in [
             (1, s(1200), s(180)),
@@ -416,8 +420,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(16))]
 
-        /// However long certificates are valid: between half and four fifths of the time from issue to end, and so always with
-        /// time left for trying again.
+        /// For any validity period, renewal is due at 50–80% of it, which leaves time for retries.
         // Promise: cert-renewed
         #[test]
         fn renewal_is_due_at_50_to_80_percent_of_validity(hours in 1..100_000_u64) {

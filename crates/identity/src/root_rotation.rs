@@ -1,9 +1,10 @@
-//! Changing the cluster's root certificate (SwarmKit ca/reconciler.go, controlapi/ca_rotation.go).
+//! Root CA rotation (SwarmKit ca/reconciler.go, controlapi/ca_rotation.go).
 //!
-//! A change begins with a new root that the old one vouches for: from then on the new root signs, nodes trust both, and every
-//! node gets a new certificate. When all nodes say that they have one, and that they trust the new root, the old one goes, and
-//! with it the join tokens, which name it. All progress is in the store: in the cluster object and in what the nodes say of
-//! themselves. A node that is away is waited for; one that will not come back has to be removed.
+//! A rotation starts with a new root that the old one cross-signs. From then on, the new root signs, nodes trust both,
+//! and every node renews its certificate. Once all nodes report a new certificate and trust in the new root, the old
+//! root is dropped, along with the join tokens that refer to it. All progress is in the store: in the cluster object
+//! and the node descriptions. The rotation waits for nodes that are down, so a node that will not return must be
+//! removed.
 
 use crate::error::{CertificateError, internal};
 use crate::progress::RolloutProgress;
@@ -17,21 +18,21 @@ use std::time::Duration;
 use store::Snapshot;
 use tokio::time::Instant;
 
-/// Nodes named in one word.
+/// The maximum number of nodes listed in a message.
 const LISTED_NODES_MAX: usize = 5;
 
-/// What is to be done about a change of the root.
+/// The next step of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum RotationStep {
-    /// Nothing: there is none under way.
+    /// No rotation is in progress.
     Idle,
-    /// These nodes have not moved over yet.
+    /// These nodes have not switched to the new root yet.
     Wait(Vec<PendingNode>),
-    /// All have: the old root goes.
+    /// All nodes have switched, so the old root can be dropped.
     Finish,
 }
 
-/// A node that a change of the root waits for.
+/// A node that a rotation is waiting for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PendingNode {
     node: NodeId,
@@ -40,18 +41,18 @@ struct PendingNode {
     missing: MissingItem,
 }
 
-/// What a node lacks, by its own word.
+/// What a node is missing, according to its own report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MissingItem {
-    /// It has not said what it has.
+    /// The node has not reported its TLS information.
     Report,
-    /// A certificate of the new root.
+    /// A certificate from the new root.
     Certificate,
     /// Trust in the new root.
     Trust,
 }
 
-/// How far the change has come that is under way.
+/// Returns the progress of the current rotation.
 pub fn progress(state: &Snapshot, rand: &dyn Rand) -> RolloutProgress {
     match next_step(state) {
         RotationStep::Idle => RolloutProgress::Idle,
@@ -59,7 +60,7 @@ pub fn progress(state: &Snapshot, rand: &dyn Rand) -> RolloutProgress {
             "the change of the root certificate waits for {}",
             PendingNodeList(&pending)
         )),
-        // A node that joins meanwhile has a certificate of the new root already.
+        // A node that joins in the meantime already gets a certificate from the new root.
         RotationStep::Finish => {
             state.cluster().and_then(|c| finish(c, rand)).map_or(RolloutProgress::Idle, |cluster| {
                 RolloutProgress::Complete(
@@ -71,11 +72,11 @@ pub fn progress(state: &Snapshot, rand: &dyn Rand) -> RolloutProgress {
     }
 }
 
-/// The next step of the change that is under way.
+/// Returns the next step of the current rotation.
 fn next_step(state: &Snapshot) -> RotationStep {
     let rotation = state.cluster().and_then(|c| c.security.root_rotation.as_ref());
     let Some(rotation) = rotation else { return RotationStep::Idle };
-    // Read once: there may be ten thousand nodes.
+    // Parse the root once, because there may be 10,000 nodes.
     let issuer = ca::describe_root(&rotation.new.cert_pem);
     let root_pem = rotation.new.cert_pem.trim();
     let pending: Vec<PendingNode> =
@@ -104,18 +105,18 @@ fn pending_node(node: &Node, issuer: Option<&RootDescription>, root_pem: &str) -
     Some(PendingNode { node: node.id.clone(), hostname, state: node.status.state, missing })
 }
 
-/// What a wish for another root comes to, before the old root has vouched for the new one.
+/// The outcome of a request for a new root, before cross-signing.
 #[derive(Debug)]
 enum RotationPlan {
-    /// There is nothing to vouch for: the cluster as it will be.
+    /// No cross-signing is needed. This is the resulting cluster.
     Immediate(Box<Cluster>),
-    /// To this root.
+    /// Rotate to this root.
     RotateTo(RootCa),
 }
 
-/// What is to be done for another root. A change that is under way gets a new target; nodes that have moved over already do so again.
-/// When it is the present root that is given, the change that is under way is given up. A root that is given again may bring its
-/// key along, or leave it to an authority elsewhere.
+/// Plans a request for a new root. A rotation in progress gets the new target, and nodes that already switched do so
+/// again. Requesting the current root cancels the rotation. Requesting a known root again can add its key, or hand it
+/// over to an external CA.
 fn plan_rotation(
     cluster: &Cluster,
     new_root: NewRoot,
@@ -153,7 +154,7 @@ fn plan_rotation(
     Ok(RotationPlan::RotateTo(new))
 }
 
-/// Whether the key is here now, and was not before.
+/// Adds or removes the root's key to match `requested`. Returns true if the key was added.
 fn update_key(root: &mut RootCa, requested: RootCa) -> bool {
     let had_key = root.has_key();
     if had_key != requested.has_key() {
@@ -162,15 +163,15 @@ fn update_key(root: &mut RootCa, requested: RootCa) -> bool {
     root.has_key() && !had_key
 }
 
-/// Who brings the key of the root that signs wants the managers to sign: the authority that had it may be gone, and while it is named
-/// they would go on asking it.
+/// Removes the external CAs of the signing root. A user who supplies its key wants the managers to sign: the external
+/// CA may be gone, and managers would keep calling it while it is configured.
 fn remove_external_cas(cluster: &mut Cluster) {
     let gone = cluster.external_cas_of(cluster.signing_root());
     let gone: Vec<model::ExternalCa> = gone.into_iter().cloned().collect();
     cluster.spec.external_cas.retain(|ca| !gone.contains(ca));
 }
 
-/// The cluster with the change to `new` begun, for which the old root has vouched.
+/// Returns the cluster with a rotation to the cross-signed root `new` started.
 fn with_rotation(cluster: &Cluster, new: RootCa, cross_signed_pem: String, now: Duration) -> Cluster {
     let mut cluster = cluster.clone();
     let started_at = Timestamp::from_unix(now);
@@ -178,7 +179,7 @@ fn with_rotation(cluster: &Cluster, new: RootCa, cross_signed_pem: String, now: 
     cluster
 }
 
-/// The cluster with a change to another root begun, where the old root's key is here.
+/// Starts a rotation for a cluster that holds the old root's key.
 #[cfg(test)]
 pub(crate) fn begin(
     cluster: &Cluster,
@@ -195,11 +196,13 @@ pub(crate) fn begin(
     }
 }
 
-/// The cluster with the new root in the place of the old one, and with new join tokens; `None` when no change is under way.
+/// Returns the cluster with the new root in place of the old one and with new join tokens, or `None` if no rotation is
+/// in progress.
 fn finish(cluster: &Cluster, rand: &dyn Rand) -> Option<Cluster> {
     let mut cluster = cluster.clone();
     let old = std::mem::replace(&mut cluster.root_ca, cluster.security.root_rotation.take()?.new);
-    // Who signs under "the root of now" has the old root's key: asked for certificates of the new one, it would refuse them all.
+    // An external CA without an explicit root has the old root's key and cannot sign for the new one, so pin it to the
+    // old root.
     for ca in cluster.spec.external_cas.iter_mut().filter(|ca| ca.ca_cert_pem.trim().is_empty()) {
         ca.ca_cert_pem.clone_from(&old.cert_pem);
     }
@@ -210,11 +213,11 @@ fn finish(cluster: &Cluster, rand: &dyn Rand) -> Option<Cluster> {
 // === impl CertificateSigner (changes of the root) ===
 
 impl CertificateSigner {
-    /// The cluster with a change to another root begun (SwarmKit controlapi/ca_rotation.go `validateCAConfig`). Where the old root's
-    /// key is elsewhere, an authority elsewhere vouches for the new one.
+    /// Returns the cluster with a rotation started (SwarmKit controlapi/ca_rotation.go `validateCAConfig`). If an
+    /// external CA holds the old root's key, it cross-signs the new root.
     ///
     /// # Errors
-    /// [`CertificateError::Invalid`] when the given root cannot be used, or no authority elsewhere answers that it needs.
+    /// Returns [`CertificateError::Invalid`] if the root is unusable or a required external CA is unreachable.
     pub async fn begin_rotation(&self, cluster: &Cluster, new_root: NewRoot) -> Result<Cluster, CertificateError> {
         let brings_key =
             matches!(&new_root, NewRoot::Given { cert_pem, .. } if cluster.root_ca.has_certificate(cert_pem));
@@ -243,10 +246,10 @@ impl CertificateSigner {
         Ok(with_rotation(cluster, new, crossed, now))
     }
 
-    /// For each root whose key is elsewhere, one authority must answer.
+    /// Checks that each root without a local key has a reachable external CA.
     ///
     /// # Errors
-    /// [`CertificateError::Invalid`] when none does.
+    /// Returns [`CertificateError::Invalid`] if one has none.
     pub async fn check_external_cas(&self, cluster: &Cluster) -> Result<(), CertificateError> {
         let next = cluster.security.root_rotation.as_ref().map(|r| (&r.new, "next"));
         for (root, which) in [Some((&cluster.root_ca, "current")), next].into_iter().flatten() {
@@ -288,7 +291,7 @@ impl CertificateSigner {
     }
 }
 
-/// Names of awaited nodes, for people.
+/// Formats the pending nodes for a message.
 struct PendingNodeList<'a>(&'a [PendingNode]);
 
 impl fmt::Display for PendingNodeList<'_> {
@@ -336,7 +339,7 @@ mod tests {
         store.snapshot()
     }
 
-    /// A node's identity as the cluster of now gives it.
+    /// Issues a node identity from the cluster's current state.
     fn identity(cluster: &Cluster, n: usize) -> Identity {
         let key = NodeKey::generate().unwrap();
         let csr = Csr::parse(&key.csr_pem().unwrap()).unwrap();
@@ -441,7 +444,7 @@ mod tests {
         let second = begin(&first, NewRoot::Generated, NOW, &OsRand).unwrap();
         assert_eq!(second.root_ca, before.root_ca);
         assert_ne!(second.signing_root(), first.signing_root());
-        // Who moved to the first target is understood by everybody, and moves again.
+        // A node that switched to the first target is still trusted by all, and switches again.
         let moved = identity(&first, 1);
         assert!(moved.with_trust(before.root_ca.cert_pem.clone()).is_ok());
         assert!(moved.with_trust(second.trusted_roots_pem()).is_ok());
@@ -477,8 +480,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// Whatever rotations are begun, given up and finished: certificates of now and of the time just before verify under
-        /// the roots of now, and a finish never leaves a node behind that has said that it moved.
+        /// For any sequence of started, canceled and finished rotations, current and immediately preceding certificates
+        /// verify under the current roots, and finishing never locks out a node that reported the switch.
         // Promise: root-between
         #[test]
         fn consecutive_states_trust_each_other(moves in prop::collection::vec(0..3_u8, 1..5)) {
@@ -493,7 +496,7 @@ mod tests {
                         begin(&cluster, given, NOW, &OsRand).unwrap()
                     }
                     _ => {
-                        // Finished only when every node has moved over.
+                        // A rotation finishes only after every node has switched.
                         node_of_before = identity(&cluster, 1);
                         finish(&cluster, &OsRand).unwrap_or_else(|| cluster.clone())
                     }

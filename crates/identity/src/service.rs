@@ -1,5 +1,5 @@
-//! The `NodeCa` service: how a node gets a certificate. Every answer is decided from the store or from a token, by the
-//! manager that was asked, whoever leads.
+//! The `NodeCa` service, which issues node certificates. The manager that receives a request decides it from the store
+//! or the token, whether or not it is the leader.
 
 use crate::signers::{CertificateSigner, SignError};
 use crate::tokens::{self, JoinTokenVerifier};
@@ -16,14 +16,14 @@ use store::{Conflict, ProposeError, Snapshot, StoreClient};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-/// How long a joiner waits for the newest root, when there may be no leader.
+/// How long a joining node waits for a linearizable read of the root, because there may be no leader.
 const ROOT_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For the state, at a renewal: a manager that hears nobody says so, and does not let the node wait as long as for an authority
-/// elsewhere.
+/// The timeout for reading the state during a renewal. A manager without quorum fails fast instead of using the longer
+/// timeout for external CAs.
 const STATE_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves `NodeCa` on a manager. Clones are the same service.
+/// Serves `NodeCa` on a manager. Clones share their state.
 #[derive(Clone)]
 pub struct CaService {
     store: Arc<dyn StoreClient>,
@@ -34,14 +34,15 @@ pub struct CaService {
     tasks: Tasks,
 }
 
-/// An admission whose node has no certificate yet. Without one it would never show up, and hold up for ever whatever waits for every
-/// node: so it is undone, also when nobody waits for the certificate any more (the joiner hung up).
+/// Guards a node that was created but has no certificate yet. Such a node would never connect and would block every
+/// operation that waits for all nodes. The guard therefore rolls the admission back on drop, including when the client
+/// disconnects.
 struct AdmissionGuard {
     rollback: Option<AdmissionRollback>,
     tasks: Tasks,
 }
 
-/// An answer for a joiner, and what is undone when it does not reach it.
+/// The response for a joining node, and the guard that rolls back if it is not delivered.
 type IssuedResponse = (pb::IssueNodeCertificateResponse, AdmissionGuard);
 
 #[derive(Clone)]
@@ -50,13 +51,13 @@ struct AdmissionRollback {
     seams: Env,
     grant: JoinGrant,
     id: NodeId,
-    /// Log index of the admission. A node that was changed since belongs to a joiner that came again.
+    /// The log index of the admission. If the node has changed since, it belongs to a retried join.
     admitted_at: u64,
 }
 
-/// Why a joiner got no certificate.
+/// The reason why a join attempt issued no certificate.
 enum IssueFailure {
-    /// What was looked at had changed until the commit; nothing was done.
+    /// The state changed before the commit. Nothing was done, so the attempt can be repeated.
     Conflict,
     Rejected(Status),
 }
@@ -70,7 +71,7 @@ impl From<Status> for IssueFailure {
 // === impl CaService ===
 
 impl CaService {
-    /// What has begun when a caller hangs up goes on among `tasks`.
+    /// Creates the service. Admissions run in `tasks`, so that they continue when the client disconnects.
     pub fn new(store: Arc<dyn StoreClient>, seams: Env, signers: CertificateSigner, tasks: Tasks) -> CaService {
         CaService {
             store,
@@ -86,7 +87,7 @@ impl CaService {
         self.store.current().await.map_err(|e| Status::unavailable(e.to_string()))
     }
 
-    /// Makes a node of whoever shows a right token, and its certificate.
+    /// Creates a node and its certificate for a request with a valid token.
     async fn issue(
         &self,
         request: &pb::IssueNodeCertificateRequest,
@@ -101,7 +102,7 @@ impl CaService {
         let csr = Csr::parse(&request.csr_pem).map_err(|e| Status::invalid_argument(e.to_string()))?;
         let availability = parse_availability(&request.availability)?;
         let id = derived_id.unwrap_or_else(|| self.seams.rand.id25().parse().expect("id25 makes ids"));
-        // What cannot be signed must not make a node.
+        // Do not create a node if its certificate cannot be signed.
         Signer::for_cluster(cluster).map_err(internal)?;
         let tx = match existing {
             Some(node) => tokens::readmission_transaction(node, availability, now),
@@ -111,7 +112,7 @@ impl CaService {
             Err(ProposeError::Conflict(Conflict::Changed { .. } | Conflict::Exists(_) | Conflict::Missing(_))) => {
                 return Err(IssueFailure::Conflict);
             }
-            // It is the same node, whether it is there already or not.
+            // A retry yields the same node, whether or not the proposal was committed.
             Err(ProposeError::Unknown { .. }) if !request.joiner.is_empty() => return Err(IssueFailure::Conflict),
             outcome => outcome.map_err(not_committed),
         }?;
@@ -122,8 +123,8 @@ impl CaService {
         let (store, seams) = (self.store.clone(), self.seams.clone());
         let rollback = AdmissionRollback { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
         let guard = AdmissionGuard { rollback: Some(rollback), tasks: self.tasks.clone() };
-        // From the state that has the node: whoever has that state, or a later one, knows it. The check in the transaction says
-        // that the cluster is still the same.
+        // Issue at the index that created the node, so that any replica at or past it knows the node. The transaction's
+        // check guarantees that the cluster is unchanged.
         let certificate_pem = match sign(&self.signers, cluster, index, &csr, &id, grant.role).await {
             Ok(chain) => chain,
             Err(e) => {
@@ -146,7 +147,7 @@ impl CaService {
         Ok((response, guard))
     }
 
-    /// As [`CaService::issue`], until nothing has changed meanwhile.
+    /// Calls [`CaService::issue`], retrying on conflicts.
     async fn issue_with_retries(
         &self,
         request: &pb::IssueNodeCertificateRequest,
@@ -159,7 +160,7 @@ impl CaService {
                 tokio::time::sleep(Duration::from_micros(self.seams.rand.below(max_delay_us))).await;
             }
             match self.issue(request, remote).await {
-                // Nothing was changed: the token is judged again by what is there now.
+                // Nothing was written. Validate the token again against the new state.
                 Err(IssueFailure::Conflict) => {}
                 Err(IssueFailure::Rejected(status)) => return Err(status),
                 Ok(issued) => return Ok(issued),
@@ -176,7 +177,7 @@ impl CaService {
 // === impl AdmissionGuard ===
 
 impl AdmissionGuard {
-    /// There is a certificate.
+    /// Keeps the admission, because the certificate was issued.
     fn commit(mut self) {
         self.rollback = None;
     }
@@ -191,7 +192,7 @@ impl AdmissionGuard {
 
 impl Drop for AdmissionGuard {
     fn drop(&mut self) {
-        // Outside a runtime, or when the manager stops, nothing can be written any more.
+        // Nothing can be written outside a runtime or while the manager is stopping.
         let runs = tokio::runtime::Handle::try_current().is_ok() && !self.tasks.is_stopped();
         if let Some(rollback) = self.rollback.take().filter(|_| runs) {
             self.tasks.spawn("admission taken back", rollback.run());
@@ -202,7 +203,7 @@ impl Drop for AdmissionGuard {
 // === impl AdmissionRollback ===
 
 impl AdmissionRollback {
-    /// As far as it can be done; the node comes again as another one, with the same token.
+    /// Rolls the admission back on a best-effort basis. The node can then join again with the same token.
     async fn run(self) {
         for _ in 0..tokens::ATTEMPTS {
             let Ok(state) = self.store.current().await else { return };
@@ -228,8 +229,8 @@ impl NodeCa for CaService {
         &self,
         _: Request<pb::GetRootCertificateRequest>,
     ) -> Result<Response<pb::GetRootCertificateResponse>, Status> {
-        // The newest root, if that can be had: a joiner may come with a token that was made after the root had changed. Without a
-        // leader what this manager knows is good enough: the joiner compares it with its token.
+        // Prefer the newest root, because the token may have been created after a rotation. Without a leader, the local
+        // state is good enough, because the joining node compares the root with its token.
         let newest = tokio::time::timeout(ROOT_READ_TIMEOUT, self.store.current()).await;
         let state = newest.ok().and_then(Result::ok).unwrap_or_else(|| self.store.local());
         let cluster = state.cluster().ok_or_else(being_prepared)?;
@@ -247,7 +248,8 @@ impl NodeCa for CaService {
             self.pending.withdraw(&*self.store, &request.joiner, self.now()).await?;
             return Ok(Response::new(pb::IssueNodeCertificateResponse::default()));
         }
-        // Goes on to its end when the joiner hangs up: what was proposed may be committed still, and is undone then.
+        // Run to completion even if the client disconnects: the proposal may still be committed and must then be rolled
+        // back.
         let (response, receiver) = oneshot::channel();
         let service = self.clone();
         self.tasks.spawn("admission", async move {
@@ -268,7 +270,7 @@ impl NodeCa for CaService {
     }
 }
 
-/// A new certificate for a node, in the role that the state of now says it should have.
+/// Issues a new certificate for a node, with its desired role in the current state.
 pub(crate) async fn renew(
     store: &dyn StoreClient,
     signers: &CertificateSigner,
@@ -281,7 +283,8 @@ pub(crate) async fn renew(
     let node = state
         .node(node_id)
         .ok_or_else(|| Status::permission_denied(format!("node {node_id} is not part of this swarm any more")))?;
-    // A worker's certificate is the sign for a demoted manager that it may stop: not before it is out of the Raft group.
+    // A worker certificate tells a demoted manager that it may stop, so withhold it until the node has left the Raft
+    // group.
     if node.spec.role == Role::Worker && node.manager.is_some() {
         return Err(Status::failed_precondition("the node is still being removed from the Raft group, try again"));
     }
@@ -296,13 +299,13 @@ pub(crate) async fn renew(
     })
 }
 
-/// What a manager's disk is locked under; its log has the whole state, and so this key, too.
+/// Returns the unlock key for a manager. Its log contains the whole state, including this key, anyway.
 fn unlock_key(cluster: &Cluster, role: Role) -> Option<pb::UnlockKey> {
     let key = cluster.security.unlock_key.as_ref().filter(|_| role == Role::Manager)?;
     Some(pb::UnlockKey { generation: key.generation, key: key.key.to_vec() })
 }
 
-/// A certificate that the state of this log index grants, signed by whoever signs in this cluster.
+/// Signs a certificate approved by the state at `state_index`, with the cluster's current signer.
 async fn sign(
     signers: &CertificateSigner,
     cluster: &Cluster,
@@ -319,12 +322,12 @@ fn being_prepared() -> Status {
     Status::unavailable("the swarm is being prepared, try again")
 }
 
-/// The managers that are in the Raft group, as callers should know them.
+/// Returns the managers in the Raft group, with their addresses.
 fn managers(state: &Snapshot) -> Vec<pb::Manager> {
     state.managers().map(|(n, m)| pb::Manager { node_id: n.id.to_string(), addr: m.addr.clone() }).collect()
 }
 
-/// A role as `proto/` spells it.
+/// Returns the name of a role as `proto/` spells it.
 pub(crate) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Worker => "worker",
@@ -353,7 +356,7 @@ fn not_committed(e: ProposeError) -> Status {
         ProposeError::NoLeader { .. } | ProposeError::NotManager | ProposeError::Deposed { .. } => {
             Status::unavailable(e.to_string())
         }
-        // The node object may be there or not; a node that never shows up is harmless, and the joiner gets another id.
+        // The node object may or may not exist. A node that never connects is harmless, and the retry gets another ID.
         ProposeError::Unknown { .. } => Status::unavailable(e.to_string()),
         ProposeError::TooLarge(_) => Status::internal(e.to_string()),
     }

@@ -1,5 +1,5 @@
-//! Who signs a certificate: this manager, or an authority elsewhere, which is asked over HTTPS (SwarmKit ca/external.go). What is
-//! asked and how answers are judged is the `ca` crate's; here is the way there and back.
+//! Signs certificates locally or through an external CA over HTTPS (SwarmKit ca/external.go). This module is the
+//! transport. The `ca` crate builds the requests and validates the responses.
 
 use crate::https::{self, Target};
 use ca::{CertificateGrant, Csr, Identity, Signer, external_client_config};
@@ -19,37 +19,39 @@ use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 use tonic::Status;
 
-/// For all authorities together, so that whoever waits for a certificate still hears what is wrong with them.
+/// The total timeout across all external CAs. It is short enough that the requesting node still receives the error.
 pub(crate) const EXTERNAL_CA_TIMEOUT: Duration = Duration::from_secs(5);
-/// Of what all of them say that is told: it travels in a header of the answer.
+/// The maximum length of the combined error message, which is sent in a response header.
 const ERROR_CHARS_MAX: usize = 1500;
-/// Certificates that are asked for at once. All nodes come within seconds when the first authority elsewhere is named.
+/// The maximum number of concurrent external signing requests. All nodes renew within seconds when the first external
+/// CA is configured.
 const CONCURRENT_REQUESTS_MAX: usize = 32;
 
-/// Signs certificates as the cluster says. Clones share the turns.
+/// Signs certificates with the cluster's current signer. Clones share the concurrency limit.
 #[derive(Clone)]
 pub struct CertificateSigner {
     pub(crate) seams: Env,
-    /// Proves to an authority elsewhere who asks.
+    /// The client identity presented to external CAs.
     identity: watch::Receiver<Option<Arc<Identity>>>,
     permits: Arc<Semaphore>,
-    /// The nodes for which an authority elsewhere is being asked.
+    /// The nodes with an external signing request in flight.
     in_flight: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// Somebody's turn to ask an authority elsewhere: one for a node, so that none floods it or takes the turns of the others.
+/// Marks a node's external signing request as in flight. Each node gets one, so that it cannot flood the CA or starve
+/// other nodes.
 struct InFlightGuard {
     in_flight: Arc<Mutex<BTreeSet<NodeId>>>,
     node: NodeId,
 }
 
-/// There is no certificate.
+/// An error from signing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum SignError {
-    /// Nothing here to sign with.
+    /// A local failure.
     #[error("{0}")]
     Local(String),
-    /// The authorities elsewhere gave none.
+    /// No external CA returned a certificate.
     #[error("there is no certificate from the swarm's external certificate authority: {0}")]
     External(String),
 }
@@ -70,7 +72,7 @@ pub(crate) fn local_error(e: impl std::fmt::Display) -> SignError {
 // === impl CertificateSigner ===
 
 impl CertificateSigner {
-    /// For a node that proves with its identity who asks.
+    /// Creates a signer that authenticates to external CAs with the node's identity.
     pub fn new(seams: Env, identity: watch::Receiver<Option<Arc<Identity>>>) -> CertificateSigner {
         CertificateSigner {
             seams,
@@ -80,15 +82,15 @@ impl CertificateSigner {
         }
     }
 
-    /// A node without an identity, which can show none.
+    /// Creates a signer for a node that has no identity yet.
     pub fn anonymous(seams: Env) -> CertificateSigner {
         CertificateSigner::new(seams, watch::channel(None).1)
     }
 
-    /// A certificate that the state of this log index grants, with what leads from it to the roots.
+    /// Signs a certificate approved by the state at `state_index`, and returns its PEM chain.
     ///
     /// # Errors
-    /// [`SignError`] when nobody can sign it now.
+    /// Fails if no signer can sign it now.
     pub async fn sign(
         &self,
         cluster: &Cluster,
@@ -111,7 +113,7 @@ impl CertificateSigner {
         }
     }
 
-    /// Waits until this node's certificate may be asked for.
+    /// Waits for a permit to request this node's certificate.
     async fn acquire(
         &self,
         node: &NodeId,
@@ -131,7 +133,7 @@ impl CertificateSigner {
         }
     }
 
-    /// Asks the authorities one after the other, each for its share of the time that is left, until one gives what was asked for.
+    /// Tries each CA in turn, with an equal share of the remaining time, until one returns a valid response.
     pub(crate) async fn request_from_each<T>(
         &self,
         deadline: Instant,
@@ -163,7 +165,8 @@ impl CertificateSigner {
         external_client_config(root_pem, identity.as_deref(), self.seams.clock.clone()).map_err(local_error)
     }
 
-    /// Whether one of these is there, with a certificate of this root (SwarmKit `validateExternalCAURL`).
+    /// Returns true if any URL accepts a TLS connection with a certificate from this root (SwarmKit
+    /// `validateExternalCAURL`).
     pub(crate) async fn is_any_reachable(&self, root_pem: &str, urls: &[&str]) -> bool {
         let Ok(tls) = self.tls(root_pem) else { return false };
         let probe = |url: &&str| {
@@ -171,7 +174,7 @@ impl CertificateSigner {
             async move { https::connect(&*self.seams.net, &target?, tls).await.map(drop) }
         };
         let probes: FuturesUnordered<_> = urls.iter().map(probe).collect();
-        // The first one is enough: another may be silent for as long as one listens.
+        // Stop at the first success, because another server may hang until the timeout.
         let any_connected = probes.any(|result| std::future::ready(result.is_ok()));
         tokio::time::timeout(EXTERNAL_CA_TIMEOUT, any_connected).await.unwrap_or(false)
     }

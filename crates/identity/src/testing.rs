@@ -1,11 +1,11 @@
-//! What several modules' tests need.
+//! Test helpers shared by several modules.
 
 use model::{Cluster, testing};
 use seams::RandExt as _;
 use seams::real::OsRand;
 use std::time::Duration;
 
-/// A cluster as a founder makes it, in November 2023.
+/// Returns a newly initialized cluster whose root was generated in November 2023.
 pub(crate) fn cluster() -> Cluster {
     let root_ca = ca::generate_root(Duration::from_secs(1_700_000_000), &OsRand).expect("a root");
     Cluster {

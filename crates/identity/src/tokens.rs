@@ -1,4 +1,4 @@
-//! What a join token does at a manager: it is judged (but not too often), used up, and what it gives goes into the node.
+//! Join token handling on a manager: rate-limited validation, use counting, and creation of the node.
 
 use ca::{JoinGrant, JoinTokenLimiter};
 use model::{Availability, Cluster, Meta, Node, NodeId, NodeSpec, NodeStatus, Timestamp, limits};
@@ -9,16 +9,16 @@ use store::{Check, Snapshot, Transaction};
 use tokio::time::Instant;
 use tonic::Status;
 
-/// How often a join is tried again when the cluster object was changed at the same moment: by another user of the same
-/// token, most likely, of which there may be many at once.
+/// The number of attempts when the cluster object changes concurrently, most likely because many nodes join with the
+/// same token.
 pub(crate) const ATTEMPTS: u32 = 24;
-/// The longest pause before another try.
+/// The maximum delay before a retry.
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
-/// Bytes of a joiner's secret. An id's 25 digits have 128 bits.
+/// The minimum length of a joining node's secret. The 25 digits of an ID hold 128 bits.
 const SECRET_BYTES_MIN: usize = 25;
 const SECRET_BYTES_MAX: usize = 128;
 
-/// Judges join tokens, and refuses whoever has shown too many wrong ones.
+/// Validates join tokens and rate-limits sources that present too many invalid ones.
 pub(crate) struct JoinTokenVerifier {
     limiter: Mutex<JoinTokenLimiter>,
     since: Instant,
@@ -31,14 +31,14 @@ impl JoinTokenVerifier {
         JoinTokenVerifier { limiter: Mutex::default(), since: Instant::now() }
     }
 
-    /// Whether `remote` may show a token at all.
+    /// Checks that `remote` is not rate-limited.
     pub(crate) fn check(&self, remote: IpAddr) -> Result<(), Status> {
         let result = self.limiter.lock().check(remote, self.since.elapsed());
         result.map_err(|e| Status::resource_exhausted(e.to_string()))
     }
 
-    /// What the token gives. Between the look at the bound and the note of a wrong token nobody else comes in. Whoever `came_before`
-    /// has had its use of the token.
+    /// Validates a token and returns what it grants. The lock makes the rate check and the recording of a failure
+    /// atomic. An `existing` node has already taken its use of the token.
     pub(crate) fn admit(
         &self,
         remote: IpAddr,
@@ -70,8 +70,8 @@ fn with_a_use_left(cluster: &Cluster) -> Cluster {
     cluster
 }
 
-/// The id of the node that a joiner with this secret becomes, or has become when it asked before and did not hear of it. `None` for one
-/// without a secret, and for one whose node has had a session (it gets its certificates as a member) or was removed.
+/// Derives the node ID from a joining node's secret, so that a retry after a lost response yields the same node.
+/// Returns `None` if there is no secret, or if the node has had a session (it renews as a member) or was removed.
 pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<NodeId>, Status> {
     if secret.is_empty() {
         return Ok(None);
@@ -86,7 +86,8 @@ pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<N
     Ok(ca::node_id_from_secret(secret).filter(|id| !removed(id) && !joined(id)))
 }
 
-/// The transaction that gives a node to the joiner that has come again: whoever would undo the first admission finds it changed.
+/// Builds the transaction for a retried join. It changes the node's version, which prevents a rollback of the first
+/// admission.
 pub(crate) fn readmission_transaction(node: &Node, availability: Availability, now: Timestamp) -> Transaction {
     let mut node = node.clone();
     node.spec.availability = availability;
@@ -95,14 +96,14 @@ pub(crate) fn readmission_transaction(node: &Node, availability: Availability, n
     tx
 }
 
-/// The address of the other end; one that is not known shares its bound with all such.
+/// Returns the client's address. All clients with an unknown address share one rate limit.
 pub(crate) fn source<T>(request: &tonic::Request<T>) -> IpAddr {
     rpc::remote_addr(request).map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |addr| addr.ip())
 }
 
-/// The transaction that makes a node of what was granted. A use of the token is taken in the same transaction, so that two
-/// nodes cannot share one; and it holds only for the cluster object that the grant was read from, so that no token which
-/// has been revoked or rotated since admits anybody.
+/// Builds the transaction that creates a node from a grant. It takes a use of the token in the same transaction, so
+/// that two nodes cannot share one. It commits only if the cluster object is unchanged, so that a token that was
+/// revoked or rotated in the meantime admits no node.
 pub(crate) fn admission_transaction(
     state: &Snapshot,
     cluster: &Cluster,
@@ -122,7 +123,7 @@ pub(crate) fn admission_transaction(
         None => tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version }),
         Some(token) => {
             let mut cluster = cluster.clone();
-            // Before, so that one which this join uses up still says so to the next.
+            // Prune first, so that a token that this join uses up is still reported as used up to the next one.
             cluster.security.prune_tokens(now);
             if let Some(left) = cluster.security.tokens.get_mut(token).and_then(|t| t.uses_left.as_mut()) {
                 *left = left.saturating_sub(1);
@@ -141,8 +142,8 @@ pub(crate) fn admission_transaction(
     Ok(tx)
 }
 
-/// The transaction that undoes the [`admission`] of this log index, the taken use included; `None` when there is nothing left to undo,
-/// or it is somebody's.
+/// Builds the transaction that rolls back the admission at `admitted_at` and refunds the token use. Returns `None` if
+/// the node is gone or has changed since.
 pub(crate) fn rollback_transaction(
     state: &Snapshot,
     token_id: Option<&String>,
@@ -181,7 +182,7 @@ mod tests {
         store: Arc<LocalStore>,
         service: Arc<CaService>,
         csr_pem: String,
-        /// The joiner's secret.
+        /// The joining node's secret.
         secret: String,
     }
 
@@ -210,7 +211,7 @@ mod tests {
             self.store.propose(tx).await.expect("written");
         }
 
-        /// Makes a token as the API does, and gives its text.
+        /// Creates a token as the API does and returns its text.
         async fn token(&self, id: &str, token: impl FnOnce(&mut CustomJoinToken)) -> String {
             let permanent = self.cluster().join_tokens.worker;
             let text = format!("{}-{id:0>25}", permanent.rsplit_once('-').expect("a token").0);
@@ -284,7 +285,7 @@ mod tests {
             (code, text.as_str()),
             (Code::ResourceExhausted, "too many wrong join tokens came from this address; try again in 6 s")
         );
-        // Right or wrong: who is held up learns nothing.
+        // A rate-limited client cannot tell a valid token from an invalid one.
         assert_eq!(rejection(fixture.join(1, &tokens.worker).await).0, Code::ResourceExhausted);
         fixture.join(2, &tokens.worker).await.expect("another address is not held up");
         tokio::time::sleep(Duration::from_secs(6)).await;
@@ -295,7 +296,7 @@ mod tests {
     #[tokio::test]
     async fn attack_02_token_determines_the_role() {
         let fixture = Fixture::new().await;
-        // The certificate request asks to be a manager.
+        // The CSR has no effect on the role.
         let key = NodeKey::generate().expect("a key");
         let fixture = Fixture { csr_pem: key.csr_pem().expect("a request"), ..fixture };
         let tokens = fixture.cluster().join_tokens;
@@ -343,7 +344,7 @@ mod tests {
         let fixture = Fixture::new().await;
         let single = fixture.token("single", |t| t.uses_left = Some(1)).await;
         let id = fixture.join(1, &single).await.expect("it joins");
-        // The same bytes again: token, request and key.
+        // Replay the same token, CSR and key.
         let (code, text) = rejection(fixture.join(1, &single).await);
         assert!(code == Code::InvalidArgument && text.contains("used as often as it may be"), "{text}");
         let state = fixture.store.local();
@@ -362,7 +363,7 @@ mod tests {
             (fixture.store.local().nodes().len(), fixture.cluster().security.tokens["single"].uses_left),
             (1, Some(0))
         );
-        // Who is somebody else, shows a wrong token, or comes when the node is a member, gets nothing by it.
+        // Another secret, an invalid token, or a retry after the node became a member gains nothing.
         fixture.secret = "k".repeat(25);
         assert!(rejection(fixture.join(1, &single).await).1.contains("used as often as it may be"));
         fixture.secret = "j".repeat(25);
@@ -388,7 +389,7 @@ mod tests {
         let state = fixture.store.local();
         let first = state.node(&id).expect("a node").meta.version;
         let grant = JoinGrant { role: Role::Worker, token_id: Some("single".into()), labels: Default::default() };
-        // Whatever else happens to the cluster, the use can be given back.
+        // The use can be refunded even after the tokens are pruned.
         fixture.change(|cluster| cluster.security.prune_tokens(Timestamp(2))).await;
         let rollback = rollback_transaction(&fixture.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2))
             .expect("a node to take back");
@@ -436,7 +437,7 @@ mod tests {
         let left = fixture.cluster().security.tokens;
         assert_eq!(left["zone"].uses_left, Some(1));
         assert!(!left.contains_key("over"), "what is over is forgotten when the object is written anyway");
-        // One without a bound costs no write of the cluster object.
+        // A token with unlimited uses does not write the cluster object.
         let any = fixture.token("any", |_| {}).await;
         let version = fixture.cluster().meta.version;
         fixture.join(1, &any).await.expect("it joins");

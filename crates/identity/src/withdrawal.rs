@@ -17,7 +17,8 @@ pub(crate) struct PendingJoins(Mutex<BTreeMap<NodeId, TokenUse>>);
 /// The use of a token that one admission took.
 pub(crate) struct TokenUse {
     pub(crate) token_id: String,
-    /// The node's creation time. It tells this admission from a later one of the same node through another manager.
+    /// The node's creation time. It distinguishes this admission from a later one of the same node through another
+    /// manager.
     pub(crate) at: Timestamp,
 }
 
