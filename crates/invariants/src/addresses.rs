@@ -1,4 +1,4 @@
-//! S32, S33 and S34: who has which address on the swarm's networks, and which port of every node.
+//! S32, S33 and S34: the allocation of addresses on swarm networks and of published ports.
 
 use crate::Violation;
 use ipnet::IpNet;
@@ -8,24 +8,25 @@ use std::fmt;
 use std::net::IpAddr;
 use store::{Commit, Object, Snapshot};
 
-/// Whoever has an address.
+/// The owner of an address.
 enum Holder<'a> {
     Service(&'a ServiceId),
     Task(&'a TaskId),
-    /// A container that is no task.
+    /// A standalone container.
     Standalone(&'a AttachmentId),
 }
 
-/// An address of a network.
+/// An address on a network.
 type NetworkAddress<'a> = (&'a NetworkId, IpNet);
 
-/// An address is one task's, until that is over, one service's, or one other container's. It lies in the network, and is not its gateway's.
+/// Each address belongs to one unfinished task, service or standalone container. It lies in the network's subnet and is
+/// not the gateway.
 // Promise: S32
 pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     let of_services =
         snapshot.services().flat_map(|s| service_addresses(s).into_iter().map(|entry| (entry, Holder::Service(&s.id))));
     let of_tasks = snapshot.tasks().flat_map(|t| {
-        // One that is told to end keeps no network from being removed, nor does one whose service is gone.
+        // A stopping task, or one whose service is gone, does not prevent a network's removal.
         let should_run = t.is_active() && snapshot.service(&t.service_id).is_some();
         // A task that no longer needs the ingress network outlives it until the updater replaces the task.
         let needs_ingress = || snapshot.service(&t.service_id).is_some_and(|s| s.needs_ingress());
@@ -55,7 +56,7 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     check_ports(snapshot, out);
 }
 
-/// A port that is published on every node leads to one service.
+/// Each port of the routing mesh belongs to one service.
 // Promise: S34
 fn check_ports(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     let mut published = BTreeMap::new();
@@ -105,12 +106,12 @@ impl fmt::Display for Holder<'_> {
 
 // === S33 ===
 
-/// Sees the commits of a log in their order, and remembers when each address was somebody's. Nothing holds of commits that it was not
-/// shown: whoever leaves some out begins with a new one.
+/// Observes the commits of a log in order and tracks when each address was held. It must see every commit, so create a
+/// new one after a gap.
 #[derive(Debug, Clone, Default)]
 pub struct AddressReuseChecker(BTreeMap<NetworkId, BTreeMap<IpAddr, AddressHistory>>);
 
-/// By log index.
+/// The log indexes at which an address was last allocated and freed.
 #[derive(Debug, Clone, Copy, Default)]
 struct AddressHistory {
     allocated: Option<u64>,
@@ -120,9 +121,9 @@ struct AddressHistory {
 // === impl AddressReuseChecker ===
 
 impl AddressReuseChecker {
-    /// S33: the addresses of a subnet take turns, so that each rests when it is free: somebody may still remember whose it was. None is
-    /// given again before most others were somebody's: the planner passes over some, which it gave to tasks that got no node. `after` is
-    /// the state that the commit made.
+    /// S33: the addresses of a subnet are allocated in rotation, because a peer may still have cached a freed address.
+    /// An address is not reused before most others have been held. The rule says "most" because the planner skips
+    /// addresses that it picked for tasks that were not scheduled. `after` is the state after the commit.
     // Promise: S33
     pub fn observe(&mut self, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut allocated = Vec::new();
@@ -131,7 +132,7 @@ impl AddressReuseChecker {
                 self.0.remove(&gone.id);
             }
             let (before, now) = (object_addresses(delta.before.as_ref()), object_addresses(delta.after.as_ref()));
-            // Whoever starts a container by hand may say its address.
+            // A standalone container may request a specific address.
             let is_rotated = !matches!(delta.after, Some(Object::NetworkAttachment(_)));
             allocated.extend(now.iter().filter(|entry| is_rotated && !before.contains(entry)).copied());
             for (network, address) in before.into_iter().filter(|entry| !now.contains(entry)) {
@@ -162,7 +163,7 @@ impl AddressReuseChecker {
         self.0.get_mut(network).expect("it was just put there").entry(address).or_default()
     }
 
-    /// How many other addresses of the same subnet nobody had since then, and how many there are.
+    /// Returns how many other addresses of the same subnet have not been held since `since`, and their total number.
     fn count_unused(&self, after: &Snapshot, network: &Network, address: IpAddr, since: u64) -> (usize, usize) {
         let subnet = network.subnets.iter().find(|s| s.subnet.contains(&address));
         let Some((subnet, histories)) = subnet.zip(self.0.get(&network.id)) else { return (0, 0) };
@@ -175,7 +176,7 @@ impl AddressReuseChecker {
     }
 }
 
-/// The task waits for an address, and each network that its service is on has one.
+/// Returns true if the task is waiting for an address although each of its service's networks has a free one.
 pub(crate) fn waits_despite_free_address(snapshot: &Snapshot, task: &Task) -> bool {
     let Some(service) = snapshot.service(&task.service_id) else { return false };
     let publishes = service.needs_ingress();
@@ -187,7 +188,7 @@ pub(crate) fn waits_despite_free_address(snapshot: &Snapshot, task: &Task) -> bo
         && snapshot.networks().filter(|n| is_on(n)).all(|n| has_free_address(n))
 }
 
-/// The addresses that a subnet can give. (Of a range within it perhaps two more.)
+/// Returns the assignable addresses of a subnet. For a range, it may omit the first and last address.
 fn assignable(subnet: &Subnet) -> impl Iterator<Item = IpAddr> {
     let hosts = subnet.range.unwrap_or(subnet.subnet).hosts();
     hosts.filter(|a| *a != subnet.subnet.addr() && *a != subnet.gateway && !subnet.reserved.contains(a))

@@ -1,4 +1,4 @@
-//! L4, L5, L9 and S30: what is true once the cluster has come to rest.
+//! L4, L5, L9 and S30: the invariants of a converged cluster.
 
 use crate::Violation;
 use crate::addresses::waits_despite_free_address;
@@ -12,16 +12,16 @@ use std::fmt;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Something that is not as it is wanted.
+/// A difference between the desired and the observed state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Divergence {
-    /// Of which service.
+    /// The affected service.
     pub service: ServiceId,
-    /// In which slot; `None`: of the whole service.
+    /// The affected slot. `None` for the whole service.
     pub slot: Option<SlotKey>,
-    /// What is not as wanted.
+    /// A description of the difference.
     pub message: String,
-    /// The user can see why it cannot be otherwise (L9): the task has found no node, and says so.
+    /// Whether the user can see why it cannot converge (L9): the task is unschedulable and reports the reason.
     pub explained: bool,
 }
 
@@ -34,9 +34,14 @@ impl fmt::Display for Divergence {
     }
 }
 
-/// L4: every service has as many running, up-to-date tasks as it wants, and nothing else, and no run of a job goes on; L5:
-/// nothing is left of services that are gone. S18: nothing is wanted on a node that is not what it needs. Slots that have ended for good by their restart policy count as settled, and so does what a paused
-/// update left. Tasks on nodes that are down are not counted.
+/// Checks that the cluster has converged.
+///
+/// * L4: every service has exactly its desired running, up-to-date tasks, and no job run is in progress.
+/// * L5: removed services have no tasks left.
+/// * S18: no task should run on an unsuitable node.
+///
+/// Slots that their restart policy has ended permanently count as converged, as does whatever a paused update left.
+/// Tasks on nodes that are down are ignored.
 // Promise: L4, L5, L9
 pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
     let mut divergences = Vec::new();
@@ -69,13 +74,13 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
     if service.progress.waits.is_some() {
         of_service.iter_mut().for_each(|u| u.explained = true);
     }
-    // An update waits for a new task that waits for a node; everything else about it follows from that.
+    // An update that waits for an unschedulable task explains all of its other differences.
     let updating = service.current_update().is_some_and(|u| u.state.is_in_progress());
     if updating && of_service.iter().any(|u| u.explained) {
         let follows = |u: &&mut Divergence| u.message.ends_with("is outdated") || u.message == UPDATE_IN_PROGRESS;
         of_service.iter_mut().filter(follows).for_each(|u| u.explained = true);
     }
-    // So does a job that runs no more at once than those that wait.
+    // The same applies to a job whose concurrency is used up by unschedulable tasks.
     if service.spec.mode.is_job() && of_service.iter().any(|u| u.explained) {
         of_service.iter_mut().filter(|u| u.slot.is_none()).for_each(|u| u.explained = true);
     }
@@ -102,9 +107,9 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
         let desired: Vec<_> = tasks.iter().filter(|t| t.should_run()).collect();
         match desired[..] {
             [] if tasks.iter().all(|t| t.desired == TaskState::Remove) => continue,
-            // Of a run before the present one only history is left.
+            // An earlier run has only history left.
             [] if slot.run.is_some_and(|run| service.progress.job.is_some_and(|j| run < j.iteration)) => {}
-            // A job's task may have ended well though it had been told to stop.
+            // A job's task may have completed although it was told to stop.
             [] if slot.run.is_some() && tasks.iter().any(|t| t.status.state == TaskState::Complete) => {}
             [] if may_end(tasks) || !is_fillable(snapshot, service, slot) => {}
             [] => report("no task is wanted".into(), false),
@@ -122,7 +127,7 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
                     report(message, is_explained(snapshot, task));
                 }
             }
-            // A start-first update goes no further when there is no room for two.
+            // A start-first update stalls if there is no capacity for two tasks.
             _ => {
                 report(format!("{} tasks are wanted", desired.len()), desired.iter().any(|t| is_explained(snapshot, t)))
             }
@@ -137,9 +142,9 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
     out.push(Divergence { service: service.id.clone(), slot: None, message, explained: false });
 }
 
-/// What the service's slots lack, or have too much of.
+/// Describes missing or surplus slots of a service.
 fn slot_count_mismatch(snapshot: &Snapshot, service: &Service, filled: &[&SlotKey]) -> Option<String> {
-    // Of a job with a schedule, no run but one that began lacks anything.
+    // A scheduled job can lack slots only in a run that has started.
     let run = match (&service.spec.cron, service.spec.mode.is_job()) {
         (_, false) => None,
         (None, true) => Some(service.progress.job.map_or(0, |j| j.iteration)),
@@ -155,7 +160,7 @@ fn slot_count_mismatch(snapshot: &Snapshot, service: &Service, filled: &[&SlotKe
             let filled = of_run.count() as u64;
             (filled != desired).then(|| format!("{filled} slots are filled of {desired}"))
         }
-        // Later nodes wait for the next time.
+        // Nodes that joined later wait for the next run.
         Mode::GlobalJob if service.spec.cron.is_some() => None,
         Mode::Global | Mode::GlobalJob => {
             let mut eligible = snapshot.nodes().filter(|n| is_eligible(service, n));
@@ -166,18 +171,18 @@ fn slot_count_mismatch(snapshot: &Snapshot, service: &Service, filled: &[&SlotKe
     }
 }
 
-/// Another task may come to the slot: it is not that of a node which gets none.
+/// Returns true if the slot can get a new task: it is numbered, or its node is eligible.
 fn is_fillable(snapshot: &Snapshot, service: &Service, slot: &SlotKey) -> bool {
     slot.node().is_none_or(|id| snapshot.node(id).is_some_and(|n| is_eligible(service, n)))
 }
 
-/// The node is to run a task of the global service.
+/// Returns true if the node should run a task of the global service.
 fn is_eligible(service: &Service, node: &Node) -> bool {
     let ready = node.status.state == NodeState::Ready && node.spec.availability == Availability::Active;
     ready && service.spec.task.is_allowed_on(node)
 }
 
-/// It waits for a node, and says why it finds none.
+/// Returns true if the task is unscheduled and reports a valid reason.
 fn is_explained(snapshot: &Snapshot, task: &Task) -> bool {
     task.node_id.is_none() && !task.status.err.is_empty() && !waits_despite_free_address(snapshot, task)
 }
@@ -185,10 +190,10 @@ fn is_explained(snapshot: &Snapshot, task: &Task) -> bool {
 fn task_divergence(snapshot: &Snapshot, service: &Service, task: &Task, paused: bool) -> Option<String> {
     let mut spec = task.spec.as_ref().clone();
     let target = &service.spec.task;
-    spec.set_registry_auth(target.registry_auth().cloned()); // no reason to replace what runs
+    spec.set_registry_auth(target.registry_auth().cloned()); // new credentials do not replace a task
     let node = task.node_id.as_ref().and_then(|n| snapshot.node(n));
     if node.is_some_and(|n| target.is_allowed_on(n)) {
-        spec.placement.clone_from(&target.placement); // nor is placement, where it is well placed
+        spec.placement.clone_from(&target.placement); // nor does new placement that the node satisfies
     }
     let current = spec.is_equivalent_to(target) && are_same_ports(&task.host_ports, &service.host_ports());
     let (state, desired) = (task.status.state, task.desired);
@@ -207,7 +212,7 @@ fn runs_somewhere(snapshot: &Snapshot, task: &Task) -> bool {
     up && !task.status.state.is_terminal()
 }
 
-/// The restart policy of some task of the slot allows that none follows.
+/// Returns true if the restart policy of a task in the slot allows it to have no successor.
 fn may_end(tasks: &[&Arc<Task>]) -> bool {
     tasks.iter().any(|t| {
         let policy = t.spec.restart_policy();
@@ -220,12 +225,12 @@ fn may_end(tasks: &[&Arc<Task>]) -> bool {
     })
 }
 
-/// What an update that goes on is judged by, in one slot: what was there before, the first and the last that failed, and the last one
-/// by its time and by the log, which differ after a clock was set back.
+/// The number of finished tasks per slot that an update in progress needs: the previous task, the first and last
+/// failure, and the latest task by time and by log index, which differ after a clock was set back.
 const UPDATE_HISTORY_MAX: u64 = 5;
 
-/// S30: no slot keeps more dead tasks than the cluster's history limit, or what its restart policy needs to count, or what an update is
-/// judged by. Holds once the reaper had its turn, not at every commit.
+/// S30: no slot keeps more finished tasks than the cluster's history limit, its restart policy or an update in progress
+/// needs. This holds after the reaper has run, not at every commit.
 // Promise: S30
 pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
     let limit = snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);

@@ -1,31 +1,30 @@
-//! What only a witness of all commits can tell: S10 (acknowledged writes, versions), and the parts of S12 and S25 that look
-//! back.
+//! Checks that need the whole commit history: S10 (acknowledged writes and versions), and parts of S12, S22 and S25.
 
 use crate::Violation;
 use model::{NodeId, PayloadId, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Check, Commit, Conflict, Object, Snapshot, Transaction};
 
-/// Sees every commit of a log once, in order.
+/// Observes every commit of a log once, in order.
 #[derive(Debug, Clone, Default)]
 pub struct HistoryChecker {
     index: u64,
     tasks: BTreeSet<TaskId>,
-    /// The node that each Raft id was given to.
+    /// The node that each Raft ID was assigned to.
     raft_ids: BTreeMap<u64, NodeId>,
-    /// The data of secrets and configs that tasks of each node were ever made with.
+    /// The secret and config payloads that were ever assigned to each node's tasks.
     assigned: BTreeMap<NodeId, BTreeSet<PayloadId>>,
 }
 
 // === impl HistoryChecker ===
 
 impl HistoryChecker {
-    /// One that has seen nothing.
+    /// Creates a checker with no history.
     pub fn new() -> HistoryChecker {
         HistoryChecker::default()
     }
 
-    /// S12: a task id is never used twice, not even after the task is gone. S25: a Raft id belongs to one node for ever.
+    /// S12: a task ID is never reused, even after the task is deleted. S25: a Raft ID belongs to one node permanently.
     // Promise: S8, S12, S25
     pub fn observe(&mut self, commit: &Commit) -> Vec<Violation> {
         let mut violations = Vec::new();
@@ -69,8 +68,8 @@ impl HistoryChecker {
 // === S22 ===
 
 impl HistoryChecker {
-    /// S22: a node has data of secrets and configs only of versions that a task was given there. `held` is what its agent
-    /// has in memory, or what was put on its machine; a manager may look into its store.
+    /// S22: a node holds only the secret and config versions that were assigned to its tasks. `held` is what its agent
+    /// has in memory or has written to the host. A manager's store does not count.
     // Promise: S22
     pub fn check_held<'a>(&self, node: &NodeId, held: impl IntoIterator<Item = &'a PayloadId>) -> Vec<Violation> {
         let assigned = self.assigned.get(node);
@@ -81,8 +80,8 @@ impl HistoryChecker {
     }
 }
 
-/// S10: a transaction that was applied found every object at the version it had read, and one that was refused had a
-/// reason. `before` is the state that it met.
+/// S10: an applied transaction found every object at the version that it had read. `before` is the state that it was
+/// applied to.
 // Promise: S10
 pub fn check_cas(before: &Snapshot, transaction: &Transaction, outcome: &Result<(), Conflict>) -> Vec<Violation> {
     let stale = transaction.checks.iter().find_map(|c| match c {
@@ -98,7 +97,8 @@ pub fn check_cas(before: &Snapshot, transaction: &Transaction, outcome: &Result<
     }
 }
 
-/// S10: a write that was acknowledged at an index is what the log has there. To be called with the commit of that index.
+/// S10: a write that was acknowledged at an index is in the log at that index. `commit` must be the commit of that
+/// index.
 // Promise: S10
 pub fn check_acknowledged(index: u64, transaction: &Transaction, commit: &Commit) -> Vec<Violation> {
     let missing = transaction.changes.iter().find(|change| {

@@ -1,43 +1,43 @@
-//! S25–S27: who may do what.
+//! S25–S27: authorization.
 
 use crate::Violation;
 use model::{Node, NodeId, Role};
 use store::{Commit, Object, Snapshot};
 
-/// What kind of call somebody made of a manager, as the authorisation table has it.
+/// The access class of an RPC in the authorization table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AccessClass {
-    /// Open to anybody who can connect.
+    /// Open to any client.
     Anyone,
     /// For members of the cluster.
     Members,
     /// For managers.
     Managers,
-    /// For managers' Raft.
+    /// For Raft traffic between managers.
     Raft,
     /// Without a row in the table.
     Unlisted,
 }
 
-/// A call that somebody made of a manager, and what came of it.
+/// An RPC to a manager, and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedCall {
-    /// The node whose certificate was shown.
+    /// The node whose certificate was presented.
     pub caller: NodeId,
-    /// The role that the certificate says.
+    /// The role in the certificate.
     pub certificate: Role,
-    /// The log index of the state that it was granted from.
+    /// The log index of the state that approved the certificate.
     pub issued_from: u64,
-    /// What was called.
+    /// The access class of the RPC.
     pub access: AccessClass,
-    /// The path, for people.
+    /// The RPC path, for messages.
     pub path: String,
-    /// Whether it was let in: any answer but a denial.
+    /// Whether the call was authorized, meaning any response other than a denial.
     pub admitted: bool,
 }
 
-/// S25 and S27, for one call: `before` is the state that the called manager had applied when the call was sent. What it was
-/// told until then, it must have acted on.
+/// Checks S25 and S27 for one call. `before` is the state that the manager had applied when the call was sent, which it
+/// must have enforced.
 // Promise: S25, S27
 pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
     if !call.admitted || call.access == AccessClass::Anyone {
@@ -55,7 +55,7 @@ pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
     let for_managers = matches!(call.access, AccessClass::Managers | AccessClass::Raft);
     match (for_managers, call.certificate) {
         (true, Role::Worker) => violation("S25", "whose certificate says worker"),
-        // Raft has to let in whom this copy of the state is too old to know.
+        // Raft must admit a caller that this replica is too old to know.
         (true, Role::Manager)
             if (call.access == AccessClass::Managers || call.issued_from <= before.index())
                 && node.is_none_or(|n| !acts_as_manager(n)) =>
@@ -66,8 +66,8 @@ pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
     }
 }
 
-/// S26: what somebody wrote into the metadata of his call about who he is changes nothing. `alone` and `with_claims` say
-/// whether the same call was let in without and with them.
+/// S26: a caller's claims about its identity in the request metadata have no effect. `without_claims` and `with_claims`
+/// say whether the same call was authorized in each case.
 // Promise: S26
 pub fn check_claims(call: &ObservedCall, without_claims: bool, with_claims: bool) -> Vec<Violation> {
     if without_claims == with_claims {
@@ -89,7 +89,7 @@ fn acts_as_manager(node: &Node) -> bool {
     node.spec.role == Role::Manager || node.manager.is_some()
 }
 
-/// S25: a node that was removed has no rights from the very commit on that removed it, and never comes back under its id.
+/// S25: a removed node loses its rights in the commit that removes it, and never returns under the same ID.
 // Promise: S25
 pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     for delta in &commit.deltas {

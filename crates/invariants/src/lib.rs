@@ -1,11 +1,11 @@
-//! What must always hold, as pure checks on snapshots and commits.
+//! The system's invariants, as pure checks on snapshots and commits.
 //!
-//! **Owns** the invariants that can be seen in the replicated state, each under the number that the documentation uses:
-//! S4, S10, S12–S23, S25–S27, S30, S32–S34 and S37 (safety), L4, L5, L9 ([`settled`]) and L12 ([`check_network_view`]: liveness). The simulation runs them at every step, the
-//! chaos tests at the end.
+//! **Owns** the invariants that are visible in the replicated state, under the numbers that the documentation uses: S4,
+//! S10, S12–S23, S25–S27, S30, S32–S34 and S37 (safety), and L4, L5, L9 ([`check_converged`]) and L12
+//! ([`check_network_view`]) (liveness). The simulation runs them at every step, and the chaos tests at the end.
 //!
-//! **Must never** know how the control loops do it: it depends on `model` and `store` only, so that a loop's mistake is
-//! not repeated in the check.
+//! **Must never** depend on the control loops. It uses only `model` and `store`, so that a check cannot share a bug
+//! with a loop.
 
 #![forbid(unsafe_code)]
 
@@ -35,19 +35,19 @@ pub use volumes::VolumeChecker;
 use std::fmt;
 use store::{Commit, Snapshot};
 
-/// An invariant that does not hold.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Violation {
-    /// Its number.
+    /// The invariant's ID.
     pub invariant: &'static str,
-    /// What was found, with the ids of what is concerned.
+    /// A description, with the IDs of the affected objects.
     pub message: String,
 }
 
 // === impl Violation ===
 
 impl Violation {
-    /// A promise, by its id, and how it was broken.
+    /// Creates a violation from an invariant's ID and a description.
     pub fn new(invariant: &'static str, message: impl Into<String>) -> Violation {
         Violation { invariant, message: message.into() }
     }
@@ -59,8 +59,8 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What one commit must not do: S12 (identity), S13 and S14 (task states), S17 (slots), S19 and S20 (placement), S21
-/// (updates), S25 (removed nodes). `before` and `after` are the states around it.
+/// Checks the invariants of one commit: S12 (identity), S13 and S14 (task states), S17 (slots), S19 and S20
+/// (placement), S21 (updates) and S25 (removed nodes). `before` and `after` are the states around it.
 pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
     let mut violations = Vec::new();
     tasks::check_commit(before, commit, &mut violations);
@@ -72,8 +72,8 @@ pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec
     violations
 }
 
-/// What must hold in every state: S15, S16 (task states), S17 (slots), S23 (secrets and configs in use), S32 and S34
-/// (addresses and published ports).
+/// Checks the invariants of a state: S15 and S16 (task states), S17 (slots), S23 (secrets and configs in use), and S32
+/// and S34 (addresses and published ports).
 pub fn check_state(snapshot: &Snapshot) -> Vec<Violation> {
     let mut violations = Vec::new();
     tasks::check_state(snapshot, &mut violations);

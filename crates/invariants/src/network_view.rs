@@ -1,4 +1,4 @@
-//! L12: what nodes know of the swarm's networks.
+//! L12: each node's view of the swarm's networks.
 
 use crate::Violation;
 use model::{EndpointRecord, Network, NetworkId, NodeId, NodeState, ServiceRecord, Task, TaskId, TaskState};
@@ -6,25 +6,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{ObjectId, Snapshot};
 
-/// What a node was told of networks.
+/// The network state that a node has received.
 #[derive(Debug, Clone, Default)]
 pub struct NetworkView<'a> {
     /// The networks.
     pub networks: BTreeSet<&'a NetworkId>,
-    /// The services there.
+    /// The services on those networks.
     pub services: Vec<&'a ServiceRecord>,
-    /// The containers there.
+    /// The containers on those networks.
     pub endpoints: Vec<&'a EndpointRecord>,
 }
 
-/// Every node knows the network that published ports are reached through, and those that any container can join.
+/// Returns true if every node must know the network: the ingress network and attachable networks.
 pub fn is_on_every_node(network: &Network) -> bool {
     network.spec.ingress || network.spec.attachable
 }
 
-/// L12: a node knows the networks of its containers and those that are [everywhere](is_everywhere), and no others. It knows who
-/// is there, and sends new connections, also those to published ports, to the tasks that run. Holds soon after the last change, not at
-/// every commit.
+/// L12: a node knows exactly the networks of its containers and the [global](is_on_every_node) ones. It knows their
+/// members, and sends new connections, including those to published ports, to running tasks. This holds soon after the
+/// last change, not at every commit.
 // Promise: L12
 pub fn check_network_view(snapshot: &Snapshot, node: &NodeId, view: &NetworkView<'_>) -> Vec<Violation> {
     let mut out = Vec::new();
@@ -55,12 +55,12 @@ pub fn check_network_view(snapshot: &Snapshot, node: &NodeId, view: &NetworkView
     out
 }
 
-/// The tasks that have an address on a network, and whether they take new connections.
+/// Returns the tasks that have an address on a network, and whether each accepts new connections.
 fn tasks_on<'a>(snapshot: &'a Snapshot, network: &Network) -> BTreeMap<&'a TaskId, bool> {
     let id = ObjectId::from(&network.id);
     let tasks =
         snapshot.users_of(&id).filter_map(|id| if let ObjectId::Task(id) = id { snapshot.task(id) } else { None });
-    // Nobody waits for an answer from a node that is down.
+    // Tasks on a node that is down receive no traffic.
     let is_up = |id: &NodeId| snapshot.node(id).is_some_and(|n| n.status.state != NodeState::Down);
     let is_live = |t: &&Arc<Task>| !t.status.state.is_terminal() && t.node_id.as_ref().is_some_and(is_up);
     let attached = tasks.filter(is_live).filter(|t| t.attachments.iter().any(|at| at.network == network.id));

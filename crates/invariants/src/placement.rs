@@ -1,4 +1,4 @@
-//! S18–S20: where tasks are.
+//! S18–S20: task placement.
 
 use crate::Violation;
 use model::{
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Commit, Object, Snapshot};
 
-/// S18: no task is wanted on a node that was drained or removed longer than `bound` ago. `removed` says when each node
-/// that is gone was removed, as far as the caller knows.
+/// S18: no task should run on a node that was drained or removed more than `bound` ago. `removed` holds the removal
+/// times that the caller knows.
 // Promise: S18
 pub fn check_drained(
     snapshot: &Snapshot,
@@ -32,9 +32,9 @@ pub fn check_drained(
     late.map(|t| Violation::new("S18", format!("task {} is wanted on a node that is drained or gone", t.id))).collect()
 }
 
-/// S18: no task is wanted on a node that is not what it needs, though the node has been so for `bound`: one that does not meet
-/// the task's constraints, is of a platform that its image does not exist for, or is not the one that it is for. A paused node
-/// keeps what it has, and what the service has meanwhile dropped nobody needs.
+/// S18: no task should run on a node that has been unsuitable for `bound`. A node is unsuitable if it fails the task's
+/// constraints, has a platform that the image does not support, or is not the node of a global task. A paused node
+/// keeps its tasks, and requirements that the service has since dropped are ignored.
 // Promise: S18
 pub fn check_node_suitability(snapshot: &Snapshot, now: Timestamp, bound: Duration) -> Vec<Violation> {
     let late = tasks_on_unsuitable_nodes(snapshot).filter(|(_, node, _)| now.since(node.meta.updated_at) >= bound);
@@ -44,7 +44,7 @@ pub fn check_node_suitability(snapshot: &Snapshot, now: Timestamp, bound: Durati
     late.map(violation).collect()
 }
 
-/// The tasks that are wanted on an active node that is not what they need, with the node and why.
+/// Returns the active tasks on active but unsuitable nodes, each with the node and the reason.
 pub(crate) fn tasks_on_unsuitable_nodes(snapshot: &Snapshot) -> impl Iterator<Item = (&Task, &Node, String)> {
     snapshot.tasks().filter(|t| t.is_active()).filter_map(|t| {
         let node = t.node_id.as_ref().and_then(|id| snapshot.node(id))?;
@@ -55,7 +55,7 @@ pub(crate) fn tasks_on_unsuitable_nodes(snapshot: &Snapshot) -> impl Iterator<It
     })
 }
 
-/// Why the node is none for the task with this spec, whatever else runs there.
+/// Returns the reason why the node is unsuitable for the task with this spec, regardless of other tasks.
 fn unsuitable_reason(task: &Task, spec: &TaskSpec, node: &Node) -> Option<String> {
     let placement = spec.placement.as_ref();
     let unmet = placement.and_then(|p| p.constraints.iter().find(|c| !c.is_met_by(node)));
@@ -70,7 +70,8 @@ fn unsuitable_reason(task: &Task, spec: &TaskSpec, node: &Node) -> Option<String
     (!platforms.is_empty() && !platforms.iter().any(runs)).then(|| "whose platform its image does not exist for".into())
 }
 
-/// S19 and S20 for the nodes on which the commit placed something: what is reserved there fits, and no port is there twice.
+/// Checks S19 and S20 on the nodes to which the commit assigned tasks: reservations fit, and no port is published
+/// twice.
 // Promise: S18, S19, S20
 pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let placed = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {
@@ -107,7 +108,7 @@ fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Ve
         ("bytes of memory", |t| t.spec.reservations().memory_bytes, capacity.memory_bytes),
     ] {
         let held = slots.values().map(|s| s.held(placed, f)).fold(0, i64::saturating_add);
-        // A node may have shrunk under what it has; nothing that asks for more is added then.
+        // A node may have shrunk below its reservations, but then no task with a reservation may be added.
         if placed.iter().any(|t| f(t) > 0) && held > capacity {
             out.push(Violation::new(
                 "S19",
@@ -123,8 +124,8 @@ fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Ve
     }
 }
 
-/// S18: a service has no more tasks on a node than those allow that were placed there. While its limit is being changed, tasks
-/// of two versions may come at once; then the larger of the two holds.
+/// S18: a service has no more tasks on a node than the newly placed tasks allow. While the limit changes, tasks of two
+/// versions may be placed together, and the larger limit applies.
 fn check_max_replicas(after: &Snapshot, node: &NodeId, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
     let mut limits: BTreeMap<&ServiceId, u64> = BTreeMap::new();
     for task in placed {
@@ -143,7 +144,7 @@ fn check_max_replicas(after: &Snapshot, node: &NodeId, placed: &[&Arc<Task>], ou
     }
 }
 
-/// S19: what was placed was given what it asks for of the node's generic resources, and nobody else holds that.
+/// S19: each placed task is assigned the generic resources that it requests, and no other task holds them.
 fn check_generic(
     node: &Node,
     slots: &BTreeMap<(&ServiceId, SlotKey), SlotTasks<'_>>,
@@ -193,8 +194,8 @@ fn amount(resource: &GenericResource) -> i64 {
     }
 }
 
-/// The tasks of one slot that hold something on one node. Those that are wanted may run side by side; the others run before
-/// them, one after another.
+/// The tasks of one slot that hold resources on one node. Those that should run may run concurrently. The others run
+/// before them, one at a time.
 #[derive(Default)]
 struct SlotTasks<'a> {
     running: Vec<&'a Arc<Task>>,
@@ -202,8 +203,8 @@ struct SlotTasks<'a> {
 }
 
 impl SlotTasks<'_> {
-    /// What it holds once `placed` have come. What was there before one of them in its slot ends first, and may be more than the node
-    /// has, which can have shrunk meanwhile.
+    /// Returns the amount that the slot holds after `placed` were assigned. If one of them is in this slot, its
+    /// stopping predecessors are ignored: they end first, and may exceed the capacity of a node that has shrunk.
     fn held(&self, placed: &[&Arc<Task>], f: impl Fn(&Arc<Task>) -> i64) -> i64 {
         let running = self.running.iter().map(|t| f(t)).fold(0, i64::saturating_add);
         if self.running.iter().any(|t| placed.iter().any(|p| p.id == t.id)) {

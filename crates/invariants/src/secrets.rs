@@ -4,7 +4,7 @@ use crate::Violation;
 use model::PayloadId;
 use store::{ObjectId, Snapshot};
 
-/// S23: what a service names is there; and its current data with it.
+/// S23: every secret and config that a service references exists, and so does the current data of each.
 // Promise: S23
 pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     for service in snapshot.services() {
@@ -23,8 +23,8 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     }
 }
 
-/// S22: a version of some data is kept only while it is current, or somebody has it: a service that names what it is of, or a
-/// task that may run. Holds once the control loops had their turn, not at every commit.
+/// S22: a data version is kept only while it is current or in use, by a service that references it or by a task that
+/// may run. This holds after the control loops have run, not at every commit.
 // Promise: S22
 pub fn check_pruned(snapshot: &Snapshot) -> Vec<Violation> {
     let is_current = |id: &PayloadId| snapshot.dependency(&id.of).is_some_and(|d| d.data_version == id.version);

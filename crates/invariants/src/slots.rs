@@ -1,5 +1,6 @@
-//! S17: at most one task of a slot is wanted; two, one of them outdated, in a start-first update, while the new one is a standby, or
-//! while the one is moved to another node. And at most one runs: none is let run while another of its slot is being stopped on a node that would say so.
+//! S17: at most one task per slot should run. Two are allowed if one is outdated, in a start-first update or with a
+//! standby, or while a task moves to another node. Also, no task is started while another task of its slot is stopping
+//! on a node that is up.
 
 use crate::Violation;
 use model::{Node, NodeState, Service, ServiceId, SlotKey, Task, TaskState, UpdateOrder};
@@ -12,7 +13,7 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     for service in snapshot.services_with_tasks() {
         for (slot, desired) in desired_tasks_by_slot(snapshot, service) {
             let versions: BTreeSet<u64> = desired.iter().map(|t| t.spec_version).collect();
-            // What moves were under way of a service that is gone, nobody knows any more.
+            // The moves of a removed service are no longer known.
             let is_moved = || snapshot.service(service).is_none_or(|s| is_moved(s, &desired));
             if desired.len() > 2 || desired.len() == 2 && versions.len() < 2 && !is_moved() {
                 out.push(too_many(service, &slot, &desired));
@@ -21,7 +22,7 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     }
 }
 
-/// A second task of a slot is made only where the service says start-first, as a standby, or to be moved to.
+/// A slot gets a second task only in a start-first update, as a standby, or for a move.
 // Promise: S17
 pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let created = commit.deltas.iter().filter(|d| d.before.is_none()).filter_map(|d| match &d.after {
@@ -43,7 +44,8 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
     }
 }
 
-/// What comes to run in this commit comes after what ran in its slot before; beside one that is wanted, too, the rules above hold.
+/// A task that this commit allows to start must wait until its predecessor has ended. If the slot has another task that
+/// should run, the rules above apply instead.
 // Promise: S17
 pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let starting = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {
@@ -75,7 +77,7 @@ fn may_run(task: &Task) -> bool {
     task.is_active() && task.node_id.is_some() && task.desired >= TaskState::Running
 }
 
-/// Its node is there, and has not said yet that it has stopped.
+/// Returns true if the task's node is up and has not reported the task's end yet.
 fn awaits_final_status(snapshot: &Snapshot, task: &Task) -> bool {
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
     let is_up = |n: &Arc<Node>| n.status.state != NodeState::Down;
@@ -86,7 +88,7 @@ fn uses_start_first(service: &Service) -> bool {
     [&service.spec.update, &service.spec.rollback].into_iter().flatten().any(|c| c.order == UpdateOrder::StartFirst)
 }
 
-/// One of the tasks was made to take the place of another on a node with fewer tasks.
+/// Returns true if one of the tasks is the target of a rebalancing move.
 fn is_moved(service: &Service, desired: &[&Arc<Task>]) -> bool {
     let moving = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref());
     moving.is_some_and(|m| desired.iter().any(|t| t.id == m.task))

@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 use std::fmt;
 use store::{Snapshot, Store};
 
-/// Says whether two states are equal.
+/// A hash for comparing two states.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StateHash(pub [u8; 32]);
 
@@ -17,7 +17,7 @@ impl fmt::Debug for StateHash {
     }
 }
 
-/// The hash of the state's persisted form, its index included.
+/// Hashes the state's persisted form, including its index.
 pub fn state_hash(snapshot: &Snapshot) -> StateHash {
     StateHash(Sha256::digest(Store::encode(snapshot)).into())
 }

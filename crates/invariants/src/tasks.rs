@@ -1,4 +1,4 @@
-//! S12–S16: the life of a task.
+//! S12–S16: the task lifecycle.
 
 use crate::Violation;
 use model::{NodeState, Task, TaskState};
@@ -15,7 +15,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, out: &mut Vec<Vio
     }
 }
 
-/// S13: the leader makes tasks, and may prepare and place them in the same commit; nobody else may have moved them yet.
+/// S13: the leader creates tasks and may assign them in the same commit. No agent can have advanced them yet.
 // Promise: S13
 fn check_created(task: &Task, out: &mut Vec<Violation>) {
     let state = task.status.state;
@@ -49,8 +49,8 @@ fn check_changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
     }
 }
 
-/// The data of secrets and configs is the one thing of a task's spec that may change, when the new version says how the
-/// container is told.
+/// Returns true if only the data of secrets and configs changed, and each new version has a signal for the container.
+/// No other part of a task's spec may change.
 fn is_updated_in_place(before: &Task, after: &Task) -> bool {
     let old_payloads: Vec<_> = before.spec.payloads().collect();
     [before, after].iter().all(|t| t.spec.container().is_some())
@@ -61,12 +61,13 @@ fn is_updated_in_place(before: &Task, after: &Task) -> bool {
             .all(|g| g.selection.signal.is_some() || g.payload().is_none_or(|p| old_payloads.contains(&p)))
 }
 
-/// S13: the leader's steps end at `Assigned`, the agent's begin there; several of the agent's may arrive in one commit.
+/// S13: the leader's transitions end at `Assigned`, where the agent's begin. Several agent transitions may arrive in
+/// one commit.
 fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
     from == to || from >= TaskState::Assigned || to <= TaskState::Assigned
 }
 
-/// S13: only the reaper deletes, and only what nothing runs of.
+/// S13: only the reaper deletes tasks, and only those that cannot be running.
 // Promise: S13
 fn check_removed(before: &Snapshot, task: &Task, out: &mut Vec<Violation>) {
     let node = task.node_id.as_ref().map(|id| before.node(id));

@@ -1,4 +1,4 @@
-//! S21: a rolling update keeps its promises.
+//! S21: the guarantees of a rolling update.
 
 use crate::Violation;
 use model::{
@@ -8,8 +8,8 @@ use model::{
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Object, Snapshot};
 
-/// In each commit: no more tasks are on their way than the update's parallelism allows, a paused update replaces nothing, and
-/// what is rolled back to is what was before.
+/// Checks that a commit keeps the in-flight replacements within the update's parallelism, that a paused update replaces
+/// nothing, and that a rollback restores the previous spec.
 // Promise: S21
 pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let mut started: BTreeMap<ServiceId, BTreeSet<SlotKey>> = BTreeMap::new();
@@ -26,7 +26,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
         }
     }
     for (id, slots) in started {
-        // What was planned was planned for the service as it was; the commit checked that it still was.
+        // The plan was made for the previous state of the service, and the commit checked that it was unchanged.
         let Some(service) = before.service(&id).filter(|b| is_same_version(after.service(&id).map(AsRef::as_ref), b))
         else {
             continue;
@@ -64,7 +64,7 @@ fn is_same_version(after: Option<&Service>, before: &Service) -> bool {
     after.is_some_and(|a| a.spec_version == before.spec_version)
 }
 
-/// The task takes the place of one that runs well where it is, for no other reason than that it is not what the service says.
+/// Returns true if the task replaces a healthy, well-placed task only because that one is outdated.
 fn replaces(before: &Snapshot, after: &Snapshot, new: &Task) -> bool {
     let Some(service) = before.service(&new.service_id).filter(|s| s.spec_version == new.spec_version) else {
         return false;
@@ -75,7 +75,7 @@ fn replaces(before: &Snapshot, after: &Snapshot, new: &Task) -> bool {
     old.any(|t| outdated(t) && is_well_placed(before, service, t) && !was_evicted(after, t))
 }
 
-/// Its node is not any more what it needs (it has shrunk, say), as the task says itself.
+/// Returns true if the task was stopped because its node became unsuitable, for example by shrinking.
 fn was_evicted(after: &Snapshot, task: &Task) -> bool {
     let stopped_task = after.task(&task.id).filter(|t| !t.should_run());
     stopped_task.is_some_and(|t| t.status.stop_reason() == Some(StopReason::NodeUnsuitable))
@@ -86,7 +86,7 @@ fn is_running_as_desired(task: &Task) -> bool {
 }
 
 fn is_outdated(service: &Service, task: &Task) -> bool {
-    // Where it may be is a matter of its node, and of no update.
+    // Placement depends on the node and does not trigger an update.
     let without_placement = |spec: &TaskSpec| TaskSpec { placement: None, ..spec.clone() };
     task.spec_version < service.spec_version
         && !(without_placement(&task.spec).is_equivalent_to(&without_placement(&service.spec.task))
@@ -116,7 +116,8 @@ fn check_replacements(
     }
     let parallelism = config(service, update).parallelism;
     let in_flight = slots_in_flight(after, service);
-    // A slot that was on its way already may begin anew, the other way round, say, where there was no room for two.
+    // A slot that is already in flight may start over, for example as stop-first when there was no capacity for two
+    // tasks.
     if parallelism != 0 && in_flight > parallelism && in_flight > slots_in_flight(before, service) {
         let message = format!("{in_flight} tasks of service {} are on their way, and {parallelism} may be", service.id);
         out.push(Violation::new("S21", message));
@@ -129,7 +130,8 @@ fn config(service: &Service, update: Option<&UpdateStatus>) -> UpdateConfig {
     configured.clone().unwrap_or_default()
 }
 
-/// Slots that the update has begun with and that have not run since. One that ran and failed is a matter of restarts.
+/// Counts the slots that the update has started and whose new task has not run yet. A task that ran and failed is
+/// handled by restarts.
 fn slots_in_flight(after: &Snapshot, service: &Service) -> u64 {
     let mut new = BTreeSet::new();
     let mut old = BTreeSet::new();
@@ -151,7 +153,7 @@ fn check_rollback(before: &Service, after: &Service, out: &mut Vec<Violation>) {
     let state = |s: &Service| s.current_update().map(|u| (u.state, u.spec_version));
     let begins = state(after).is_some_and(|(u, _)| u == UpdateState::RollbackStarted) && state(after) != state(before);
     let is_previous = before.previous_spec.as_ref().is_some_and(|p| {
-        // The marks of a user's own change may differ, and so may the versions of secrets' data.
+        // The bookkeeping of a user's change may differ, as may the data versions of secrets.
         p.mode == after.spec.mode
             && p.task.matches_ignoring_data_versions(&after.spec.task)
             && p.endpoint == after.spec.endpoint

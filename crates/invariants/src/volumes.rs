@@ -1,6 +1,7 @@
-//! S37: a task that waits for its volume never gets another node.
+//! S37: a task that waits for its volume is never assigned to another node.
 //!
-//! The witness ignores the stored volume records and remembers where tasks ran, so it also notices a record that is missing or wrong.
+//! The checker ignores the stored volume records and tracks where tasks ran, so it also detects a missing or wrong
+//! record.
 
 use crate::Violation;
 use model::{NodeId, NodeState, OnNodeLoss, Role, Service, ServiceName, Task, Timestamp, VolumeName};
@@ -17,7 +18,7 @@ pub struct VolumeChecker {
 struct VolumeHistory {
     /// The nodes that ever had a task with the volume.
     visited: BTreeSet<NodeId>,
-    /// The node with each service's data, while that is beyond doubt.
+    /// The node that holds each service's data, as long as that is unambiguous.
     locations: BTreeMap<ServiceName, DataLocation>,
 }
 
@@ -53,7 +54,7 @@ impl VolumeChecker {
         violations
     }
 
-    /// Several replicas with one volume name have no single home.
+    /// Drops the locations of a service whose replicas share one volume name, because it has no single location.
     fn forget_shared(&mut self, service: &Service) {
         let has_slots = service.local_mounts(1).all(|mount| mount.per_slot) && service.spec.task.has_local_volumes();
         if !service.spec.mode.has_single_slot() && !has_slots {

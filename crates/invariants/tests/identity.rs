@@ -1,4 +1,4 @@
-//! S25–S27 notice what they are there for.
+//! Tests that violations of S25–S27 are detected.
 
 use model::*;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Managers `m`, worker `w`, demoted `d` (still in the group), removed `r`.
+    /// Creates manager `m`, worker `w`, demoted manager `d` (still in the Raft group) and removed node `r`.
     fn new() -> Fixture {
         let mut fixture = Fixture::default();
         fixture.commit(vec![
@@ -74,7 +74,7 @@ fn unauthorized_calls_are_violations() {
         ('r', manager, Raft, Some("S25"), 1),
         ('r', worker, Managers, Some("S25"), 1),
         ('m', manager, Unlisted, Some("S27"), 1),
-        // A copy that is behind does not know who joined a moment ago, and must not refuse it Raft.
+        // A lagging replica does not know a node that just joined, and must not deny it Raft access.
         ('n', manager, Raft, None, 9),
         ('n', manager, Raft, Some("S25"), 1),
         ('w', manager, Raft, Some("S25"), 1),

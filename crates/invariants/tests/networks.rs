@@ -1,4 +1,4 @@
-//! What must be true of the swarm's networks, and that it is noticed when it is not.
+//! Tests that violations of the network invariants are detected.
 
 use model::testing::{self, id};
 use model::*;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use store::{Change, Commit, Event, Object, Snapshot, Store, Transaction};
 use swarmlite_invariants::{AddressReuseChecker, NetworkView, check_network_view, check_state};
 
-/// A store with a network of six addresses, of which the first is the gateway's, and whoever watches the turns.
+/// A store with a network of six addresses, the first of which is the gateway, and an address reuse checker.
 struct Fixture {
     store: Store,
     index: u64,
@@ -20,7 +20,7 @@ fn network() -> Network {
     Network { id: id(1), meta: Meta::default(), spec, vni: Vni::FIRST, subnets: vec![subnet] }
 }
 
-/// The task with a number, on the node `h1`, with an address that ends so.
+/// Returns task `n` on the node `h1`, with `address` as the last byte of its address.
 fn task(n: u64, address: u8, state: TaskState) -> Task {
     let addresses = vec![format!("10.0.1.{address}/29").parse().unwrap()];
     let attachments = vec![Attachment { network: id(1), addresses, aliases: Vec::new() }];
@@ -34,7 +34,7 @@ impl Fixture {
         fixture
     }
 
-    /// What the commit broke.
+    /// Commits the objects and returns the violated invariants.
     fn put(&mut self, objects: impl IntoIterator<Item = Object>) -> Vec<&'static str> {
         let changes = objects.into_iter().map(Change::Put).collect();
         let (commit, after) = self.commit(changes);
@@ -59,7 +59,7 @@ fn early_address_reuse_is_a_violation() {
     assert!(fixture.put([task(10, 2, Running).into()]).is_empty());
     assert!(fixture.put([task(10, 2, Failed).into()]).is_empty());
     assert_eq!(fixture.put([task(11, 2, Running).into()]), ["S33"], "at once");
-    // Most others were somebody's: before, meanwhile, or in the same commit.
+    // Most other addresses were held: earlier, in between, or in the same commit.
     let mut fixture = Fixture::new();
     fixture.put([task(10, 2, Running).into(), task(11, 3, Running).into()]);
     fixture.put([task(10, 2, Failed).into(), task(12, 4, Running).into()]);

@@ -1,4 +1,4 @@
-//! S12, S22 and S23: what must be noticed about secrets and configs is noticed.
+//! Tests that violations of S12, S22 and S23 involving secrets and configs are detected.
 
 use model::*;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ fn task(spec: Arc<TaskSpec>, desired: TaskState) -> Task {
     Task { id: id('t'), service_id: id('s'), spec, node_id: Some(id('n')), desired, ..testing::task() }
 }
 
-/// Applies the changes, one commit after the other; the last state, and the invariants that the last commit broke.
+/// Applies the commits in order, and returns the final state and the invariants that the last commit violated.
 fn apply_commits(commits: Vec<Vec<Change>>) -> (Snapshot, Vec<&'static str>) {
     let store = Store::new();
     let mut changes = store.changes();

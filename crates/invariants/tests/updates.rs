@@ -1,11 +1,11 @@
-//! S21 sees each way in which an update breaks its word, and none of what looks like it.
+//! Tests that S21 detects each broken update guarantee, without false positives.
 
 use model::*;
 use std::sync::Arc;
 use store::{Change, Event, Object, Store, Transaction};
 use swarmlite_invariants::check_commit;
 
-/// A service of four replicas that run well, of which two may be replaced at a time, on one node; then another image.
+/// A service with four healthy replicas on one node and an update parallelism of two, updated to another image.
 struct Fixture {
     store: Store,
     index: u64,
@@ -56,7 +56,7 @@ fn in_state(state: UpdateState) -> Service {
     Service { update_status, ..service }
 }
 
-/// The task of a slot and a version: `1` of version 1, `a` of version 2.
+/// Returns the task of a slot and version. IDs start at `1` for version 1 and at `a` for version 2.
 fn task(slot: u64, version: u64, state: TaskState) -> Task {
     let names = if version == 1 { ['1', '2', '3', '4'] } else { ['a', 'b', 'c', 'd'] };
     Task {
@@ -72,7 +72,7 @@ fn task(slot: u64, version: u64, state: TaskState) -> Task {
     }
 }
 
-/// Replaces the slots' tasks: the new tasks have their image, and the old ones are stopped.
+/// Replaces the slots' tasks: the new ones are ready, and the old ones are stopped.
 fn replace(slots: std::ops::RangeInclusive<u64>) -> Vec<Change> {
     let stopped = |slot| Task { desired: TaskState::Shutdown, ..task(slot, 1, TaskState::Running) };
     slots.flat_map(|slot| [put(stopped(slot)), put(task(slot, 2, TaskState::Ready))]).collect()
@@ -160,7 +160,7 @@ fn replacing_while_paused_is_a_violation() {
     }
 }
 
-/// What has to be replaced whatever the update says is no matter of the update.
+/// Replacements that are needed regardless of the update do not count against it.
 #[test]
 fn forced_replacements_are_not_violations() {
     let replaced_after = |change: &dyn Fn(&mut Fixture)| {
@@ -193,7 +193,8 @@ fn evicted_task_does_not_count_as_an_update() {
     assert_eq!(fixture.commit(changes), [""; 0]);
 }
 
-/// A task of the same spec is not outdated, whatever its version; one that the plan did not know of is not its doing.
+/// A task with an equal spec is not outdated, whatever its version. A commit that also changes the service is not
+/// attributed to the update.
 #[test]
 fn only_outdated_tasks_count() {
     let mut same = service(2);

@@ -1,5 +1,5 @@
-//! Every invariant notices what it is there for. (That none cries wolf is shown by the simulation and by the control loops'
-//! own properties.)
+//! Tests that each invariant detects its violations. The simulation and the control loops' property tests show that
+//! there are no false positives.
 
 use model::*;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ fn id<T: std::str::FromStr<Err = InvalidId>>(c: char) -> T {
 }
 
 impl Fixture {
-    /// Two nodes `n` and `m` of one CPU, and a service `s` of one replica.
+    /// Creates two nodes, `n` and `m`, with one CPU each, and a service `s` with one replica.
     fn new() -> Fixture {
         let mut fixture = Fixture { store: Store::new(), index: 0 };
         fixture.put(node('n'));
@@ -44,7 +44,7 @@ impl Fixture {
         self.change(vec![Change::Put(object.into())])
     }
 
-    /// The numbers of the invariants that the commit broke.
+    /// Commits the changes and returns the IDs of the violated invariants.
     fn change(&mut self, changes: Vec<Change>) -> Vec<&'static str> {
         let (before, commit, after) = self.commit(changes);
         let mut violated: Vec<_> = check_commit(&before, &commit, &after)
@@ -186,7 +186,7 @@ fn task_must_wait_for_its_predecessor() {
     fixture.put(with(task('t', TaskState::Running), stopping));
     assert!(fixture.put(task('u', TaskState::Pending)).is_empty(), "without a node nothing runs");
     assert_eq!(fixture.put(task('u', TaskState::Assigned)), ["S17"]);
-    // The end is known, or nobody could say it.
+    // The old task has ended, or its node is down.
     let mut fixture = Fixture::new();
     fixture.put(with(task('t', TaskState::Shutdown), stopping));
     assert!(fixture.put(task('u', TaskState::Assigned)).is_empty());
@@ -246,7 +246,7 @@ fn overcommitting_a_node_is_a_violation() {
         let mut fixture = Fixture::new();
         assert!(fixture.put(with(task('t', TaskState::Assigned), configure)).is_empty());
         assert_eq!(fixture.put(with(task('u', TaskState::Assigned), second)), [violated]);
-        // On another node, or when the first is over, it fits.
+        // It fits on another node, or once the first task has ended.
         let mut fixture = Fixture::new();
         fixture.put(with(task('t', TaskState::Assigned), configure));
         let elsewhere = with(task('u', TaskState::Assigned), |t| (second(t), t.node_id = Some(id('m'))).0);
@@ -255,7 +255,7 @@ fn overcommitting_a_node_is_a_violation() {
         let mut third = with(task('v', TaskState::Assigned), second);
         third.slot = 3;
         assert!(fixture.put(third).is_empty());
-        // One that is being stopped holds its share, but for its own successor.
+        // A stopping task keeps its resources, except from its own successor.
         let mut fixture = Fixture::new();
         let stopping = |t: &mut Task| (configure(t), t.desired = TaskState::Shutdown).0;
         fixture.put(with(task('t', TaskState::Assigned), configure));
@@ -368,12 +368,12 @@ fn sharing_generic_resources_is_a_violation() {
         fixture.put(holds('t', 1, &[("gpu", 1)], &[gpu("a")]));
         assert_eq!(fixture.put(holds('u', 2, requested, assigned)), ["S19"], "{case}");
     }
-    // What follows in the same slot may have it, once the one before is told to stop.
+    // A successor in the same slot may have the resource once its predecessor is stopping.
     let mut fixture = fixture();
     fixture.put(holds('t', 1, &[("gpu", 1)], &[gpu("a")]));
     fixture.put(with(holds('t', 1, &[("gpu", 1)], &[gpu("a")]), |t| t.desired = TaskState::Shutdown));
     assert!(fixture.put(with(holds('u', 1, &[("gpu", 1)], &[gpu("a")]), |t| t.desired = TaskState::Ready)).is_empty());
-    // Also when the node has shrunk under that one, and what follows asks for less.
+    // This also holds if the node has shrunk below the predecessor and the successor requests less.
     let mut fixture = Fixture::new();
     let has = |amount| {
         let mut node = node('n');
