@@ -1,53 +1,53 @@
-//! Certificates for the hosts of routes, which the swarm orders by itself from an authority that browsers trust (ACME, RFC 8555).
+//! State of the TLS certificates that the swarm orders for route hosts from a public CA (ACME, RFC 8555).
 
 use crate::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Where certificates are ordered.
+/// The configuration of the ACME server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcmePolicy {
-    /// The address of the authority's directory.
+    /// The ACME directory URL.
     pub directory: String,
-    /// Whom it writes to when something is wrong with a certificate.
+    /// The contact email address for the ACME account.
     pub email: Option<String>,
-    /// What vouches for the directory itself, in PEM; `None` for the authorities that the managers' machines trust.
+    /// The PEM root certificate that verifies the ACME server. `None` uses the managers' system trust store.
     pub root_pem: Option<String>,
 }
 
-/// How far the swarm is with its certificates.
+/// The swarm's ACME account and pending certificate orders.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Acme {
-    /// Its account at the authority.
+    /// The account on the ACME server.
     pub account: Option<AcmeAccount>,
-    /// What is ordered, by host. A host that has a certificate, and needs no other yet, is not here.
+    /// Pending orders by host. A host whose certificate does not need renewal has no entry.
     pub orders: BTreeMap<String, CertificateOrder>,
 }
 
-/// An account at an authority. Its key is never shown by `Debug`.
+/// An ACME account. `Debug` omits its key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcmeAccount {
-    /// The directory that it is of.
+    /// The URL of the directory that the account belongs to.
     pub directory: String,
-    /// What proves that it is ours, as the library writes it.
+    /// The account credentials, as serialized by the ACME library.
     pub credentials: String,
 }
 
-/// A certificate that a host is to get.
+/// The progress of obtaining a certificate for one host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CertificateOrder {
-    /// The order that is open.
+    /// The order that is in progress on the ACME server.
     pub open: Option<OpenOrder>,
-    /// How often it has failed in a row.
+    /// The number of consecutive failures.
     pub failures: u32,
-    /// What the authority said to the last failure.
+    /// The error message of the last failure.
     pub error: String,
-    /// When it is tried again.
+    /// The time of the next attempt.
     pub try_at: Timestamp,
-    /// The authority has set a limit that it waits for: nobody's wish shortens that.
+    /// Whether the order is waiting for a rate limit of the ACME server. A user cannot shorten this wait.
     pub is_limited: bool,
     /// Consecutive attempts that the server postponed with `Retry-After`. They do not count as failures.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
@@ -57,27 +57,26 @@ pub struct CertificateOrder {
     pub expires_at: Option<Timestamp>,
 }
 
-/// An order at the authority. Its key is never shown by `Debug`.
+/// An order in progress on the ACME server. `Debug` omits its key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenOrder {
-    /// Its address.
+    /// The order URL.
     pub url: String,
-    /// The key of the certificate, in PEM.
+    /// The certificate's private key, in PEM.
     pub key_pem: String,
-    /// What the authority wants to hear at the host: by the last part of the path that it asks for, or, where it looks at port 443, by the
-    /// host's name with `:443`.
+    /// Challenge responses, keyed by token for HTTP-01 and by `HOST:443` for TLS-ALPN-01.
     pub answers: BTreeMap<String, String>,
 }
 
 // === impl Acme ===
 
 impl Acme {
-    /// Nothing was ever ordered.
+    /// Returns true if no certificate was ever ordered.
     pub(crate) fn is_none(&self) -> bool {
         *self == Acme::default()
     }
 
-    /// What the authority wants to hear, of all orders.
+    /// Returns the challenge responses of all open orders.
     pub fn challenge_responses(&self) -> impl Iterator<Item = (&String, &String)> {
         self.orders.values().filter_map(|order| order.open.as_ref()).flat_map(|open| &open.answers)
     }

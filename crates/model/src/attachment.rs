@@ -1,42 +1,42 @@
-//! Containers that are no tasks, on networks that such containers may join.
+//! Standalone containers on attachable networks.
 
 use crate::{Attachment, AttachmentId, Meta, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// The place of a container that is no task on a network of the swarm. Docker makes a task of it.
+/// The attachment of a standalone container to a swarm network. Docker represents this as a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkAttachment {
-    /// Its id.
+    /// The attachment ID.
     pub id: AttachmentId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
     /// The container's node.
     pub node: NodeId,
-    /// The network, the addresses there, and the names beside the container's own.
+    /// The network, with the container's addresses and aliases on it.
     #[serde(rename = "place")]
     pub attachment: Attachment,
-    /// The container; `None` until its node has said which one got the address.
+    /// The container. `None` until the node reports which container received the address.
     pub container: Option<StandaloneContainer>,
 }
 
-/// A container that is no task.
+/// A container that is not a swarm task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandaloneContainer {
-    /// The engine's id.
+    /// The container ID in the engine.
     pub id: String,
-    /// Its name.
+    /// The container name.
     pub name: String,
 }
 
-/// What a node says of such a place.
+/// A standalone container's attachment, as reported by its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedAttachment {
     /// The network.
     pub network: NetworkId,
-    /// The addresses there.
+    /// The container's addresses on the network.
     pub addresses: Vec<IpAddr>,
-    /// Names that the container answers to there, beside its own.
+    /// The container's DNS aliases on the network.
     #[serde(default)]
     pub aliases: Vec<String>,
     /// The container, once it is known.
@@ -44,13 +44,13 @@ pub struct ReportedAttachment {
     pub container: Option<StandaloneContainer>,
 }
 
-/// An address that a node wants for a container which is no task.
+/// A node's request for an address for a standalone container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressRequest {
-    /// On which network.
+    /// The network to allocate from.
     pub network: NetworkId,
-    /// This one, or any.
+    /// The requested address, or `None` for any free one.
     pub address: Option<IpAddr>,
-    /// Of IPv6, where it is any.
+    /// Whether to allocate an IPv6 address when `address` is `None`.
     pub is_ipv6: bool,
 }

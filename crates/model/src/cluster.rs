@@ -1,4 +1,4 @@
-//! The cluster object: one in every store.
+//! The cluster object, of which every store has exactly one.
 
 use crate::{Acme, ClusterId, Meta, NodeId, Role, Timestamp, Vni, limits};
 use serde::{Deserialize, Serialize};
@@ -6,182 +6,184 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The cluster itself: what all managers share beyond nodes and services.
+/// Cluster-wide configuration and state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Its id.
+    /// The cluster ID.
     pub id: ClusterId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// What a user can change.
+    /// The user-editable settings.
     pub spec: ClusterSpec,
-    /// The certificate authority.
+    /// The root CA.
     pub root_ca: RootCa,
-    /// The secrets of the join tokens.
+    /// The worker and manager join tokens.
     pub join_tokens: JoinTokens,
-    /// Gossip keys, the one to seal with first; older ones still open.
+    /// The gossip keyring. The first key encrypts, and all keys decrypt.
     pub gossip_keys: Vec<SharedKey>,
     /// Address pools for overlay networks, in CIDR form (`10.0.0.0/8` unless given at init).
     pub default_addr_pool: Vec<String>,
-    /// Prefix length of the subnets cut from the pools.
+    /// The prefix length of subnets allocated from the pools.
     pub subnet_size: u32,
     /// UDP port of the data path.
     pub data_path_port: u16,
-    /// The number of the network that was made last. Each gets the next; whoever makes one changes this.
+    /// The most recently allocated VNI. Creating a network advances it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest_vni: Option<Vni>,
-    /// There is a network for published ports, or was until users removed it: then they make another when they want one.
+    /// Whether the ingress network was ever created. If users remove it, it is not re-created automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress_made: bool,
     /// The keys of encrypted networks.
     #[serde(default, skip_serializing_if = "TunnelKeys::is_none")]
     pub tunnel_keys: TunnelKeys,
-    /// Certificates for the hosts of routes, as far as they are ordered.
+    /// The ACME account and the pending certificate orders for route hosts.
     #[serde(default, skip_serializing_if = "Acme::is_none")]
     pub acme: Acme,
-    /// Nodes that were removed, each until its last certificate has expired: such a certificate opens no door.
+    /// Removed nodes, each with the time its last certificate expires. Their certificates are rejected until then.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
-    /// What guards it beyond the root and the two tokens.
+    /// Security state other than the root CA and the two join tokens.
     pub security: ClusterSecurity,
 }
 
-/// What guards a cluster beyond its root and its two standing join tokens.
+/// A cluster's security state other than its root CA and its two permanent join tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClusterSecurity {
-    /// The change of the root that is under way; `None` when the nodes all trust [`Cluster::root_ca`] alone.
+    /// The CA rotation in progress. `None` when all nodes trust only [`Cluster::root_ca`].
     pub root_rotation: Option<RootRotation>,
-    /// Docker's `ForceRotate`: a spec with another value asks for a new root.
+    /// Docker's `ForceRotate`. A spec with a different value starts a CA rotation.
     pub force_rotate: u64,
-    /// What of the certificates that were issued so far is worth nothing any more.
+    /// Records that invalidate previously issued certificates.
     pub certificates: CertificateHistory,
-    /// Join tokens that a user made, with an end of their own.
+    /// User-created join tokens, which can expire.
     pub tokens: BTreeMap<String, CustomJoinToken>,
-    /// Who may use the dashboard without a certificate, by id.
+    /// Dashboard logins that need no client certificate, by ID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Login>,
-    /// What unlocks a manager's disk. `None` when autolock is off.
+    /// The key that unlocks the managers' disks. `None` when autolock is off.
     pub unlock_key: Option<UnlockKey>,
-    /// When the gossip key to seal with was put first; `Timestamp(0)` counts from the cluster's creation.
+    /// When the primary gossip key became primary. `Timestamp(0)` stands for the cluster's creation time.
     pub gossip_key_since: Timestamp,
-    /// How far the rotation of the gossip keys has come, beyond what their order says.
+    /// The state of gossip key rotation that the key order does not show.
     pub gossip_rotation: GossipRotation,
-    /// What managers mark certificates with that they grant. `None` while nobody but they can sign any.
+    /// The key for attestations in certificates. `None` as long as only managers can sign certificates.
     #[serde(rename = "grants")]
     pub attestation: Option<AttestationKey>,
 }
 
-/// The key of the marks that managers put into certificates, so that one which an authority elsewhere signed without being
-/// asked is told from one that the swarm granted (docs/internals/adr/0009). Made once, with the first such authority, and kept.
+/// The key for the attestation that managers put into each certificate that they approve. It distinguishes those from
+/// certificates that an external CA signed without the swarm's approval (docs/internals/adr/0009). It is generated when
+/// the first external CA is configured and never changes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttestationKey {
-    /// 32 bytes.
+    /// The key material.
     pub key: [u8; 32],
-    /// A certificate without a mark is worth nothing any more: every node has said that it has one.
+    /// Whether certificates without an attestation are rejected. Set once every node reports an attested certificate.
     pub required: bool,
 }
 
-/// The rotation of the gossip keys. While the newest key is not the first, it is being handed out.
+/// The state of gossip key rotation. The newest key is being distributed as long as it is not the primary key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GossipRotation {
-    /// A user asked for a new key; false again when it is made.
+    /// Whether a user requested a new key. Cleared when the key is generated.
     pub asked: bool,
-    /// When the newest key was put behind the first, for everybody to have it before anybody seals with it.
+    /// When the newest key was staged behind the primary key, so that every node has it before any node encrypts with
+    /// it.
     pub staged_at: Timestamp,
 }
 
-/// The ring that the keys of all encrypted networks follow from, each network's own. Made when the swarm knows networks.
+/// The keyring from which each encrypted network's keys are derived. Created once the swarm supports networks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TunnelKeys {
-    /// The one to seal with first; older ones still open. While the newest is not the first, it is being handed out.
+    /// The first key encrypts, and all keys decrypt. The newest key is being distributed as long as it is not the
+    /// first.
     pub keys: Vec<SharedKey>,
-    /// When the one to seal with was put first.
+    /// When the primary key became primary.
     pub since: Timestamp,
-    /// When the newest was put behind the first.
+    /// When the newest key was staged behind the primary key.
     pub staged_at: Timestamp,
-    /// Another one is wanted; false again when it is made.
+    /// Whether a new key was requested. Cleared when the key is generated.
     pub asked: bool,
 }
 
-/// What managers have to remember of certificates that were issued: each is worth what the state says of its node, and these
-/// say what the nodes alone do not.
+/// The history that managers need to validate issued certificates, in addition to the node objects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CertificateHistory {
-    /// Nodes that were made managers: a manager's certificate that was granted from a state of this log index, or of an
-    /// older one, is from before the promotion. It opens no manager's door, though the node is a manager (again).
+    /// The log index before each node's promotion. A manager certificate issued at or before this index predates the
+    /// promotion and grants no manager access, even though the node is a manager again.
     pub promoted_after: BTreeMap<NodeId, u64>,
-    /// Raft ids of members that are in the group no more, and whose they were, the newest last. An id is never another
-    /// node's.
+    /// The Raft IDs of former members and their nodes, oldest first. An ID is never assigned to another node.
     pub retired_raft_ids: Vec<(u64, NodeId)>,
-    /// Before this time certificates may end that were issued under a longer validity than the spec's of now.
+    /// The latest expiry of certificates that were issued with a longer validity than the spec now sets.
     pub longest_until: Timestamp,
 }
 
-/// A change from one root to another. Until it is finished, nodes trust both.
+/// A root CA rotation. Nodes trust both roots until it completes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootRotation {
-    /// The root that will be.
+    /// The new root CA.
     pub new: RootCa,
-    /// The new root's key and name, signed by the old root: who trusts only the old one can verify certificates of the new.
+    /// The new root's key and name, signed by the old root, so that nodes that trust only the old root can verify new
+    /// certificates.
     pub cross_signed_pem: String,
-    /// When it began.
+    /// When the rotation started.
     pub started_at: Timestamp,
 }
 
-/// A join token with an end: by time, by uses, or by being revoked.
+/// A user-created join token, which ends when it expires, is used up or is revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CustomJoinToken {
-    /// The role that it admits to.
+    /// The role of nodes that join with it.
     pub role: Role,
-    /// SHA-256 of the token's whole text. The text itself is shown once, when it is made, and kept nowhere.
+    /// The SHA-256 digest of the full token. The token itself is shown once, at creation, and is never stored.
     pub digest: [u8; 32],
-    /// When it was made.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// When it ends; `None` for never.
+    /// The expiry time. `None` if it never expires.
     pub expires_at: Option<Timestamp>,
-    /// How often it may still be used; `None` for any number.
+    /// The number of remaining uses. `None` if unlimited.
     pub uses_left: Option<u32>,
-    /// Labels that a node is born with.
+    /// The initial labels of nodes that join with it.
     pub labels: BTreeMap<String, String>,
-    /// The digest of the root that the token's text names, in the token's own spelling. It is no secret. After the root has
-    /// changed, a joiner that holds the token finds another root than this one and goes no further.
+    /// The root CA digest in the token, in the token's encoding. It is not secret. After a CA rotation, a joining node
+    /// finds a root that does not match this digest and aborts.
     pub root_digest: String,
 }
 
-/// What lets somebody into the dashboard who has no certificate.
+/// A dashboard credential for a user without a client certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
-    /// Whose it is, as events and logs name them.
+    /// The user name that appears in events and logs.
     pub name: String,
-    /// They may look at things and change nothing.
+    /// Whether the login is read-only.
     pub is_viewer: bool,
-    /// SHA-256 of its text, which is shown once, when it is made, and kept nowhere.
+    /// The SHA-256 digest of the login secret, which is shown once, at creation, and is never stored.
     pub digest: [u8; 32],
-    /// When it was made.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// When it ends; `None` for never.
+    /// The expiry time. `None` if it never expires.
     pub expires_at: Option<Timestamp>,
 }
 
-/// The key that managers' data keys are locked under, `SWMKEY-1-<base64>` at the API.
+/// The key that encrypts the managers' data keys. The API shows it as `SWMKEY-1-<base64>`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnlockKey {
-    /// Rises with every rotation.
+    /// Increases with every rotation.
     pub generation: u64,
-    /// 32 bytes.
+    /// The key material.
     pub key: [u8; 32],
 }
 
 // === impl Cluster ===
 
 impl Cluster {
-    /// The root that signs certificates from now on: the one that will be, while the root is being changed.
+    /// Returns the root CA that signs new certificates. During a rotation, this is the new root.
     pub fn signing_root(&self) -> &RootCa {
         self.security.root_rotation.as_ref().map_or(&self.root_ca, |r| &r.new)
     }
 
-    /// The root certificates that nodes should trust, PEM, one or two. The first is the one that join tokens name, the last
-    /// the one that signs new certificates.
+    /// Returns the one or two PEM root certificates that nodes should trust. Join tokens refer to the first, and the
+    /// last signs new certificates.
     pub fn trusted_roots_pem(&self) -> String {
         match &self.security.root_rotation {
             None => self.root_ca.cert_pem.clone(),
@@ -189,7 +191,7 @@ impl Cluster {
         }
     }
 
-    /// The authorities elsewhere that sign under this root. While there is one, managers do not sign under it themselves.
+    /// Returns the external CAs that sign for `root`. If there are any, managers do not sign with that root themselves.
     pub fn external_cas_of(&self, root: &RootCa) -> Vec<&ExternalCa> {
         let root_pem = normalize_pem(&root.cert_pem);
         let signs = |ca: &&ExternalCa| {
@@ -199,23 +201,23 @@ impl Cluster {
         self.spec.external_cas.iter().filter(signs).collect()
     }
 
-    /// Whether certificates are signed elsewhere: how long they are valid is not the cluster's to say then.
+    /// Returns true if an external CA signs certificates. The cluster does not control their validity in that case.
     pub fn uses_external_ca(&self) -> bool {
         !self.external_cas_of(self.signing_root()).is_empty()
     }
 
-    /// The time at which no certificate is valid any more that was issued until `now`, by the clocks of managers.
+    /// Returns the time by which all certificates issued up to `now` have expired, according to the managers' clocks.
     pub fn certificates_expire_by(&self, now: Timestamp) -> Timestamp {
         now.plus(self.spec.node_cert_expiry).max(self.security.certificates.longest_until)
     }
 
-    /// Asks the leader for other keys than those that nodes share now.
+    /// Requests that the leader rotate the gossip keys and the tunnel keys.
     pub fn request_key_rotation(&mut self) {
         self.security.gossip_rotation.asked = true;
         self.tunnel_keys.asked = true;
     }
 
-    /// Notes that a Raft id is out of the group for good, and whose it was.
+    /// Records that a node's Raft ID has permanently left the Raft group.
     pub fn retire_raft_id(&mut self, raft_id: u64, node: &NodeId) {
         let retired = &mut self.security.certificates.retired_raft_ids;
         retired.retain(|(id, _)| *id != raft_id);
@@ -224,7 +226,7 @@ impl Cluster {
         retired.drain(..surplus);
     }
 
-    /// Changes how long certificates are valid, and remembers what that means for those that are out there.
+    /// Sets the certificate validity period, and records how long already issued certificates stay valid.
     pub fn set_node_cert_expiry(&mut self, expiry: Duration, now: Timestamp) {
         let until = self.certificates_expire_by(now);
         if expiry < self.spec.node_cert_expiry {
@@ -245,12 +247,12 @@ impl TunnelKeys {
 // === impl RootCa ===
 
 impl RootCa {
-    /// Whether it is the same certificate, however its text is broken into lines.
+    /// Returns true if `cert_pem` is this root's certificate, ignoring line breaks.
     pub fn has_certificate(&self, cert_pem: &str) -> bool {
         normalize_pem(&self.cert_pem) == normalize_pem(cert_pem)
     }
 
-    /// Whether managers can sign with it.
+    /// Returns true if managers hold the private key.
     pub fn has_key(&self) -> bool {
         !self.key_pem.is_empty()
     }
@@ -259,7 +261,7 @@ impl RootCa {
 // === impl CustomJoinToken ===
 
 impl CustomJoinToken {
-    /// True when its time is over or its uses are used up: it admits nobody any more.
+    /// Returns true if the token has expired or has no uses left.
     pub fn is_expired_or_used_up(&self, now: Timestamp) -> bool {
         self.uses_left == Some(0) || self.expires_at.is_some_and(|end| end <= now)
     }
@@ -268,16 +270,17 @@ impl CustomJoinToken {
 // === impl Login, ClusterSecurity ===
 
 impl Login {
-    /// True when it lets nobody in any more.
+    /// Returns true if the login has expired.
     pub fn is_expired(&self, now: Timestamp) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }
 }
 
 impl ClusterSecurity {
-    /// Forgets the tokens that admit nobody any more, but for the newest [`limits::USED_TOKENS_KEPT`] that are only used up: a use is
-    /// given back when its node gets no certificate, and a joiner that did not hear the answer comes again. For whoever changes the
-    /// cluster object anyway.
+    /// Deletes expired and used-up tokens. Call it when the cluster object is being changed anyway.
+    ///
+    /// The newest [`limits::USED_TOKENS_KEPT`] used-up tokens are kept, because a use is refunded when the node gets no
+    /// certificate, and a joining node retries when it misses the response.
     pub fn prune_tokens(&mut self, now: Timestamp) {
         self.tokens.retain(|_, token| token.expires_at.is_none_or(|end| end > now));
         let used = self.tokens.iter().filter(|(_, token)| token.is_expired_or_used_up(now));
@@ -289,44 +292,44 @@ impl ClusterSecurity {
     }
 }
 
-/// What a user can change about a cluster.
+/// The user-editable cluster settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSpec {
-    /// Always `default`, as Docker's.
+    /// Always `default`, as in Docker.
     pub name: String,
     /// User labels.
     pub labels: BTreeMap<String, String>,
-    /// Dead tasks kept for each slot; negative keeps all.
+    /// The number of finished tasks kept per slot. A negative value keeps all.
     pub task_history_retention_limit: i64,
     /// Log entries between snapshots.
     pub snapshot_interval: u64,
-    /// How often a node's agent sends a heartbeat. Docker's default is 5 s; ours is shorter, see `Default`.
+    /// The interval between agent heartbeats. The default is shorter than Docker's 5 s; see the `Default` impl.
     pub heartbeat_period: Duration,
     /// Validity of a node certificate.
     pub node_cert_expiry: Duration,
-    /// Managers' disks cannot be read without the unlock key.
+    /// Whether the managers' data on disk requires the unlock key.
     pub autolock: bool,
-    /// Where the output of tasks goes that do not say.
+    /// The log driver for tasks that do not specify one.
     pub task_log_driver: Option<crate::LogDriver>,
-    /// What may happen beyond what Docker does. From labels.
+    /// Swarmlite-specific policies, parsed from labels.
     pub policy: crate::ClusterPolicy,
-    /// How the managers' Raft works, beyond how often it takes a snapshot.
+    /// Raft settings other than the snapshot interval.
     pub raft: crate::RaftSettings,
-    /// Authorities elsewhere that sign nodes' certificates in the managers' place, in the order in which they are asked.
+    /// External CAs that sign node certificates instead of the managers, in the order in which they are tried.
     pub external_cas: Vec<ExternalCa>,
     /// The behavior of tasks that lose the node of their volume, unless a label selects one. Set when the swarm is created.
     #[serde(default = "crate::OnNodeLoss::legacy", skip_serializing_if = "crate::OnNodeLoss::is_legacy")]
     pub initial_on_node_loss: crate::OnNodeLoss,
 }
 
-/// An authority elsewhere, which speaks the signing protocol of cfssl over HTTPS.
+/// An external CA that implements the cfssl signing protocol over HTTPS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternalCa {
-    /// Where certificate requests are sent: an `https` URL.
+    /// The `https` URL that receives signing requests.
     pub url: String,
-    /// Kept for whoever set them; nothing reads them, as in SwarmKit.
+    /// Stored and returned, but otherwise unused, as in SwarmKit.
     pub options: BTreeMap<String, String>,
-    /// The root certificate that it signs under, PEM; empty for the cluster's root of now.
+    /// The PEM root certificate that it signs for. Empty means the cluster's current root.
     pub ca_cert_pem: String,
 }
 
@@ -337,8 +340,8 @@ impl Default for ClusterSpec {
             labels: BTreeMap::new(),
             task_history_retention_limit: limits::TASK_HISTORY_DEFAULT,
             snapshot_interval: limits::SNAPSHOT_INTERVAL_DEFAULT,
-            // With Docker's 5 s a dead worker is seen after 13-16 s. One heartbeat a second from a few thousand nodes is
-            // spread over all managers, so it costs little.
+            // With Docker's 5 s, a dead worker is detected after 13-16 s. One heartbeat per second from a few thousand
+            // nodes is cheap, because the load is spread over all managers.
             heartbeat_period: Duration::from_secs(1),
             node_cert_expiry: Duration::from_secs(2160 * 3600),
             autolock: false,
@@ -356,18 +359,18 @@ impl Default for ClusterSpec {
 pub struct RootCa {
     /// The root certificate, PEM.
     pub cert_pem: String,
-    /// The root key, PEM. Only managers hold it. Empty when it is an authority's elsewhere.
+    /// The root's PEM private key, which only managers hold. Empty when an external CA holds it.
     pub key_pem: String,
 }
 
-/// The certificates of a PEM text without what may differ between two texts of the same: line breaks, and words around them.
+/// Returns the certificates in a PEM text without whitespace and surrounding text, for comparison.
 fn normalize_pem(text: &str) -> String {
     let bodies = text.split("-----BEGIN CERTIFICATE-----").skip(1);
     let bodies = bodies.filter_map(|part| part.split_once("-----END CERTIFICATE-----"));
     bodies.flat_map(|(body, _)| body.chars().filter(|c| !c.is_whitespace()).chain(['.'])).collect()
 }
 
-/// The secrets of the two join tokens, in their whole form `SWMTKN-1-<digest>-<secret>`.
+/// The two join tokens, in the full form `SWMTKN-1-<digest>-<secret>`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTokens {
     /// Admits workers.
@@ -376,16 +379,16 @@ pub struct JoinTokens {
     pub manager: String,
 }
 
-/// A key that nodes share. Of a ring of them the first seals, and all open.
+/// A symmetric key that nodes share. In a keyring, the first key encrypts and all keys decrypt.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedKey {
-    /// Rises with every rotation; travels in clear in each datagram.
+    /// Increases with every rotation. Sent unencrypted in each datagram.
     pub id: u32,
-    /// 32 bytes.
+    /// The key material.
     pub key: [u8; 32],
 }
 
-// Secrets never reach a log or an error through a derived `Debug`.
+// `Debug` is implemented by hand to keep secrets out of logs and errors.
 impl fmt::Debug for RootCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RootCa").field("cert_pem", &self.cert_pem).finish_non_exhaustive()

@@ -1,4 +1,4 @@
-//! Constraint expressions: what a node must be like (SwarmKit manager/constraint).
+//! Placement constraint expressions (SwarmKit manager/constraint).
 
 use crate::text::checked_text;
 use crate::{Node, NodeDescription};
@@ -7,28 +7,28 @@ use std::net::IpAddr;
 /// One condition on a node, `node.labels.disk == ssd` for example.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Constraint {
-    /// What is asked of the node.
+    /// The node attribute to compare.
     key: String,
-    /// `==`, or else `!=`.
+    /// True for `==`, false for `!=`.
     equal: bool,
-    /// What it is compared with.
+    /// The value to compare with.
     value: String,
-    /// As the user wrote it: it is shown again so.
+    /// The original text, which is displayed unchanged.
     text: String,
 }
 
 checked_text!(Constraint, text);
 
-/// Text that is no constraint.
+/// An error from parsing a constraint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidConstraint {
-    /// Neither `==` nor `!=`.
+    /// The text contains neither `==` nor `!=`.
     #[error("constraint expected one operator from ==, !=")]
     NoOperator,
-    /// The left side.
+    /// The left side is invalid.
     #[error("key '{0}' is invalid")]
     Key(String),
-    /// The right side.
+    /// The right side is invalid.
     #[error("value '{0}' is invalid")]
     Value(String),
 }
@@ -36,7 +36,7 @@ pub enum InvalidConstraint {
 // === impl Constraint ===
 
 impl Constraint {
-    /// What is asked of the node, such as `node.labels.disk`.
+    /// Returns the node attribute to compare, such as `node.labels.disk`.
     pub fn key(&self) -> &str {
         &self.key
     }
@@ -46,12 +46,12 @@ impl Constraint {
         self.equal
     }
 
-    /// What it is compared with.
+    /// Returns the value to compare with.
     pub fn value(&self) -> &str {
         &self.value
     }
 
-    /// True when the node is as the constraint asks. A key that nobody knows asks for what no node has, whatever the operator.
+    /// Returns true if the node satisfies the constraint. An unknown key matches no node, with either operator.
     pub fn is_met_by(&self, node: &Node) -> bool {
         match &NodeAttribute::parse(&self.key) {
             NodeAttribute::Ip => self.is_met_by_address(&node.status.addr),
@@ -60,7 +60,7 @@ impl Constraint {
         }
     }
 
-    /// What the node has under the key, for people; `None` when the key means nothing.
+    /// Returns the node's value for the key, for use in messages. Returns `None` for an unknown key.
     pub fn value_on<'a>(&self, node: &'a Node) -> Option<&'a str> {
         match NodeAttribute::parse(&self.key) {
             NodeAttribute::Unknown => None,
@@ -68,7 +68,7 @@ impl Constraint {
         }
     }
 
-    /// The value is an address or a network; anything else is met by no node.
+    /// Matches against an IP address or a CIDR range. Any other value matches no node.
     fn is_met_by_address(&self, address: &str) -> bool {
         let address: Option<IpAddr> = address.parse().ok().map(canonical);
         if let Ok(expected) = self.value.parse::<IpAddr>() {
@@ -78,7 +78,7 @@ impl Constraint {
     }
 }
 
-/// What a key of a constraint or a preference speaks of.
+/// The node attribute that a constraint or preference key refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NodeAttribute<'a> {
     Id,
@@ -87,7 +87,7 @@ pub(crate) enum NodeAttribute<'a> {
     Role,
     Os,
     Arch,
-    /// A label that a user gave the node.
+    /// A user-defined node label.
     NodeLabel(&'a str),
     /// A label of the node's engine.
     EngineLabel(&'a str),
@@ -97,7 +97,7 @@ pub(crate) enum NodeAttribute<'a> {
 // === impl NodeAttribute ===
 
 impl<'a> NodeAttribute<'a> {
-    /// Keys are compared without case, the labels in them with it.
+    /// Parses a key. Keys are case-insensitive, but label names are case-sensitive.
     pub(crate) fn parse(key: &'a str) -> NodeAttribute<'a> {
         if let Some(label) = strip_prefix_ignore_case(key, "node.labels.") {
             return NodeAttribute::NodeLabel(label);
@@ -116,7 +116,7 @@ impl<'a> NodeAttribute<'a> {
         }
     }
 
-    /// What the node has there; nothing at all is the empty text.
+    /// Returns the node's value for this attribute, or an empty string if it has none.
     pub(crate) fn value_on<'n>(&self, node: &'n Node) -> &'n str {
         let described = |f: fn(&NodeDescription) -> &str| node.description.as_ref().map_or("", f);
         match self {
@@ -136,13 +136,13 @@ impl<'a> NodeAttribute<'a> {
     }
 }
 
-/// What follows the prefix, if that is something.
+/// Strips a case-insensitive prefix. Returns `None` if nothing follows it.
 fn strip_prefix_ignore_case<'a>(key: &'a str, prefix: &str) -> Option<&'a str> {
     let (head, label) = key.split_at_checked(prefix.len())?;
     (head.eq_ignore_ascii_case(prefix) && !label.is_empty()).then_some(label)
 }
 
-/// An IPv4 address that came in IPv6's clothes is the IPv4 address.
+/// Converts an IPv4-mapped IPv6 address to IPv4.
 fn canonical(address: IpAddr) -> IpAddr {
     address.to_canonical()
 }
@@ -181,7 +181,7 @@ impl Cidr {
 impl std::str::FromStr for Constraint {
     type Err = InvalidConstraint;
     fn from_str(text: &str) -> Result<Self, InvalidConstraint> {
-        // `==` is looked for first, wherever it is: what is left of it is then no key.
+        // `==` takes precedence wherever it appears. A `!=` before it makes the key invalid.
         let (equal, key, value) = match (text.split_once("=="), text.split_once("!=")) {
             (Some((k, v)), _) => (true, k, v),
             (None, Some((k, v))) => (false, k, v),
@@ -249,18 +249,18 @@ mod tests {
             ("node.role!=worker", true),
             ("node.platform.os==linux", true),
             ("node.platform.arch==x86_64", true),
-            ("node.platform.arch==amd64", false), // Docker compares words here, and translates them for images only
+            ("node.platform.arch==amd64", false), // Docker compares these literally, and maps aliases only for images
             ("node.labels.disk==SSD", true),
             ("node.labels.disk!=ssd", false),
             ("Node.Labels.disk==ssd", true),
-            ("node.labels.Disk==ssd", false), // the label itself is compared with case
+            ("node.labels.Disk==ssd", false), // label names are case-sensitive
             ("node.labels.zone==a", false),
             ("node.labels.none==x", false),
             ("node.labels.none!=x", true),
             ("engine.labels.storage==zfs", true),
             ("engine.labels.storage!=zfs", false),
             ("engine.labels.none!=zfs", true),
-            // A key that nobody knows.
+            // Unknown keys.
             ("node.colour==red", false),
             ("node.colour!=red", false),
             ("node.labels.==red", false),

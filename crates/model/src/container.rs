@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// A container, in the engine's terms.
+/// A container specification.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ContainerSpec {
     /// Image reference.
@@ -14,7 +14,7 @@ pub struct ContainerSpec {
     pub labels: BTreeMap<String, String>,
     /// The entrypoint.
     pub command: Vec<String>,
-    /// Its arguments (the engine's `Cmd`).
+    /// The arguments to the entrypoint (the engine's `Cmd`).
     pub args: Vec<String>,
     /// Host name in the container.
     pub hostname: String,
@@ -26,21 +26,21 @@ pub struct ContainerSpec {
     pub user: String,
     /// Additional groups.
     pub groups: Vec<String>,
-    /// Signal that asks it to stop.
+    /// The signal that stops the container.
     pub stop_signal: String,
-    /// Time between that signal and the kill.
+    /// The time between the stop signal and `SIGKILL`.
     pub stop_grace_period: Option<Duration>,
-    /// A pseudo-terminal.
+    /// Whether to allocate a pseudo-terminal.
     pub tty: bool,
     /// Keep standard input open.
     pub open_stdin: bool,
     /// Read-only root file system.
     pub read_only: bool,
-    /// An init process in the container.
+    /// Whether to run an init process in the container.
     pub init: Option<bool>,
-    /// File systems.
+    /// File system mounts.
     pub mounts: Vec<Mount>,
-    /// How its health is asked.
+    /// The health check.
     pub healthcheck: Option<Healthcheck>,
     /// `/etc/hosts` lines, each `IP name [name…]`.
     pub hosts: Vec<String>,
@@ -54,17 +54,17 @@ pub struct ContainerSpec {
     pub cap_drop: Vec<String>,
     /// Resource limits of the processes.
     pub ulimits: Vec<Ulimit>,
-    /// What the registry asks for before it gives the image.
+    /// Registry credentials for pulling the image.
     pub registry_auth: Option<RegistryAuth>,
-    /// Secrets that it is given. [`ContainerSpec::check_targets`] holds.
+    /// Secret references, validated by [`ContainerSpec::check_targets`].
     pub secrets: Vec<crate::SecretReference>,
-    /// Configs that it is given. [`ContainerSpec::check_targets`] holds.
+    /// Config references, validated by [`ContainerSpec::check_targets`].
     pub configs: Vec<crate::ConfigReference>,
-    /// How likely the kernel ends it when memory is short, -1000 to 1000; 0 when not given.
+    /// The OOM score adjustment, from -1000 to 1000. 0 if unset.
     pub oom_score_adj: i64,
     /// Security options.
     pub privileges: Option<Privileges>,
-    /// What it may use of its node beyond what Docker lets a service have. From service labels, under the cluster's policy.
+    /// Host access beyond what Docker allows a service. Parsed from service labels and subject to the cluster policy.
     pub host_access: HostAccess,
 }
 
@@ -73,18 +73,18 @@ pub struct ContainerSpec {
 pub struct Privileges {
     /// SELinux labels.
     pub selinux: Option<SeLinux>,
-    /// System calls that it may make.
+    /// The seccomp profile.
     pub seccomp: Option<Seccomp>,
-    /// AppArmor's profile.
+    /// The AppArmor profile.
     pub apparmor: Option<AppArmor>,
-    /// Nothing that it runs gains privileges.
+    /// Whether processes are prevented from gaining privileges.
     pub no_new_privileges: bool,
 }
 
 /// SELinux labels of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SeLinux {
-    /// No confinement.
+    /// Disables SELinux confinement.
     pub disable: bool,
     /// User.
     pub user: String,
@@ -96,46 +96,46 @@ pub struct SeLinux {
     pub level: String,
 }
 
-/// The system calls that a container may make.
+/// The seccomp profile of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Seccomp {
-    /// The engine's profile.
+    /// The engine's default profile.
     #[default]
     Default,
-    /// All.
+    /// No system call filtering.
     Unconfined,
-    /// What this profile says: JSON in the engine's format.
+    /// A custom profile, as JSON in the engine's format.
     Custom(String),
 }
 
 /// The AppArmor profile of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum AppArmor {
-    /// The engine's.
+    /// The engine's default profile.
     #[default]
     Default,
-    /// None.
+    /// No AppArmor profile.
     Disabled,
 }
 
-/// What a container may use of its node that Docker's services are not given: each comes from a label of the service, and only
-/// as far as the cluster's [`HostPolicy`](crate::HostPolicy) allows it.
+/// Host access that Docker does not offer to services. Each setting comes from a service label and must be allowed by
+/// the cluster's [`HostPolicy`](crate::HostPolicy).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HostAccess {
-    /// All of it.
+    /// Whether the container is privileged.
     pub privileged: bool,
-    /// Devices.
+    /// Host devices to map into the container.
     pub devices: Vec<Device>,
-    /// Bytes of `/dev/shm`; `None` for the engine's default.
+    /// The size of `/dev/shm` in bytes. `None` uses the engine's default.
     pub shm_size_bytes: Option<u64>,
     /// GPUs.
     pub gpus: Option<Gpus>,
-    /// Whose API it reaches where it mounts Docker's socket; `None` for what the cluster says.
+    /// The API behind a mounted Docker socket. `None` uses the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub docker_socket: Option<crate::DockerSocket>,
 }
 
-/// A device of the node in a container.
+/// A host device that is mapped into a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
     /// Path on the node, absolute.
@@ -146,18 +146,18 @@ pub struct Device {
     pub permissions: String,
 }
 
-/// Which GPUs a container is given.
+/// The GPUs that a container requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Gpus {
-    /// All that the node has.
+    /// All GPUs of the node.
     All,
-    /// So many, whichever.
+    /// This number of GPUs.
     Count(u32),
-    /// These.
+    /// The GPUs with these IDs.
     Ids(Vec<String>),
 }
 
-/// Docker's `X-Registry-Auth` value: credentials, as the client encoded them. Never shown.
+/// Docker's `X-Registry-Auth` value: credentials as encoded by the client. `Debug` omits them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RegistryAuth(pub String);
@@ -168,20 +168,20 @@ impl fmt::Debug for RegistryAuth {
     }
 }
 
-/// A file system in a container.
+/// A file system mount in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Mount {
-    /// What kind.
+    /// The mount type.
     pub kind: MountKind,
-    /// A path of the node (bind) or a volume's name (volume); empty for tmpfs and anonymous volumes.
+    /// The host path of a bind mount, or the name of a volume. Empty for tmpfs and anonymous volumes.
     pub source: String,
-    /// Where in the container.
+    /// The path in the container.
     pub target: String,
-    /// No writing.
+    /// Whether the mount is read-only.
     pub read_only: bool,
     /// `default`, `consistent`, `cached`, `delegated`; empty when not given.
     pub consistency: String,
-    /// Options of the kind, kept as given.
+    /// The propagation mode of a bind mount, stored unchanged.
     pub bind_propagation: String,
     /// Do not bind sub-mounts.
     pub bind_non_recursive: bool,
@@ -201,9 +201,9 @@ pub struct Mount {
     pub tmpfs_mode: u32,
     /// Further options of a tmpfs, each `[name]` or `[name, value]`.
     pub tmpfs_options: Vec<Vec<String>>,
-    /// Make the path on the node when it is not there.
+    /// Create the host path if it does not exist.
     pub bind_create_mountpoint: bool,
-    /// Read-only itself, its sub-mounts as they are.
+    /// Make only the mount itself read-only, not its sub-mounts.
     pub bind_read_only_non_recursive: bool,
     /// Fail when the kernel cannot make its sub-mounts read-only.
     pub bind_read_only_force_recursive: bool,
@@ -211,34 +211,34 @@ pub struct Mount {
     pub image_subpath: String,
 }
 
-/// The kinds of mount.
+/// The type of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum MountKind {
-    /// A path of the node.
+    /// A host path.
     Bind,
-    /// A volume of the engine.
+    /// An engine volume.
     #[default]
     Volume,
-    /// Memory.
+    /// An in-memory file system.
     Tmpfs,
     /// The files of an image.
     Image,
 }
 
-/// How a container's health is asked.
+/// A container health check.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Healthcheck {
     /// `["CMD", …]`, `["CMD-SHELL", …]`, `["NONE"]`; empty inherits the image's.
     pub test: Vec<String>,
-    /// Between two checks.
+    /// The time between checks.
     pub interval: Option<Duration>,
-    /// For one check.
+    /// The timeout of one check.
     pub timeout: Option<Duration>,
-    /// Failures in a row that make it unhealthy.
+    /// The number of consecutive failures that make the container unhealthy.
     pub retries: Option<i64>,
-    /// Failures at the start that do not count.
+    /// The initial period during which failures are not counted.
     pub start_period: Option<Duration>,
-    /// Between two checks at the start.
+    /// The time between checks during the start period.
     pub start_interval: Option<Duration>,
 }
 

@@ -1,4 +1,4 @@
-//! Jobs that run by a schedule.
+//! Scheduled (cron) jobs.
 
 use crate::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -11,61 +11,62 @@ mod zone;
 pub use schedule::{InvalidSchedule, Schedule};
 pub use zone::{TimeZoneName, UnknownTimeZone};
 
-/// When a job runs by itself.
+/// The schedule settings of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CronSpec {
-    /// The times.
+    /// The cron schedule.
     pub schedule: Schedule,
-    /// The time zone that they are in.
+    /// The time zone of the schedule.
     pub timezone: TimeZoneName,
-    /// How late a run may still start: one that was missed for longer is left out.
+    /// How late a run may start. A run that is later than this is skipped.
     pub missed_run_window: Duration,
-    /// What happens when the last run is not over.
+    /// The behavior when the previous run has not finished.
     pub concurrency: Concurrency,
-    /// Finished runs whose tasks are kept; the last one always is.
+    /// The number of finished runs whose tasks are kept. The latest run is always kept.
     pub history: u32,
 }
 
-/// What happens when a run is due and the last one is not over.
+/// The behavior when a run is due and the previous one has not finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Concurrency {
-    /// The new one is left out.
+    /// Skip the new run.
     #[default]
     Forbid,
-    /// Both go on.
+    /// Run both concurrently.
     Allow,
-    /// The old one is stopped.
+    /// Stop the previous run.
     Replace,
 }
 
-/// How far a schedule was followed. Written by the control loops only.
+/// The progress of a schedule. Only the control loops write it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CronState {
-    /// Every time of the schedule until then was looked at: it was run, or left out.
+    /// All scheduled times up to this one have been run or skipped.
     pub considered_until: Timestamp,
-    /// Runs that were left out since the service was made, because they were too late or the last one was not over.
+    /// The number of runs skipped since the service was created, because they were too late or the previous run had not
+    /// finished.
     pub left_out: u64,
-    /// The run that began last ([`crate::JobRun::iteration`]); `None` before the first.
+    /// The most recently started run ([`crate::JobRun::iteration`]). `None` before the first.
     pub started: Option<u64>,
-    /// The schedule and the time zone that were followed: what another one says of the time before it was set is nobody's
-    /// wish.
+    /// The schedule and time zone that this state refers to. A new schedule must not trigger runs for times before it
+    /// was set.
     pub followed: String,
-    /// The service's [`crate::TaskSpec::force_update`] that was seen: a user who raises it asks for a run now.
+    /// The last observed [`crate::TaskSpec::force_update`]. Increasing it requests an immediate run.
     pub forced: u64,
-    /// The run that began last, and the earlier ones that were not over then; each with how many of its tasks have to end well
-    /// (0 of a global job's). What an update asks for is asked of the runs to come. Empty before the first.
+    /// The most recently started run and the earlier runs that were unfinished at that time, each with its required
+    /// number of completions (0 for a global job). An update affects only future runs. Empty before the first run.
     pub open: BTreeMap<u64, u64>,
 }
 
 // === impl CronSpec ===
 
 impl CronSpec {
-    /// The first time after `after`; `None` when there is none any more.
+    /// Returns the first scheduled time after `after`, or `None` if there is none.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         self.schedule.next_after(after, &self.timezone)
     }
 
-    /// A time as the clocks of its time zone show it: `2026-12-23 02:30 Europe/Zurich`.
+    /// Formats a time in the schedule's time zone: `2026-12-23 02:30 Europe/Zurich`.
     pub fn format_time(&self, at: Timestamp) -> String {
         let seconds = i64::try_from(at.0 / 1_000_000_000).unwrap_or(i64::MAX);
         let at = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX);

@@ -1,25 +1,25 @@
-//! Services that come after others.
+//! Startup dependencies between services (`depends_on`).
 
 use crate::{Service, ServiceName, ServiceSpec, UpdateStatus};
 use serde::{Deserialize, Serialize};
 
-/// What another service must have come to before a service is made or changed.
+/// The state that a dependency must reach before a dependent service is created or updated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DependencyCondition {
-    /// All its tasks run.
+    /// All of its tasks are running.
     Running,
-    /// All its tasks have ended well.
+    /// All of its tasks have completed successfully.
     Complete,
 }
 
-/// A service is new or was changed, and that waits for the services before it.
+/// A service creation or update that is waiting for the service's dependencies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingChange {
-    /// What it was, and still is until then; `None` of one that was nothing yet.
+    /// The revision that stays in effect until the wait ends. `None` for a new service.
     pub before: Option<Box<ServiceRevision>>,
 }
 
-/// The parts of a service that a change of its spec changes, as they were.
+/// The fields of a service that a spec update changes, with their values before the update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRevision {
     /// [`Service::spec`]
@@ -44,17 +44,17 @@ impl From<Service> for ServiceRevision {
 // === impl Service ===
 
 impl Service {
-    /// What its tasks are, or become: a change that waits is none yet.
+    /// Returns the spec that is in effect, ignoring an update that is waiting for dependencies.
     pub fn effective_spec(&self) -> &ServiceSpec {
         self.revision_before_pending_change().map_or(&self.spec, |earlier| &earlier.spec)
     }
 
-    /// The services that it waits for.
+    /// Returns the dependencies that the service is waiting for.
     pub fn pending_dependencies(&self) -> impl Iterator<Item = &ServiceName> {
         self.progress.waits.iter().flat_map(|_| self.spec.after.keys())
     }
 
-    /// Its spec, and all that it may still go back to.
+    /// Returns the spec and every spec that the service can still roll back to.
     pub fn specs(&self) -> impl Iterator<Item = &ServiceSpec> {
         let earlier = self.revision_before_pending_change().map(|earlier| (&earlier.spec, &earlier.previous_spec));
         let (effective, before) = earlier.unzip();
@@ -63,7 +63,7 @@ impl Service {
             .flatten()
     }
 
-    /// What the service was before a change that still waits.
+    /// Returns the revision that precedes an update that is waiting for dependencies.
     pub fn revision_before_pending_change(&self) -> Option<&ServiceRevision> {
         self.progress.waits.as_ref()?.before.as_deref()
     }

@@ -5,7 +5,7 @@
 pub enum NameKind {
     /// The name or an alias of a service.
     Service,
-    /// The same after `tasks.`.
+    /// A service name or alias with the `tasks.` prefix.
     Tasks,
     /// The name, an alias or the host name of a container.
     Container,
@@ -60,7 +60,7 @@ pub fn resolve_name<N: NameTable>(name: &str, stack: Option<&str>, networks: &[N
     foreign
 }
 
-/// The ways to read a name on a network, in order of precedence.
+/// Returns the lookups to try for a name on a network, in order of precedence.
 fn lookup_keys<'a>(name: &'a str, network: &str) -> impl Iterator<Item = (NameKind, &'a str)> + use<'a> {
     let unqualified = name.rsplit_once('.').filter(|(_, suffix)| suffix.eq_ignore_ascii_case(network));
     std::iter::once(name).chain(unqualified.map(|(name, _)| name)).flat_map(|name| {

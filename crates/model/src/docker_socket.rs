@@ -1,26 +1,26 @@
-//! Docker's socket in a container: whose API is behind it.
+//! Selects the API that a container reaches through a mounted Docker socket.
 
 use crate::{ContainerSpec, Mount, MountKind, Task};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// Where every Docker listens. `/var/run` is another name of `/run`.
+/// The standard paths of the Docker socket. `/var/run` is a symlink to `/run`.
 const PATHS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
-/// Whose API a container reaches where it mounts Docker's socket.
+/// The API that a container reaches through a mounted Docker socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum DockerSocket {
-    /// That of the swarm, on its node: what such a container expects of Docker Swarm.
+    /// The swarm API on the container's node, which is what the container would get from Docker Swarm.
     #[default]
     Swarm,
-    /// That of its node's engine alone, which knows of no swarm.
+    /// The API of the node's engine, which is not aware of the swarm.
     Engine,
 }
 
 // === impl Mount ===
 
 impl Mount {
-    /// It is of Docker's socket.
+    /// Returns true if this is a bind mount of the Docker socket.
     pub fn is_docker_socket(&self) -> bool {
         self.kind == MountKind::Bind && PATHS.iter().any(|path| Path::new(path) == Path::new(&self.source))
     }
@@ -29,7 +29,7 @@ impl Mount {
 // === impl Task ===
 
 impl Task {
-    /// Whose API it reaches: what its service says, else what the cluster said when the task was made.
+    /// Returns the service's setting, or else the cluster's default at the time the task was created.
     pub fn docker_socket(&self) -> DockerSocket {
         let own = self.spec.container().and_then(|c| c.host_access.docker_socket);
         own.or_else(|| self.inherited.as_ref().map(|i| i.docker_socket)).unwrap_or_default()
@@ -39,7 +39,7 @@ impl Task {
 // === impl ContainerSpec ===
 
 impl ContainerSpec {
-    /// Has the container find what is at this path of its node where it wants Docker's socket.
+    /// Redirects mounts of the Docker socket to the host path `with`.
     pub fn replace_docker_socket(&mut self, with: &str) {
         self.mounts.iter_mut().filter(|m| m.is_docker_socket()).for_each(|m| m.source = with.to_owned());
     }

@@ -1,15 +1,15 @@
-//! The fields of a container that may be templates: its host name, the values of its environment, and its mounts.
+//! Template expansion in a container's host name, environment values and mounts.
 
 use crate::{ContainerSpec, InvalidTemplate, Template, TemplateValue, limits};
 use std::borrow::Cow;
 
-/// A field of a container that cannot be filled in. The words before the reason are SwarmKit's (template/expand.go).
+/// An error from expanding a container field. The prefix matches SwarmKit's (template/expand.go).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{context}: {reason}")]
 pub struct ExpandError {
-    /// That a field cannot be filled in, and which.
+    /// The message prefix, which names the field.
     pub context: String,
-    /// Why not.
+    /// The cause.
     pub reason: String,
 }
 
@@ -18,18 +18,18 @@ const HOSTNAME_FAILED: &str = "expanding hostname failed";
 // === impl ContainerSpec ===
 
 impl ContainerSpec {
-    /// True when a template may ask for this.
+    /// Returns true if any template references a value that matches the predicate.
     pub fn references_template_value(&self, predicate: impl Fn(&TemplateValue) -> bool) -> bool {
-        // A template that cannot be read asks for nothing.
+        // A template that fails to parse references nothing.
         let templates =
             self.template_fields().filter(|t| is_template(t)).filter_map(|t| Template::parse(t.as_bytes()).ok());
         templates.into_iter().any(|template| template.values().any(&predicate))
     }
 
-    /// The container with its templates filled in.
+    /// Returns the spec with its templates expanded.
     ///
     /// # Errors
-    /// The first field that is no template, or that `value` has an error for.
+    /// Fails on the first field that has an invalid template or for which `value` fails.
     pub fn expanded(
         &self,
         value: impl FnMut(&TemplateValue) -> Result<String, String>,
@@ -37,10 +37,10 @@ impl ContainerSpec {
         Ok(self.expand_templates(value)?.map_or(Cow::Borrowed(self), Cow::Owned))
     }
 
-    /// The host name alone, filled in.
+    /// Returns the expanded host name.
     ///
     /// # Errors
-    /// When it is no template, or `value` has an error for it.
+    /// Fails if the template is invalid or `value` fails.
     pub fn expanded_hostname(
         &self,
         value: impl FnMut(&TemplateValue) -> Result<String, String>,
@@ -50,7 +50,7 @@ impl ContainerSpec {
         Ok(hostname)
     }
 
-    /// `None` when nothing in it is a template.
+    /// Expands all templates. Returns `None` if there are none.
     fn expand_templates(
         &self,
         value: impl FnMut(&TemplateValue) -> Result<String, String>,
@@ -62,7 +62,7 @@ impl ContainerSpec {
         let value = &mut with_size_limit(value);
         for line in &mut spec.env {
             let Some((name, text)) = line.split_once('=') else { continue };
-            // The value may be a password: errors name the variable only.
+            // The value may be a password, so errors contain only the variable name.
             let (context, mut text) = (format!("expanding env failed: expanding env {name:?}"), text.to_owned());
             expand_field(&mut text, &context, value)?;
             *line = format!("{name}={text}");
@@ -84,12 +84,12 @@ impl ContainerSpec {
         Ok(Some(spec))
     }
 
-    /// True when something in it is to be filled in.
+    /// Returns true if any field contains a template.
     pub fn has_templates(&self) -> bool {
         self.template_fields().any(is_template)
     }
 
-    /// What may be a template.
+    /// Returns the fields that support templates.
     fn template_fields(&self) -> impl Iterator<Item = &str> {
         let env = self.env.iter().filter_map(|line| line.split_once('=')).map(|(_, value)| value);
         let mounts = self.mounts.iter().flat_map(|mount| {
@@ -100,7 +100,7 @@ impl ContainerSpec {
     }
 }
 
-/// The same values, until there are too many bytes of them.
+/// Wraps `value` so that it fails once its results exceed the total size limit.
 fn with_size_limit(
     mut value: impl FnMut(&TemplateValue) -> Result<String, String>,
 ) -> impl FnMut(&TemplateValue) -> Result<String, String> {
@@ -135,7 +135,7 @@ fn expand_field(
         )));
     }
     let expanded = template.render(|reference| value(reference).map(String::into_bytes));
-    // Text goes in and text comes out.
+    // The template and all values are UTF-8, so the conversion is lossless.
     *text = String::from_utf8_lossy(&expanded.map_err(error)?).into_owned();
     Ok(())
 }

@@ -1,27 +1,27 @@
-//! What nodes have beyond CPU and memory, in dockerd's spelling (`node-generic-resources`): `KIND=VALUE`, where a number is an
-//! amount and anything else a name.
+//! Parsing of generic node resources in dockerd's `node-generic-resources` syntax, `KIND=VALUE`. A numeric value is an
+//! amount, and any other value is a name.
 
 use crate::{GenericResource, limits};
 use std::collections::BTreeMap;
 
-/// A list of generic resources that is none, with SwarmKit's words (api/genericresource/parse.go).
+/// An error from parsing generic resources. The messages match SwarmKit's (api/genericresource/parse.go).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidGenericResource {
-    /// Not `KIND=VALUE`.
+    /// A term is not `KIND=VALUE`.
     #[error("could not parse GenericResource: incorrect term {0}, missing '=' or malformed expression")]
     Term(String),
-    /// Less than nothing.
+    /// An amount is negative.
     #[error("could not parse GenericResource: cannot ask for negative resource {0}")]
     Negative(String),
     /// A kind with two amounts, or with an amount and a name.
     #[error("could not parse GenericResource: malformed expression '{kind}={values}'")]
     Mixed {
-        /// Of which kind.
+        /// The resource kind.
         kind: String,
-        /// What was said of it.
+        /// The values specified for it.
         values: String,
     },
-    /// More than anybody has.
+    /// There are too many kinds or names.
     #[error(
         "could not parse GenericResource: more than {} kinds, or {} names of a kind",
         limits::GENERIC_KINDS_MAX,
@@ -33,10 +33,10 @@ pub enum InvalidGenericResource {
 // === impl GenericResource ===
 
 impl GenericResource {
-    /// Reads `KIND=VALUE` terms. A kind has one amount, or any number of names.
+    /// Parses `KIND=VALUE` terms. A kind has either one amount or any number of names.
     ///
     /// # Errors
-    /// The first term, or kind, that is neither.
+    /// Fails on the first invalid term or kind.
     pub fn parse_list(terms: &[String]) -> Result<Vec<GenericResource>, InvalidGenericResource> {
         let mut kinds: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for term in terms {
@@ -76,15 +76,15 @@ impl GenericResource {
         Ok(resources)
     }
 
-    /// What it is one of.
+    /// Returns the resource kind.
     pub fn kind(&self) -> &str {
         match self {
             GenericResource::Named { kind, .. } | GenericResource::Discrete { kind, .. } => kind,
         }
     }
 
-    /// What a container is told of what its task was given: `DOCKER_RESOURCE_<KIND>=<names or amount>`, as SwarmKit does
-    /// (api/genericresource/string.go).
+    /// Returns the environment variables that describe a task's assigned resources, `DOCKER_RESOURCE_<KIND>=<names or
+    /// amount>`, as in SwarmKit (api/genericresource/string.go).
     pub fn environment(assigned: &[GenericResource]) -> Vec<String> {
         let mut kinds: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for resource in assigned {

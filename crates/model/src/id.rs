@@ -1,10 +1,10 @@
-//! Object ids: 25 base-36 characters, as SwarmKit's.
+//! Object IDs: 25 base-36 characters, as in SwarmKit.
 
 use crate::text::checked_text;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// A string that is not an id.
+/// An error from parsing an ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an id: an id is 25 characters of 0-9 and a-z")]
 pub struct InvalidId(pub String);
@@ -17,7 +17,7 @@ macro_rules! ids {
         checked_text!($name, 0);
 
         impl $name {
-            /// The id's characters.
+            /// Returns the ID as a string.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -38,21 +38,21 @@ macro_rules! ids {
 }
 
 ids! {
-    /// Names a cluster; the organisation (O) of every certificate in it.
+    /// A cluster ID. It is the organization (O) of every certificate in the cluster.
     ClusterId;
-    /// Names a node; the common name (CN) of its certificate.
+    /// A node ID. It is the common name (CN) of the node's certificate.
     NodeId;
-    /// Names a service.
+    /// A service ID.
     ServiceId;
-    /// Names a task. Never used twice.
+    /// A task ID. It is never reused.
     TaskId;
-    /// Names a secret.
+    /// A secret ID.
     SecretId;
-    /// Names a config.
+    /// A config ID.
     ConfigId;
-    /// Names a network.
+    /// A network ID.
     NetworkId;
-    /// Names a place on a network that a container has which is no task.
+    /// The ID of a standalone container's network attachment.
     AttachmentId;
 }
 

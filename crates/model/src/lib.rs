@@ -1,10 +1,11 @@
-//! What a swarm is made of: ids, specs, objects, task states and who may move them, limits.
+//! The domain model: IDs, specs, objects, task states and their transitions, and limits.
 //!
-//! **Owns** the domain types. A value of one of these types is valid by construction where the type can express it
-//! ([`ServiceName`], [`TaskState`]); what needs the rest of the world to judge is judged elsewhere.
+//! **Owns** the domain types. Values are valid by construction where a type can express the rule ([`ServiceName`],
+//! [`TaskState`]). Validation that needs other objects happens in other crates.
 //!
-//! **Must never** do I/O, read the clock, or know Docker's JSON or protobuf. The serde derives are for one purpose: the
-//! persisted form (MessagePack with field names, fields only ever added; see docs/internals/architecture.md, "Serialisation").
+//! **Must never** do I/O, read the clock, or depend on Docker's JSON or protobuf. The serde derives exist only for the
+//! persisted format: MessagePack with field names, to which fields are only ever added (see
+//! docs/internals/architecture.md).
 
 #![forbid(unsafe_code)]
 

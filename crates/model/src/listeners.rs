@@ -17,7 +17,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Ports that are stored of each kind. The lowest are kept.
+    /// The maximum number of stored ports of each kind. The lowest are kept.
     pub const PORTS_MAX: usize = 32;
     /// The first choice for a route without an explicit or published port.
     pub const HTTP_PORT: u16 = 80;

@@ -1,10 +1,10 @@
-//! What every object carries.
+//! Metadata that every object has.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A wall-clock time in nanoseconds since the Unix epoch. For records and for rules that people set in seconds
-/// (restart delays, windows); every comparison tolerates a clock that went backwards.
+/// A wall-clock time in nanoseconds since the Unix epoch. It is used for records and for user-configured durations,
+/// such as restart delays. Every comparison must tolerate a clock that moves backward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
@@ -14,23 +14,23 @@ pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 // === impl Timestamp ===
 
 impl Timestamp {
-    /// The time that is `since_epoch` after 1970.
+    /// Returns the time that is `since_epoch` after the Unix epoch.
     pub fn from_unix(since_epoch: Duration) -> Timestamp {
         Timestamp(u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    /// This time, later by `by`; saturates.
+    /// Adds a duration, saturating on overflow.
     pub fn plus(self, by: Duration) -> Timestamp {
         Timestamp(self.0.saturating_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// How long after `earlier` this is; zero when it is not after.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Version and times of an object, kept by the store.
+/// The version and timestamps of an object, maintained by the store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Meta {
     /// The log index of the object's last change; Docker's `Version.Index`. Set by the store at apply; zero before.
@@ -39,8 +39,8 @@ pub struct Meta {
     pub created_at: Timestamp,
     /// When the object was last changed, by the clock of the manager that proposed the change.
     pub updated_at: Timestamp,
-    /// The log index of the last change of what users state of the object, when all changes since were the swarm's own; zero when
-    /// that is `version`. Set by the store at apply.
+    /// The log index of the last change to the user-specified part of the object, or zero if that equals `version`. Set
+    /// by the store at apply.
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "stated")]
     pub user_change_index: u64,
@@ -53,13 +53,13 @@ pub(crate) fn is_default<T: Default + PartialEq>(n: &T) -> bool {
 // === impl Meta ===
 
 impl Meta {
-    /// The log index of the last change of what users state of the object.
+    /// Returns the log index of the last change to the user-specified part of the object.
     pub fn last_user_change(&self) -> u64 {
         if self.user_change_index == 0 { self.version } else { self.user_change_index }
     }
 
-    /// True when whoever read the object at this version has seen all that users state of it: nobody but the swarm has changed it
-    /// since. Such a reader may change it.
+    /// Returns true if the user-specified part has not changed since `version`. A client that read the object at that
+    /// version may update it.
     pub fn is_current_at(&self, version: u64) -> bool {
         (self.last_user_change()..=self.version).contains(&version)
     }

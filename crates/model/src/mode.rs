@@ -1,64 +1,64 @@
-//! How many tasks a service has, and how its runs go when it is a job.
+//! Service modes, task slots, and the progress of jobs and rebalancing.
 
 use crate::{CronState, NodeId, PendingChange, ServiceSpec, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// How many tasks a service has.
+/// The mode of a service, which determines its number of tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// So many, wherever they fit.
+    /// A fixed number of tasks on any eligible nodes.
     Replicated {
-        /// How many.
+        /// The number of tasks.
         replicas: u64,
     },
-    /// One on each node that may run it.
+    /// One task on each eligible node.
     Global,
-    /// So many that have to end well, a few at a time.
+    /// A job that runs until a number of tasks have completed successfully.
     ReplicatedJob {
-        /// At most so many at once; 0 means as many as are needed.
+        /// The maximum number of concurrent tasks. 0 means no limit.
         max_concurrent: u64,
-        /// So many have to end well.
+        /// The required number of successful tasks.
         total_completions: u64,
     },
-    /// One on each node that may run it, until it has ended well there.
+    /// A job that runs on each eligible node until it has completed successfully there.
     GlobalJob,
 }
 
-/// Names a place of a service that one task at a time fills.
+/// Identifies a slot of a service. One task at a time fills a slot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotKey {
-    /// Of a job: the run.
+    /// The iteration, if the service is a job.
     pub run: Option<u64>,
-    /// Which of the service, or of the run.
+    /// The slot within the service or iteration.
     pub slot: SlotId,
 }
 
-/// A place among those of a service.
+/// A slot within a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SlotId {
-    /// A number: of a replicated service.
+    /// The slot number of a replicated service.
     Number(u64),
-    /// A node: of a global service.
+    /// The node of a global service.
     Node(NodeId),
 }
 
-/// What has become of a service, apart from its tasks: written by whoever changes the service and by the control loops, never
-/// by a user directly.
+/// The orchestration state of a service, apart from its tasks. Service changes and the control loops write it; users
+/// cannot set it directly.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ServiceProgress {
-    /// Of a job: its present run.
+    /// The current run, if the service is a job.
     pub job: Option<JobRun>,
-    /// Of a job with a schedule: how far the schedule was followed.
+    /// The progress of the schedule, if the service is a scheduled job.
     pub cron: Option<CronState>,
-    /// A user or a policy asked for the tasks to be spread anew.
+    /// A rebalance that a user or the policy requested.
     pub rebalance: Option<Rebalance>,
-    /// Nodes that came to take tasks until then are no reason any more to spread the tasks anew.
+    /// Nodes that became schedulable up to this time no longer trigger a rebalance.
     pub joins_considered: Timestamp,
     /// The address of a `forwardauth` middleware resolves to the service, so the proxies must reach its tasks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_authenticator: bool,
-    /// The last change waits for the services that come before this one.
+    /// The latest change, if it is waiting for the service's dependencies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<PendingChange>,
 }
@@ -66,26 +66,26 @@ pub struct ServiceProgress {
 /// A run of a job. Every update of the service starts another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct JobRun {
-    /// Which run it is: 0 for the first.
+    /// The run number, starting at 0.
     pub iteration: u64,
-    /// When it was asked for.
+    /// When the run was requested.
     pub last_execution: Timestamp,
 }
 
-/// A wish that a service's tasks be spread anew, until they are.
+/// A request to rebalance a service's tasks. It is kept until the rebalance completes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Rebalance {
-    /// When it was asked for.
+    /// When the rebalance was requested.
     pub asked_at: Timestamp,
-    /// The node that joined and is why; `None` when a user asked.
+    /// The joined node that triggered it. `None` if a user requested it.
     pub because_of: Option<NodeId>,
-    /// The move that is under way, or still watched.
+    /// The move that is in progress or being monitored.
     pub moving: Option<TaskMove>,
-    /// The task of a move that failed: no more are made until somebody asks again.
+    /// The task of a failed move. No further tasks move until a rebalance is requested again.
     pub given_up: Option<TaskId>,
 }
 
-/// A task that is moved to another node: started there before it is stopped here.
+/// The move of a task to another node. The new task starts before the old one stops.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskMove {
     /// The new task.
@@ -97,7 +97,7 @@ pub struct TaskMove {
 // === impl ServiceProgress ===
 
 impl ServiceProgress {
-    /// True while a task is being moved to another node, or watched there.
+    /// Returns true while a move is in progress or being monitored.
     pub fn is_moving(&self) -> bool {
         self.rebalance.as_ref().is_some_and(|r| r.moving.is_some())
     }
@@ -106,7 +106,7 @@ impl ServiceProgress {
 // === impl SlotKey ===
 
 impl SlotKey {
-    /// The node whose place it is; `None` for a number.
+    /// Returns the slot's node, or `None` for a numbered slot.
     pub fn node(&self) -> Option<&NodeId> {
         match &self.slot {
             SlotId::Node(id) => Some(id),
@@ -128,7 +128,7 @@ impl fmt::Display for SlotKey {
 // === impl Mode ===
 
 impl Mode {
-    /// Docker's word for it, as in the filter `mode`.
+    /// Returns Docker's name for the mode, as used in the `mode` filter.
     pub fn as_str(&self) -> &'static str {
         match self {
             Mode::Replicated { .. } => "replicated",
@@ -138,7 +138,7 @@ impl Mode {
         }
     }
 
-    /// Of a replicated job: how many of its tasks have to end well; 0 of anything else.
+    /// Returns the required completions of a replicated job, or 0 for other modes.
     pub fn completions(&self) -> u64 {
         match self {
             Mode::ReplicatedJob { total_completions, .. } => *total_completions,
@@ -146,24 +146,24 @@ impl Mode {
         }
     }
 
-    /// Its tasks are to end.
+    /// Returns true if the tasks run to completion.
     pub fn is_job(&self) -> bool {
         matches!(self, Mode::ReplicatedJob { .. } | Mode::GlobalJob)
     }
 
-    /// Its tasks belong to nodes, not to numbers.
+    /// Returns true if the tasks belong to nodes instead of numbered slots.
     pub fn is_global(&self) -> bool {
         matches!(self, Mode::Global | Mode::GlobalJob)
     }
 
-    /// True when the two differ in numbers at most: a service keeps its mode.
+    /// Returns true if the modes differ at most in their counts. An update cannot change the kind.
     pub fn is_same_kind(&self, other: &Mode) -> bool {
         self.as_str() == other.as_str()
     }
 }
 
 impl ServiceSpec {
-    /// How many tasks are wanted of a replicated service; `None` for other modes.
+    /// Returns the desired number of tasks of a replicated service, or `None` for other modes.
     pub fn replicas(&self) -> Option<u64> {
         match self.mode {
             Mode::Replicated { replicas } => Some(replicas),

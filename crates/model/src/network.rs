@@ -1,4 +1,4 @@
-//! Networks of the swarm, and what nodes are told of who is on them.
+//! Swarm networks, and the records about their members that managers send to nodes.
 
 use crate::{
     EndpointMode, InvalidServiceName, Meta, NetworkId, NodeId, PortConfig, ServiceId, ServiceName, SharedKey, TaskId,
@@ -10,74 +10,74 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// A network that containers on any node can be on.
+/// An overlay network that containers on any node can join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// Its id.
+    /// The network ID.
     pub id: NetworkId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// What the user said.
+    /// The user-specified settings.
     pub spec: NetworkSpec,
-    /// What tells its packets from those of others on the way between nodes.
+    /// The VXLAN identifier that separates its traffic between nodes.
     pub vni: Vni,
-    /// Its subnets: those that the user gave, or one from the cluster's pools.
+    /// The user-specified subnets, or one allocated from the cluster's pools.
     pub subnets: Vec<Subnet>,
 }
 
-/// What a user says of a network. Never changes.
+/// The user-specified settings of a network. Immutable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSpec {
-    /// Its name, unique among the swarm's networks.
+    /// The name, unique among the swarm's networks.
     pub name: NetworkName,
     /// User labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Options of the driver.
+    /// Driver options.
     #[serde(default)]
     pub options: BTreeMap<String, String>,
-    /// Its containers have IPv6 addresses too.
+    /// Whether containers also get IPv6 addresses.
     #[serde(default)]
     pub ipv6: bool,
-    /// No way leads out of it.
+    /// Whether external access is blocked.
     #[serde(default)]
     pub internal: bool,
-    /// Containers that are no tasks may join it.
+    /// Whether standalone containers may join.
     #[serde(default)]
     pub attachable: bool,
-    /// The one that published ports are reached through.
+    /// Whether this is the ingress network, which carries traffic to published ports.
     #[serde(default)]
     pub ingress: bool,
-    /// The subnets that it asks for; none for one from the cluster's pools.
+    /// The requested subnets. If empty, one is allocated from the cluster's pools.
     #[serde(default)]
     pub subnets: Vec<SubnetSpec>,
 }
 
-/// What a user says of a subnet.
+/// The user-specified settings of a subnet.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SubnetSpec {
-    /// The subnet; `None` for one from the cluster's pools.
+    /// The subnet. `None` allocates one from the cluster's pools.
     pub subnet: Option<IpNet>,
-    /// The part of it that addresses are given from; `None` for all of it.
+    /// The range to allocate addresses from. `None` uses the whole subnet.
     pub range: Option<IpNet>,
-    /// The gateway's address; `None` for the first.
+    /// The gateway address. `None` uses the first address.
     pub gateway: Option<IpAddr>,
-    /// Addresses that others have, by name: they are given to nobody.
+    /// Named auxiliary addresses, which are never allocated.
     #[serde(default)]
     pub reserved: BTreeMap<String, IpAddr>,
 }
 
-/// A subnet that a network has.
+/// An allocated subnet of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subnet {
-    /// All of its addresses.
+    /// The subnet in CIDR form.
     pub subnet: IpNet,
-    /// The part of it that addresses are given from; `None` for all of it.
+    /// The range to allocate addresses from. `None` uses the whole subnet.
     #[serde(default)]
     pub range: Option<IpNet>,
-    /// The gateway's address: the same on each node, where it is the node itself.
+    /// The gateway address. Every node uses it as its own local gateway.
     pub gateway: IpAddr,
-    /// Addresses that are given to nobody.
+    /// Addresses that are never allocated.
     #[serde(default)]
     pub reserved: Vec<IpAddr>,
 }
@@ -86,17 +86,17 @@ pub struct Subnet {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Vni(pub u32);
 
-/// A network's name: what [`ServiceName`] allows, and a type of its own, so that one is never taken for the other.
+/// A network name. It follows the rules of [`ServiceName`], but is a separate type so that the two cannot be confused.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NetworkName(ServiceName);
 
-/// A network that a task's container is to be on.
+/// A network that a task's container must join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkRequest {
-    /// Which.
+    /// The network.
     pub network: NetworkTarget,
-    /// Names that the service answers to there, beside its own.
+    /// The service's DNS aliases on the network.
     #[serde(default)]
     pub aliases: Vec<String>,
     /// Options for the network's driver.
@@ -104,75 +104,75 @@ pub struct NetworkRequest {
     pub options: BTreeMap<String, String>,
 }
 
-/// A network of the swarm, or one that every engine has.
+/// A swarm network or one of the engine's predefined networks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NetworkTarget {
-    /// The swarm's.
+    /// A swarm network.
     Swarm(NetworkId),
-    /// The node's own interfaces.
+    /// The host's network namespace.
     Host,
     /// The engine's default bridge.
     Bridge,
-    /// None at all.
+    /// No network.
     None,
 }
 
-/// What a service was given to be reached by.
+/// The VIPs and published ports allocated to a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Endpoint {
-    /// Its virtual addresses, one or one of each family on each of its networks.
+    /// The VIPs: one per address family on each of the service's networks.
     pub addresses: Vec<VirtualIp>,
-    /// The ports that are published on every node, each with its number.
+    /// The ports published on every node, with their allocated numbers.
     pub ports: Vec<PortConfig>,
 }
 
-/// An address of a service, behind which its tasks are.
+/// A virtual IP (VIP) that load-balances across a service's tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VirtualIp {
     /// The network.
     pub network: NetworkId,
-    /// The address there.
+    /// The address on that network.
     pub address: IpNet,
 }
 
-/// A task's place on a network.
+/// A task's attachment to a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// Which network.
+    /// The network.
     pub network: NetworkId,
-    /// Its addresses there: one, or one of each family.
+    /// The task's addresses, one per address family.
     pub addresses: Vec<IpNet>,
-    /// Names that it answers to there, beside its service's and its own.
+    /// DNS aliases, in addition to the service and container names.
     #[serde(default)]
     pub aliases: Vec<String>,
 }
 
-/// What nodes are told of a service on a network that they have.
+/// Describes a service to the nodes that are on one of its networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRecord {
-    /// Which network.
+    /// The network.
     pub network: NetworkId,
-    /// Which service.
+    /// The service.
     pub service: ServiceId,
-    /// Its name.
+    /// The service name.
     pub name: ServiceName,
-    /// Other names that it answers to there.
+    /// The service's DNS aliases on the network.
     pub aliases: Vec<String>,
-    /// What its name resolves to.
+    /// Whether the name resolves to a VIP or to the task addresses.
     pub mode: EndpointMode,
-    /// Its virtual addresses there; none with [`EndpointMode::DnsRr`].
+    /// The VIPs on the network. Empty for [`EndpointMode::DnsRr`].
     pub addresses: Vec<IpAddr>,
-    /// The ports that it publishes on every node, where the network is the ingress network.
+    /// The ports published on every node. Set only for the ingress network.
     #[serde(default)]
     pub ports: Vec<PortConfig>,
-    /// Its own [`ServiceSpec::prefer_local`](crate::ServiceSpec::prefer_local).
+    /// The service's [`ServiceSpec::prefer_local`](crate::ServiceSpec::prefer_local).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_local: bool,
-    /// Its own [`ServiceSpec::shutdown_delay`](crate::ServiceSpec::shutdown_delay).
+    /// The service's [`ServiceSpec::shutdown_delay`](crate::ServiceSpec::shutdown_delay).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_delay: Option<Duration>,
-    /// HTTP requests are for it, where the network is the ingress network.
+    /// Whether the service has HTTP routes. Set only for the ingress network.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_routes: bool,
     /// The stack that it belongs to. Containers prefer the names of their own stack.
@@ -180,36 +180,36 @@ pub struct ServiceRecord {
     pub stack: Option<String>,
 }
 
-/// What nodes are told of a container on a network that they have.
+/// Describes a container to the nodes that are on one of its networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointRecord {
-    /// Which network.
+    /// The network.
     pub network: NetworkId,
-    /// Which task; of a container that is none, the id of its place.
+    /// The task ID, or the attachment ID of a standalone container.
     pub task: TaskId,
-    /// The task's service; of a container that is none, what stands for it on all its networks.
+    /// The task's service. For a standalone container, an ID that identifies it across all its networks.
     pub service: ServiceId,
-    /// It is no task: somebody has put the container on the network by hand.
+    /// Whether this is a standalone container instead of a task.
     #[serde(default)]
     #[serde(rename = "is_plain")]
     pub is_standalone: bool,
     /// The container's name.
     pub name: String,
-    /// Other names that it answers to there.
+    /// The container's DNS aliases on the network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
-    /// Its addresses there.
+    /// The container's addresses on the network.
     pub addresses: Vec<IpAddr>,
     /// The task's port for routes without an explicit or published port, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_route_port: Option<u16>,
-    /// Its node.
+    /// The container's node.
     pub node: NodeId,
-    /// Where the node takes packets from other nodes.
+    /// The node's data path address.
     pub data_path: IpAddr,
-    /// Whether it takes new connections: it runs, is healthy, and is not about to stop.
+    /// Whether the container accepts new connections: it is running, healthy and not about to stop.
     pub is_ready: bool,
-    /// Nobody is at its addresses yet: the image is being pulled, or a pause between two attempts has to pass.
+    /// Whether the container has not started yet, because the image is being pulled or a restart delay is pending.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_yet_to_start: bool,
     /// The container was started, is not healthy yet, and is not about to stop.
@@ -220,23 +220,23 @@ pub struct EndpointRecord {
     pub network_order: usize,
 }
 
-/// What nodes are told of each other on the ingress network: a client can speak to any of them.
+/// Describes a node to the other nodes on the ingress network, because a client can connect to any of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Which network.
+    /// The network.
     pub network: NetworkId,
-    /// Which node.
+    /// The node.
     pub node: NodeId,
-    /// Where it takes packets from other nodes.
+    /// The node's data path address.
     pub data_path: IpAddr,
 }
 
-/// What nodes are told of an encrypted network that they have: the keys for what goes between them, the one to seal with first.
+/// The keys of an encrypted network, sent to the nodes that are on it. The first key encrypts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysRecord {
-    /// Which network.
+    /// The network.
     pub network: NetworkId,
-    /// Its keys, which open nothing of other networks.
+    /// The network's keys, which cannot decrypt the traffic of other networks.
     pub keys: Vec<SharedKey>,
 }
 
@@ -257,7 +257,7 @@ impl Network {
 // === impl NetworkTarget ===
 
 impl NetworkTarget {
-    /// Whether a container has interfaces of its own there: with `Host` it has its node's, and with `None` it has none.
+    /// Returns true if a container gets its own interface on this network, which is not the case for `Host` and `None`.
     pub fn has_own_interface(&self) -> bool {
         !matches!(self, NetworkTarget::Host | NetworkTarget::None)
     }
@@ -266,7 +266,7 @@ impl NetworkTarget {
 // === impl NetworkSpec ===
 
 impl NetworkSpec {
-    /// A network of which nothing is said but its name.
+    /// Creates a spec with the given name and default settings.
     pub fn named(name: NetworkName) -> NetworkSpec {
         NetworkSpec {
             name,
@@ -280,16 +280,16 @@ impl NetworkSpec {
         }
     }
 
-    /// Docker's option for [`NetworkSpec::is_encrypted`]. What it says does not matter, only that it is there.
+    /// Docker's driver option for [`NetworkSpec::is_encrypted`]. Only its presence matters, not its value.
     pub const ENCRYPTED: &str = "encrypted";
 
-    /// Nobody between the nodes may read its packets.
+    /// Returns true if traffic between nodes is encrypted.
     pub fn is_encrypted(&self) -> bool {
         self.options.contains_key(NetworkSpec::ENCRYPTED)
     }
 }
 
-/// The port for packets of encrypted networks: the kernel has the data path's own.
+/// Returns the UDP port for encrypted networks. The kernel's VXLAN device occupies the data path port itself.
 pub fn encrypted_port(data_path_port: u16) -> u16 {
     data_path_port.saturating_add(1)
 }
@@ -297,7 +297,7 @@ pub fn encrypted_port(data_path_port: u16) -> u16 {
 // === impl NetworkName ===
 
 impl NetworkName {
-    /// The name's characters.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         self.0.as_str()
     }
@@ -325,9 +325,9 @@ impl fmt::Debug for NetworkName {
 // === impl Vni ===
 
 impl Vni {
-    /// The first that networks are given, as Docker's: smaller ones are left to what else there is in a data centre.
+    /// The first VNI that is allocated, as in Docker. Lower ones are left for other uses in the data center.
     pub const FIRST: Vni = Vni(4096);
-    /// The last that there is.
+    /// The highest valid VNI.
     pub const LAST: Vni = Vni((1 << 24) - 1);
 }
 

@@ -1,4 +1,4 @@
-//! Nodes.
+//! The node object: its spec, description and status.
 
 use crate::{GenericResource, Meta, NodeId, Timestamp, persisted};
 use ipnet::IpNet;
@@ -9,34 +9,34 @@ use std::net::IpAddr;
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its id; the common name of its certificate.
+    /// The node ID, which is the common name of its certificate.
     pub id: NodeId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// What a user can change.
+    /// The user-editable settings.
     pub spec: NodeSpec,
-    /// What the node says of itself; `None` until its first session.
+    /// The information that the node reports. `None` until its first session.
     pub description: Option<NodeDescription>,
-    /// What the leader thinks of it.
+    /// The status, as determined by the leader.
     pub status: NodeStatus,
     /// Set once the node has joined the Raft group.
     pub manager: Option<ManagerStatus>,
 }
 
-/// What a user can change about a node.
+/// The user-editable settings of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeSpec {
     /// An optional name.
     pub name: String,
     /// User labels.
     pub labels: BTreeMap<String, String>,
-    /// The role it should have. The role it *has* is in its certificate.
+    /// The desired role. The actual role is in the node's certificate.
     pub role: Role,
-    /// Whether it takes tasks.
+    /// Whether the node accepts tasks.
     pub availability: Availability,
 }
 
-/// What a node does.
+/// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum Role {
     /// Runs tasks.
@@ -46,51 +46,51 @@ pub enum Role {
     Manager,
 }
 
-/// Whether a node takes tasks.
+/// Whether a node accepts tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Availability {
-    /// It does.
+    /// The node accepts new tasks.
     #[default]
     Active,
-    /// No new ones.
+    /// The node keeps its tasks but accepts no new ones.
     Pause,
-    /// None; those it has move elsewhere.
+    /// The node's tasks move to other nodes.
     Drain,
 }
 
-/// What a node says of itself.
+/// The information that a node reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeDescription {
     /// Host name.
     pub hostname: String,
     /// Architecture and operating system.
     pub platform: Platform,
-    /// What it has.
+    /// CPU and memory capacity.
     pub resources: Resources,
-    /// What else it has.
+    /// Generic resources, such as GPUs.
     pub generic: Vec<GenericResource>,
-    /// Its container engine.
+    /// The container engine.
     pub engine: EngineDescription,
-    /// The certificate that it has and the root that it trusts, by its own word; `None` from a node that did not say.
+    /// The node's certificate and trusted roots, as it reports them. `None` if not reported.
     pub tls: Option<NodeTls>,
-    /// The newest format of what managers store that its release reads; 0 from one that does not say.
+    /// The newest store format that the node's release can read. 0 if not reported.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub reads_format: u32,
-    /// Where it takes packets from other nodes, on the swarm's networks; `None` from one that does not say.
+    /// The address at which the node receives overlay traffic. `None` if not reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_path: Option<IpAddr>,
-    /// Why its containers cannot be on networks of the swarm; `None` where they can, as far as it knows.
+    /// The reason why the node cannot use swarm networks. `None` if it knows of none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_networks: Option<String>,
     /// The reason why the node's HTTP proxy does not start, if it is a route node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_error: Option<String>,
-    /// The subnets that its machine reaches in other ways, which networks of the swarm had better not have.
+    /// Subnets that the host already has routes to, which swarm networks should avoid.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<IpNet>,
 }
 
-/// What a node says of its certificate.
+/// The information that a node reports about its certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeTls {
     /// The root certificates that it trusts, PEM.
@@ -99,15 +99,15 @@ pub struct NodeTls {
     pub issuer_subject_der: Vec<u8>,
     /// Public key of that root, DER (SubjectPublicKeyInfo).
     pub issuer_public_key_der: Vec<u8>,
-    /// Whether its certificate has a mark of the managers that granted it.
+    /// Whether the certificate has a manager attestation.
     #[serde(rename = "granted")]
     pub attested: bool,
-    /// When its certificate was issued, and when it ends; `None` from a node that does not say.
+    /// The certificate's issue and expiry times. `None` if not reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid: Option<(Timestamp, Timestamp)>,
 }
 
-/// Architecture and operating system, in the engine's words (`x86_64`, `linux`).
+/// Architecture and operating system, as the engine names them (`x86_64`, `linux`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Platform {
     /// CPU architecture.
@@ -128,7 +128,7 @@ pub struct Resources {
 /// A node's container engine.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct EngineDescription {
-    /// Its version; the embedded engine says `embedded` here, so that nobody takes it for Docker.
+    /// The engine version. The embedded engine reports `embedded`, so that it is not mistaken for Docker.
     pub version: String,
     /// Labels of the engine.
     pub labels: BTreeMap<String, String>,
@@ -139,41 +139,41 @@ pub struct EngineDescription {
     pub id: String,
 }
 
-/// What the leader thinks of a node.
+/// The status of a node, as determined by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its state.
+    /// The state.
     pub state: NodeState,
-    /// Why, for people.
+    /// A human-readable reason for the state.
     pub message: String,
     /// The address its session came from.
     pub addr: String,
-    /// Since when it is in this state, by the clock of the leader that wrote it; zero when nobody noted it.
+    /// When the node entered this state, by the leader's clock. Zero if not recorded.
     pub since: Timestamp,
-    /// When it came to take tasks last: it became ready, or active again. Zero when nobody noted it.
+    /// When the node last became schedulable, by becoming ready or active. Zero if not recorded.
     pub takes_tasks_since: Timestamp,
-    /// The lost manager in whose place autopilot made this node one; `None` again once that one is a manager no more.
+    /// The lost manager that autopilot promoted this node to replace. Cleared once that node is no longer a manager.
     pub stands_in_for: Option<NodeId>,
 }
 
 /// A node's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum NodeState {
-    /// Not heard of yet.
+    /// The node has not connected yet.
     #[default]
     Unknown,
-    /// Its session lapsed; its tasks run elsewhere.
+    /// The node's session expired, and its tasks are rescheduled.
     Down,
-    /// It has a session.
+    /// The node has a session.
     Ready,
-    /// Its daemon was stopped in good order; its tasks go on.
+    /// The daemon shut down cleanly, and its tasks keep running.
     Disconnected,
 }
 
-/// A node's part in the Raft group.
+/// A node's membership in the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManagerStatus {
-    /// Its Raft member id. Never used again after the node is removed.
+    /// The Raft member ID. It is never reused after the node is removed.
     pub raft_id: u64,
     /// `host:port` at which other managers reach it.
     pub addr: String,
@@ -182,7 +182,7 @@ pub struct ManagerStatus {
 // === impl Role, Availability, NodeState ===
 
 impl Role {
-    /// Docker's word.
+    /// Returns Docker's name for the role.
     pub fn as_str(self) -> &'static str {
         match self {
             Role::Worker => "worker",
@@ -190,14 +190,14 @@ impl Role {
         }
     }
 
-    /// The role with Docker's word.
+    /// Parses Docker's name for a role.
     pub fn parse(name: &str) -> Option<Role> {
         [Role::Worker, Role::Manager].into_iter().find(|r| r.as_str() == name)
     }
 }
 
 impl Availability {
-    /// Docker's word.
+    /// Returns Docker's name for the availability.
     pub fn as_str(self) -> &'static str {
         match self {
             Availability::Active => "active",
@@ -206,14 +206,14 @@ impl Availability {
         }
     }
 
-    /// The availability with Docker's word.
+    /// Parses Docker's name for an availability.
     pub fn parse(name: &str) -> Option<Availability> {
         [Availability::Active, Availability::Pause, Availability::Drain].into_iter().find(|a| a.as_str() == name)
     }
 }
 
 impl NodeState {
-    /// Docker's word.
+    /// Returns Docker's name for the state.
     pub fn as_str(self) -> &'static str {
         match self {
             NodeState::Unknown => "unknown",
@@ -227,12 +227,13 @@ impl NodeState {
 // === impl Node ===
 
 impl Node {
-    /// True when its release can read what is stored of networks.
+    /// Returns true if the node's release can read stored networks.
     pub fn supports_networks(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_NETWORKS)
     }
 
-    /// True when its release, as the leader, keeps a standby task from starting while the task that it replaces runs.
+    /// Returns true if the node's release, as leader, holds back a standby task while the task that it replaces is
+    /// running.
     pub fn supports_standby_tasks(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_STANDBY_TASKS)
     }
@@ -242,14 +243,14 @@ impl Node {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_VOLUMES)
     }
 
-    /// Where it takes packets from other nodes. A manager of the release before does not keep what the node says of it: then it is the
-    /// address of its session, as for most.
+    /// Returns the address at which the node receives overlay traffic. A manager of the previous release drops the
+    /// reported address, so this falls back to the session address, which is usually the same.
     pub fn data_path(&self) -> Option<IpAddr> {
         let reported = self.description.as_ref().and_then(|d| d.data_path);
         reported.or_else(|| self.status.addr.parse().ok())
     }
 
-    /// True when new tasks may come to it: it is ready and active.
+    /// Returns true if the node is ready and active, and therefore accepts new tasks.
     pub fn is_schedulable(&self) -> bool {
         self.status.state == NodeState::Ready && self.spec.availability == Availability::Active
     }

@@ -1,5 +1,5 @@
-//! What specs mean: a default that is said aloud is as good as none, and lists without an order come in any. Nothing is restarted for
-//! such a difference. What users see stays what they sent.
+//! Semantic comparison of specs. An explicit default equals an omitted value, and unordered lists match in any order,
+//! so such differences do not restart tasks. The stored spec stays as the user sent it.
 
 use crate::{
     AppArmor, ContainerSpec, Healthcheck, Mount, PortConfig, Privileges, ResourceRequirements, RestartPolicy, Runtime,
@@ -8,7 +8,7 @@ use crate::{
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What a health check has that does not say (moby `daemon/health.go`).
+/// The default health check settings (moby `daemon/health.go`).
 const HEALTH_DEFAULT: Healthcheck = Healthcheck {
     test: Vec::new(),
     interval: Some(Duration::from_secs(30)),
@@ -17,15 +17,15 @@ const HEALTH_DEFAULT: Healthcheck = Healthcheck {
     start_period: Some(Duration::ZERO),
     start_interval: Some(Duration::from_secs(5)),
 };
-/// The permissions of a tmpfs that does not say (moby `volume/mounts`).
+/// The default permissions of a tmpfs (moby `volume/mounts`).
 const TMPFS_MODE_DEFAULT: u32 = 0o1777;
 
-/// What differs from the default, or nothing.
+/// Maps a default value to `None`.
 fn non_default<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
     value.filter(|v| *v != T::default())
 }
 
-/// True when the ports are the same, in whatever order.
+/// Returns true if both lists contain the same ports, in any order.
 pub fn are_same_ports(a: &[PortConfig], b: &[PortConfig]) -> bool {
     a == b || a.len() == b.len() && BTreeSet::from_iter(a) == BTreeSet::from_iter(b)
 }
@@ -33,16 +33,16 @@ pub fn are_same_ports(a: &[PortConfig], b: &[PortConfig]) -> bool {
 // === impl TaskSpec ===
 
 impl TaskSpec {
-    /// True when a task of one spec is what a task of the other is.
+    /// Returns true if both specs describe the same task.
     pub fn is_equivalent_to(&self, other: &TaskSpec) -> bool {
-        // Mostly another image, or a wish to begin anew, is all there is to see.
+        // Fast path: most updates change the image or `force_update`, which needs no normalization.
         self == other
             || self.force_update == other.force_update
                 && normalize_image(self.image_reference()) == normalize_image(other.image_reference())
                 && self.normalized() == other.normalized()
     }
 
-    /// The same task in a form that says no more than it has to.
+    /// Returns the spec in canonical form.
     fn normalized(&self) -> TaskSpec {
         TaskSpec {
             runtime: match &self.runtime {
@@ -75,8 +75,8 @@ fn resources(mut r: ResourceRequirements) -> ResourceRequirements {
     r
 }
 
-/// An image may have a stop signal, an init process or a health check of its own where the spec is silent. What is the default of
-/// engines is taken for that of the image, as nobody but the nodes knows it.
+/// Normalizes a container spec. An image can set its own stop signal, init process or health check, but only nodes can
+/// inspect the image, so the engine's defaults are assumed.
 fn normalize_container(mut c: ContainerSpec) -> ContainerSpec {
     c.image = normalize_image(&c.image);
     let signal = if c.stop_signal.is_empty() { "TERM".into() } else { c.stop_signal.to_ascii_uppercase() };
@@ -86,7 +86,7 @@ fn normalize_container(mut c: ContainerSpec) -> ContainerSpec {
     c.healthcheck = non_default(c.healthcheck.map(normalize_healthcheck));
     c.dns = non_default(c.dns);
     c.privileges = non_default(c.privileges.map(privileges));
-    // Of two with one name the last counts: those stay in their order.
+    // The last of duplicate names wins, so the sort must be stable.
     c.env.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     c.groups.sort();
     c.groups.dedup();
@@ -112,7 +112,7 @@ fn capability(name: &str) -> String {
     if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
 }
 
-/// Without a test of its own it is the image's, whose times are not known here.
+/// Normalizes a health check. Without a test, the image's check applies, and its timings are unknown here.
 fn normalize_healthcheck(mut h: Healthcheck) -> Healthcheck {
     let non_zero = |own: Option<Duration>| own.filter(|d| !d.is_zero());
     if h.test.first().is_some_and(|t| t == "NONE") {
@@ -152,14 +152,15 @@ fn mount(mut m: Mount) -> Mount {
     if m.tmpfs_mode == TMPFS_MODE_DEFAULT {
         m.tmpfs_mode = 0;
     }
-    // Engines mount each tmpfs so (moby `daemon/oci_linux.go`).
+    // Engines mount every tmpfs with `noexec` by default (moby `daemon/oci_linux.go`).
     if m.tmpfs_options == [["noexec"]] {
         m.tmpfs_options.clear();
     }
     m
 }
 
-/// A reference without what every one has: Docker's own registry, and `latest`. With a digest the tag says nothing.
+/// Normalizes an image reference: strips the Docker Hub prefix, adds the default `latest` tag, and drops the tag if
+/// there is a digest.
 fn normalize_image(reference: &str) -> String {
     let (name, digest) = reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
     let hub = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/")).unwrap_or(name);
@@ -178,7 +179,7 @@ mod tests {
     use super::*;
     use crate::{DnsConfig, Limits, MountKind, Placement, Resources, RestartCondition, Ulimit};
 
-    /// What is said, and how.
+    /// A case name and the change that it makes to the spec.
     type Case = (&'static str, fn(&mut ContainerSpec));
 
     fn task(f: impl FnOnce(&mut ContainerSpec)) -> TaskSpec {

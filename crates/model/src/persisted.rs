@@ -1,17 +1,18 @@
-//! The persisted form: MessagePack with field names (docs/internals/architecture.md, "Serialisation"). It also travels between nodes,
-//! inside protobuf messages, so what is read may come from a node that lies.
+//! The persisted format: MessagePack with field names (see docs/internals/architecture.md). Nodes also exchange it
+//! inside protobuf messages, so the input is untrusted.
 
 use serde::Deserialize;
 
-/// The newest format of what managers store that this release reads. 1 is that of the first release.
+/// The newest store format that this release can read. The first release used format 1.
 pub const FORMAT: u32 = 3;
 
-/// The first format with networks. What holds none is written in the one before, which managers of the release before can read:
-/// while a swarm has one of those, no network is made ([`crate::Node::knows_networks`]).
+/// The first format with networks. State without networks is written in format 1, which older managers can read. No
+/// network is created while the swarm has such a manager ([`crate::Node::supports_networks`]).
 pub const FORMAT_WITH_NETWORKS: u32 = 2;
 
-/// The first format in which a slot can have a standby task beside its running one. An earlier leader would start the standby
-/// immediately, so updates create none while the swarm has such a manager ([`crate::Node::knows_standby_tasks`]).
+/// The first format in which a slot can have a standby task alongside its running one. An older leader would start the
+/// standby immediately, so updates create none while the swarm has such a manager
+/// ([`crate::Node::supports_standby_tasks`]).
 pub const FORMAT_WITH_STANDBY_TASKS: u32 = 3;
 
 /// The first format in which a published port can be bound to host addresses ([`crate::PortConfig::host_ips`]).
@@ -20,17 +21,18 @@ pub const FORMAT_WITH_HOST_IPS: u32 = 3;
 /// The first format whose agents can start tasks in subnets that were added to the ingress network.
 pub const FORMAT_WITH_INGRESS_GROWTH: u32 = 3;
 
-/// The first format with volume records. The leader writes none while a manager cannot read them ([`crate::Node::knows_volumes`]).
+/// The first format with volume records. The leader writes none while a manager cannot read them
+/// ([`crate::Node::supports_volumes`]).
 pub const FORMAT_WITH_VOLUMES: u32 = 3;
 
-/// Arrays and maps inside each other. Our deepest object has about fifteen; a reader recurses, and its stack has an end: with
-/// the library's own bound (1024) two kilobytes from a worker could end a manager's process.
+/// The maximum nesting depth of arrays and maps. The deepest object has about 15 levels. The decoder is recursive, so
+/// with the library's own limit of 1024, a 2 KB message from a worker could overflow a manager's stack.
 pub const DEPTH_MAX: usize = 64;
 
-/// Reads the persisted form of a value.
+/// Decodes a value from the persisted format.
 ///
 /// # Errors
-/// When the bytes are something else, or are nested deeper than [`DEPTH_MAX`].
+/// Fails if the bytes are malformed or nested deeper than [`DEPTH_MAX`].
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, rmp_serde::decode::Error> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(DEPTH_MAX);
@@ -45,7 +47,7 @@ mod tests {
         TimeZoneName,
     };
 
-    /// A map with one field that nobody knows, which nests arrays so deep.
+    /// Encodes a map with one unknown field that nests arrays `depth` levels deep.
     fn nested(depth: usize) -> Vec<u8> {
         let mut bytes = b"\x81\xa5bogus".to_vec();
         bytes.extend(std::iter::repeat_n(0x91, depth));
@@ -65,10 +67,9 @@ mod tests {
         assert_eq!(decode::<TaskStatus>(&valid).expect("it is honest"), TaskStatus::default());
     }
 
-    /// Texts that are checked when they are read, as a user's and as what is stored. Whoever makes one of these checks stricter
-    /// makes managers unable to start from the state, the snapshots and the log that they have: a text that a release took is
-    /// taken for ever. Nothing is ever removed from this table. What users are to give no more is refused where they give it (in
-    /// the API), not here.
+    /// These types run the same validation for user input and for stored data. Stricter validation would stop managers
+    /// from loading their existing state, snapshots and log, so a string that any release accepted must be accepted
+    /// forever. Never remove an entry from this table. Reject new user input in the API instead.
     // Promise: store-old
     #[test]
     fn strings_accepted_by_any_release_still_decode() {
@@ -125,7 +126,7 @@ mod tests {
         assert_round_trips::<ServiceId>(&["0123456789abcdefghijklmno", "zzzzzzzzzzzzzzzzzzzzzzzzz"]);
     }
 
-    /// The text is read from its persisted form, and written again as it was.
+    /// Asserts that each string decodes and re-encodes unchanged.
     fn assert_round_trips<T: serde::de::DeserializeOwned + serde::Serialize>(texts: &[&str]) {
         for text in texts {
             let bytes = rmp_serde::to_vec_named(text).expect("a text encodes");

@@ -1,53 +1,54 @@
-//! Where a task may run: constraints, preferences, and what it needs of a node beyond CPU and memory.
+//! Task placement: constraints, preferences and generic resources.
 
 use crate::constraint::NodeAttribute;
 use crate::{Constraint, Node, Platform};
 use serde::{Deserialize, Serialize};
 
-/// Where a task may run.
+/// The rules for where a task may run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Placement {
-    /// Platforms the image exists for; empty allows all.
+    /// The platforms that the image supports. Empty allows all.
     pub platforms: Vec<Platform>,
-    /// What a node must be like: all of them.
+    /// Constraints that a node must all satisfy.
     pub constraints: Vec<Constraint>,
-    /// Over what tasks are spread, the outermost first.
+    /// Spread preferences, outermost first.
     pub preferences: Vec<Preference>,
-    /// At most so many tasks of the service on a node; 0 for any number.
+    /// The maximum number of the service's tasks per node. 0 means no limit.
     pub max_replicas: u64,
 }
 
-/// Over what tasks are spread evenly.
+/// A placement preference.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Preference {
-    /// Over the values of this property of nodes, `node.labels.zone` for example. Nodes without it are one more value.
+    /// Spread tasks evenly over the values of a node attribute, such as `node.labels.zone`. Nodes without the attribute
+    /// form one more group.
     Spread(String),
 }
 
-/// What a task asks for of a resource that can be counted.
+/// A task's request for a countable generic resource.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GenericRequest {
-    /// Of what kind.
+    /// The resource kind.
     pub kind: String,
-    /// How many.
+    /// The requested amount.
     pub amount: i64,
 }
 
-/// What a node has of a resource, or what a task was given of it.
+/// A generic resource that a node offers or that is assigned to a task.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum GenericResource {
-    /// One that has a name.
+    /// An individually named resource.
     Named {
-        /// Of what kind.
+        /// The resource kind.
         kind: String,
-        /// Which.
+        /// The name.
         value: String,
     },
-    /// So many, whichever.
+    /// An amount of interchangeable resources.
     Discrete {
-        /// Of what kind.
+        /// The resource kind.
         kind: String,
-        /// How many.
+        /// The amount.
         amount: i64,
     },
 }
@@ -55,18 +56,18 @@ pub enum GenericResource {
 // === impl Placement ===
 
 impl Placement {
-    /// The constraints that the node does not meet.
+    /// Returns the constraints that the node does not satisfy.
     pub fn unmet<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a Constraint> {
         self.constraints.iter().filter(|c| !c.is_met_by(node))
     }
 
-    /// True when the node meets all constraints.
+    /// Returns true if the node satisfies all constraints.
     pub fn is_met_by(&self, node: &Node) -> bool {
         self.unmet(node).next().is_none()
     }
 
-    /// True when the image runs on the node's platform: it is one of those that were given, or none was. A node that did not
-    /// say what it is runs nothing that asks.
+    /// Returns true if the node's platform is listed or the list is empty. A node without a description matches only an
+    /// empty list.
     pub fn allows_platform_of(&self, node: &Node) -> bool {
         let platform = node.description.as_ref().map(|d| &d.platform);
         self.platforms.is_empty()
@@ -77,8 +78,8 @@ impl Placement {
 // === impl Preference ===
 
 impl Preference {
-    /// What the node has of the property over which tasks are spread; empty when it has nothing. `None` when the property is
-    /// neither a label of the node nor one of its engine: Docker knows no others, and passes over such a preference.
+    /// Returns the node's value of the spread attribute, or an empty string if it has none. Returns `None` if the
+    /// attribute is not a node or engine label, because Docker ignores such a preference.
     pub fn value_on<'a>(&self, node: &'a Node) -> Option<&'a str> {
         let Preference::Spread(key) = self;
         match NodeAttribute::parse(key) {
@@ -91,7 +92,7 @@ impl Preference {
 // === impl Platform ===
 
 impl Platform {
-    /// True when what was built for `self` runs on a node of the platform. An empty field allows anything.
+    /// Returns true if an image built for `self` runs on the node's platform. An empty field matches anything.
     pub fn allows(&self, node: &Platform) -> bool {
         let os = self.os.is_empty() || self.os == node.os;
         os && (self.architecture.is_empty()
@@ -99,7 +100,7 @@ impl Platform {
     }
 }
 
-/// Engines say `x86_64` where image manifests say `amd64`.
+/// Maps an engine's architecture name (`x86_64`) to the one in image manifests (`amd64`).
 fn normalize_architecture(architecture: &str) -> &str {
     match architecture {
         "x86_64" => "amd64",

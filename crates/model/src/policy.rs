@@ -1,4 +1,5 @@
-//! What an operator lets happen in a cluster by itself, and what services may use of its nodes. Closed and off by default.
+//! Cluster policies: automatic behavior and the host access that services may have. Everything is off or denied by
+//! default.
 
 use crate::{AcmePolicy, Constraint, DockerSocket, HostAccess, Node};
 use ipnet::IpNet;
@@ -6,44 +7,44 @@ use routes::Host;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// What may happen in a cluster beyond what Docker does.
+/// The cluster policies that Swarmlite adds to Docker's settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClusterPolicy {
-    /// What services may use of their nodes.
+    /// The host access that services may have.
     pub host: HostPolicy,
-    /// When services are spread anew by themselves.
+    /// When services are rebalanced automatically.
     pub rebalance: RebalancePolicy,
     /// Whether lost managers are replaced by spare ones.
     pub autopilot: Autopilot,
-    /// What the nodes are like that take HTTP requests for services' routes; `None` when no node does.
+    /// The constraints that select route nodes, which run the HTTP proxy. `None` disables the proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route_nodes: Option<Vec<Constraint>>,
-    /// How they take them.
+    /// The settings of the HTTP proxy.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub routes: RoutePolicy,
-    /// Where certificates for the hosts of routes are ordered; `None` when users bring their own.
+    /// The ACME server for the certificates of route hosts. `None` if users provide their own certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme: Option<AcmePolicy>,
 }
 
-/// How nodes take HTTP requests for services' routes.
+/// The settings of the HTTP proxy on route nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RoutePolicy {
-    /// Labels for Traefik are left to Traefik.
+    /// Whether the proxy ignores Traefik labels.
     pub ignores_traefik: bool,
-    /// Each request has a line in the proxy's log.
+    /// Whether the access log is enabled.
     pub is_logged: bool,
-    /// Balancers in front of the nodes, which say by the PROXY protocol who their clients are.
+    /// Load balancers in front of the nodes that send the client address with the PROXY protocol.
     pub balancers: Vec<IpNet>,
-    /// HTTP proxies in front of the nodes, which say in headers who their clients are.
+    /// HTTP proxies in front of the nodes whose forwarding headers are trusted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trusted_proxies: Vec<IpNet>,
-    /// Hosts that only services with a certain label may have requests for.
+    /// Hosts that only services with a certain label may route.
     pub reserved: Vec<ReservedHost>,
 }
 
-/// A host that only services with this label may have requests for.
+/// A host that only services with a certain label may route.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error(
     "requests for {host} are for services with the label {label}={value}: the swarm's label swarmlite.route.reserved says so"
@@ -51,38 +52,38 @@ pub struct RoutePolicy {
 pub struct ReservedHost {
     /// The host.
     pub host: Host,
-    /// The label's name.
+    /// The label name.
     pub label: String,
-    /// Its value.
+    /// The label value.
     pub value: String,
 }
 
-/// What services may use of their nodes. Closed by default.
+/// The host access that services may have. Everything is denied by default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HostPolicy {
     /// Services may be privileged.
     pub privileged: bool,
     /// Devices that services may have, by their path on the node.
     pub devices: AllowedDevices,
-    /// The largest `/dev/shm`, in bytes; `None` when its size is not for services to say.
+    /// The maximum size of `/dev/shm` in bytes. `None` if services may not set it.
     pub shm_size_bytes_max: Option<u64>,
     /// Services may have GPUs.
     pub gpus: bool,
-    /// Whose API containers reach where they mount Docker's socket and their service does not say.
+    /// The default API behind a mounted Docker socket.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub docker_socket: DockerSocket,
 }
 
-/// Devices that services may have.
+/// The devices that services may use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AllowedDevices {
-    /// Any.
+    /// Any device.
     All,
-    /// Those with these paths.
+    /// Only the devices with these paths.
     These(Vec<String>),
 }
 
-/// When services are spread anew by themselves.
+/// When services are rebalanced automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum RebalancePolicy {
     /// Never.
@@ -95,28 +96,28 @@ pub enum RebalancePolicy {
 /// Whether lost managers are replaced by spare ones: nodes with the label [`SPARE_MANAGER_LABEL`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autopilot {
-    /// They are.
+    /// Whether autopilot is enabled.
     pub on: bool,
-    /// A manager counts as lost after so long.
+    /// How long a manager must be unreachable before it is replaced.
     pub after: Duration,
 }
 
 /// The label of nodes that autopilot may promote; its value is `true`.
 pub const SPARE_MANAGER_LABEL: &str = "swarmlite.spare-manager";
 
-/// How the pause before a restart grows while a task keeps failing.
+/// The restart backoff of a task that keeps failing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backoff {
-    /// It grows.
+    /// Whether the restart delay grows.
     pub on: bool,
-    /// The longest pause.
+    /// The maximum delay.
     pub max: Duration,
 }
 
-/// What a service wants of its nodes and the cluster does not let it have. The text says which label of the swarm would.
+/// Host access that a service requests and the cluster policy denies. The message names the swarm label that allows it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostAccessDenied {
-    /// All of it.
+    /// Privileged mode.
     #[error(
         "the swarm's policy does not let services be privileged: an operator allows it with the swarm label \
          swarmlite.policy.privileged=allow"
@@ -128,21 +129,21 @@ pub enum HostAccessDenied {
          swarmlite.policy.devices"
     )]
     Device(String),
-    /// A `/dev/shm` of any size of its own.
+    /// A custom `/dev/shm` size.
     #[error(
         "the swarm's policy does not let services choose the size of /dev/shm: an operator allows it with the largest size as \
          the swarm label swarmlite.policy.shm-size"
     )]
     ShmSize,
-    /// A larger `/dev/shm` than any service may have.
+    /// A `/dev/shm` size above the maximum.
     #[error(
         "the swarm's policy lets services have a /dev/shm of at most {max} bytes, and this one wants {requested}: an operator \
          allows more with the swarm label swarmlite.policy.shm-size"
     )]
     ShmSizeTooLarge {
-        /// Bytes that it wants.
+        /// The requested size in bytes.
         requested: u64,
-        /// Bytes that it may have.
+        /// The maximum size in bytes.
         max: u64,
     },
     /// GPUs.
@@ -156,7 +157,7 @@ pub enum HostAccessDenied {
 // === impl ClusterPolicy ===
 
 impl ClusterPolicy {
-    /// Whether this node takes HTTP requests for services' routes.
+    /// Returns true if the node is a route node.
     pub fn is_route_node(&self, node: &Node) -> bool {
         self.route_nodes.as_ref().is_some_and(|constraints| constraints.iter().all(|c| c.is_met_by(node)))
     }
@@ -165,8 +166,8 @@ impl ClusterPolicy {
 // === impl HostPolicy ===
 
 impl HostPolicy {
-    /// Whether a service may have all that it wants. It is asked when a spec comes in; what runs goes on running when the
-    /// policy is tightened.
+    /// Checks that the policy allows all requested access. It applies when a spec is submitted, so tightening the
+    /// policy does not stop running services.
     pub fn check(&self, requested: &HostAccess) -> Result<(), HostAccessDenied> {
         if requested.privileged && !self.privileged {
             return Err(HostAccessDenied::Privileged);
@@ -189,7 +190,7 @@ impl HostPolicy {
 }
 
 impl AllowedDevices {
-    /// Services may have the device with this path on the node.
+    /// Returns true if the device with this host path is allowed.
     pub fn allows(&self, path: &str) -> bool {
         match self {
             AllowedDevices::All => true,

@@ -1,74 +1,75 @@
-//! What nodes are asked when somebody wants to know which ways between them are open. All are asked at once: each sends to the others,
-//! and says whom it has heard. Nothing of it is stored; it travels in the form of what is.
+//! Requests and reports of the connectivity check between nodes. All nodes are probed concurrently: each sends packets
+//! to its peers and reports which peers it received packets from. These types are never stored, but are sent in the
+//! persisted format.
 
 use crate::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// A question to a node.
+/// A request for a node to probe its peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeRequest {
-    /// In every packet, so that nobody is heard who was not asked.
+    /// The probe ID. Every packet carries it, so that unrelated packets are ignored.
     pub id: String,
     /// The UDP port of the data path.
     pub data_path_port: u16,
-    /// The swarm has encrypted networks, whose port is to be tried, too.
+    /// Whether to also probe the port of encrypted networks.
     #[serde(default)]
     pub encrypted: bool,
-    /// To whom it sends.
+    /// The nodes to send packets to.
     pub peers: Vec<ProbePeer>,
 }
 
-/// A node that others try to reach, at the addresses that the swarm's state has for it.
+/// A node to probe, with the addresses that the swarm has recorded for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbePeer {
-    /// Which.
+    /// The node ID.
     pub node: NodeId,
-    /// Where its gossip listens, on the port that this node has for its own.
+    /// The gossip address. The probing node assumes that the peer uses the same port as itself.
     pub addr: Option<IpAddr>,
-    /// The control port, of a manager.
+    /// The control address, if the node is a manager.
     pub control: Option<SocketAddr>,
-    /// Where it takes packets of the swarm's networks.
+    /// The data path address.
     pub data_path: Option<IpAddr>,
 }
 
-/// What a node found out.
+/// The result of one node's probe.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProbeReport {
-    /// What its clock showed at the end: milliseconds since the Unix epoch.
+    /// The node's clock at the end of the probe, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
-    /// The managers that it tried, and why one did not answer.
+    /// The managers that the node tried to reach, each with the error if that failed.
     pub control: BTreeMap<NodeId, Option<String>>,
-    /// Whose gossip it can hear; `None` from a node that takes no part in gossip.
+    /// The peers whose gossip the node receives. `None` if it does not gossip.
     pub gossip: Option<BTreeSet<NodeId>>,
-    /// The UDP port that it gossips on.
+    /// The node's UDP gossip port.
     pub gossip_port: u16,
-    /// What it heard on the data path.
+    /// The result for the data path.
     pub data_path: DataPathReport,
-    /// Whom it heard on the port of encrypted networks, if that was tried.
+    /// The peers whose packets arrived on the port of encrypted networks, if it was probed.
     #[serde(default)]
     pub encrypted: Option<BTreeSet<NodeId>>,
 }
 
-/// What a node heard on its data path.
+/// The result of probing a node's data path.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum DataPathReport {
-    /// Its containers are pretended, and so are their networks.
+    /// The node's containers and networks are simulated.
     #[default]
     #[serde(rename = "Pretended")]
     Simulated,
-    /// Its containers cannot be on networks of the swarm, and why.
+    /// The node cannot use swarm networks, for the given reason.
     Unavailable(String),
-    /// It listened.
+    /// The node listened for probe packets.
     #[serde(rename = "Heard")]
     Probed {
-        /// The longest packet on its own link, in bytes.
+        /// The MTU of the node's own interface, in bytes.
         mtu: u32,
-        /// Whom it heard, and the longest packet that arrived whole, in bytes.
+        /// The peers whose packets arrived, each with the size in bytes of the largest intact packet.
         from: BTreeMap<NodeId, u32>,
-        /// Why its kernel does not have its networks as it should, if that is so.
+        /// The error, if the node failed to configure its networks in the kernel.
         #[serde(default)]
         #[serde(rename = "trouble")]
         error: Option<String>,
@@ -76,6 +77,6 @@ pub enum DataPathReport {
 }
 
 impl ProbeRequest {
-    /// Nodes in one question.
+    /// The maximum number of peers in one request.
     pub const PEERS_MAX: usize = 100;
 }

@@ -1,4 +1,4 @@
-//! What a user can say about the managers' Raft.
+//! The user-configurable Raft settings.
 
 use crate::limits::{
     ELECTION_TICK_MAX, HEARTBEAT_TICK_MAX, KEPT_FOR_SLOW_FOLLOWERS_DEFAULT, KEPT_FOR_SLOW_FOLLOWERS_MAX,
@@ -6,28 +6,28 @@ use crate::limits::{
 };
 use serde::{Deserialize, Serialize};
 
-/// How managers keep their log and how patient they are with each other, beyond how often they take a snapshot.
+/// Raft log retention and timing settings, other than the snapshot interval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftSettings {
-    /// Snapshots that a manager keeps beside its newest one, as a safety copy.
+    /// The number of older snapshots that a manager keeps as backups.
     pub keep_old_snapshots: u64,
-    /// Log entries that a manager keeps though its newest snapshot covers them: a manager that is no further behind needs no
-    /// snapshot to catch up.
+    /// The number of log entries kept although the newest snapshot covers them. A follower that lags by no more than
+    /// this can catch up without a snapshot.
     pub log_entries_for_slow_followers: u64,
-    /// How patient they are.
+    /// The heartbeat and election timing.
     pub ticks: RaftTicks,
 }
 
-/// How patient managers are with each other. Docker's defaults, 1 and 10, stand for what suits one data centre.
+/// Raft timing in ticks. Docker's defaults, 1 and 10, map to timeouts that suit a single data center.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftTicks {
-    /// A leader's heartbeats are so many times as far apart.
+    /// The multiplier of the default heartbeat interval.
     pub heartbeat: u32,
-    /// A silent leader is replaced after so many tenths of the time. Less than ten for each tick of the heartbeat counts as ten.
+    /// The election timeout, in tenths of the default. It is raised to at least ten times `heartbeat`.
     pub election: u32,
 }
 
-/// Settings that managers cannot work with.
+/// An error from validating Raft settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRaftSettings {
     /// Too many old snapshots.
@@ -35,22 +35,22 @@ pub enum InvalidRaftSettings {
         "Raft.KeepOldSnapshots is {0}: a manager keeps at most {OLD_SNAPSHOTS_MAX} old snapshots, each as large as the swarm's whole state"
     )]
     OldSnapshots(u64),
-    /// Too long a log.
+    /// Too many retained log entries.
     #[error(
         "Raft.LogEntriesForSlowFollowers is {0}: a manager keeps at most {KEPT_FOR_SLOW_FOLLOWERS_MAX} log entries behind a snapshot"
     )]
     SlowFollowers(u64),
-    /// Heartbeats too far apart, or none.
+    /// The heartbeat tick is out of range.
     #[error(
         "Raft.HeartbeatTick is {0}: it must be at least 1 and at most {HEARTBEAT_TICK_MAX}, which is enough for any two places on Earth"
     )]
     Heartbeat(i64),
-    /// Elections too late, or none.
+    /// The election tick is out of range.
     #[error(
         "Raft.ElectionTick is {0}: it must be at least 1 and at most {ELECTION_TICK_MAX}, or what waits for a new leader would give up before there is one"
     )]
     Election(i64),
-    /// Elections before a heartbeat was due.
+    /// The election tick is not greater than the heartbeat tick.
     #[error(
         "Raft.ElectionTick is {election} and Raft.HeartbeatTick is {heartbeat}: the election tick must be greater than the heartbeat tick"
     )]
@@ -75,10 +75,10 @@ impl Default for RaftSettings {
 }
 
 impl RaftSettings {
-    /// Whether managers can work with these.
+    /// Validates the retention settings.
     ///
     /// # Errors
-    /// [`InvalidRaftSettings`] says which of them they cannot work with.
+    /// Returns the first setting that is out of range.
     pub fn check(&self) -> Result<(), InvalidRaftSettings> {
         if self.keep_old_snapshots > OLD_SNAPSHOTS_MAX {
             return Err(InvalidRaftSettings::OldSnapshots(self.keep_old_snapshots));
@@ -99,10 +99,10 @@ impl Default for RaftTicks {
 }
 
 impl RaftTicks {
-    /// Ticks as a user gives them.
+    /// Validates user-specified ticks.
     ///
     /// # Errors
-    /// [`InvalidRaftSettings`] when they are out of bounds, or an election would come before a heartbeat.
+    /// Fails if a value is out of range, or if the election tick is not greater than the heartbeat tick.
     pub fn parse(heartbeat: i64, election: i64) -> Result<RaftTicks, InvalidRaftSettings> {
         let within = |ticks: i64, max: u32| u32::try_from(ticks).ok().filter(|t| (1..=max).contains(t));
         let heartbeat = within(heartbeat, HEARTBEAT_TICK_MAX).ok_or(InvalidRaftSettings::Heartbeat(heartbeat))?;
@@ -113,7 +113,8 @@ impl RaftTicks {
         }
     }
 
-    /// Ticks from a file or from another node: what is out of bounds is brought within. A manager that knows no cluster yet says 0.
+    /// Clamps ticks that come from a file or another node. 0, which a manager without a cluster sends, selects the
+    /// default.
     pub fn clamped(heartbeat: u32, election: u32) -> RaftTicks {
         let or_default = |ticks: u32, default: u32| if ticks == 0 { default } else { ticks };
         let default = RaftTicks::default();
@@ -143,7 +144,7 @@ mod tests {
             let error = RaftTicks::parse(heartbeat, election).expect_err(expected).to_string();
             assert!(error.contains(expected), "{error}");
         }
-        // What Docker's API documentation shows.
+        // The values from Docker's API documentation.
         assert_eq!(RaftTicks::parse(1, 3), Ok(RaftTicks { heartbeat: 1, election: 3 }));
         assert_eq!(RaftTicks::parse(1, 10), Ok(RaftTicks::default()));
         assert_eq!(RaftTicks::parse(5, 50), Ok(RaftTicks { heartbeat: 5, election: 50 }));

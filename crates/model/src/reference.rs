@@ -1,4 +1,4 @@
-//! What a service is granted of secrets and configs, and where a container finds it.
+//! A service's references to secrets and configs, and their target paths in the container.
 
 use crate::text::checked_text;
 use crate::{
@@ -8,62 +8,62 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A secret that each task of a service gets as a file.
+/// A secret that each task of a service receives as a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretReference {
-    /// Which.
+    /// The secret ID.
     pub secret_id: SecretId,
-    /// Its name, as the user wrote it.
+    /// The secret name, as the user specified it.
     pub secret_name: DependencyName,
-    /// Where it is put.
+    /// The file in the container.
     pub target: FileTarget,
-    /// Which version of the data. Nothing from the API; the control loops fill it in before they make a task.
+    /// The selected data version. The API leaves it empty, and the control loops set it before they create a task.
     pub given: DataSelection,
 }
 
-/// A config that each task of a service gets.
+/// A config that each task of a service receives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigReference {
-    /// Which.
+    /// The config ID.
     pub config_id: ConfigId,
-    /// Its name, as the user wrote it.
+    /// The config name, as the user specified it.
     pub config_name: DependencyName,
-    /// Where it is put.
+    /// How the container receives the config.
     pub target: ConfigTarget,
-    /// Which version of the data. Nothing from the API; the control loops fill it in before they make a task.
+    /// The selected data version. The API leaves it empty, and the control loops set it before they create a task.
     pub given: DataSelection,
 }
 
-/// Which version of some data a task is given.
+/// The version of a secret's or config's data that a task receives.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DataSelection {
-    /// The version; `None` before the control loops have chosen one.
+    /// The version. `None` until the control loops select one.
     pub version: Option<u64>,
-    /// What the container is told when this version takes the place of another in its files; `None` for nothing.
+    /// The signal to send to the container when this version replaces another in its files, if any.
     pub signal: Option<Signal>,
-    /// The data is a template.
+    /// The template driver, if the data is a template.
     pub templating: Option<Templating>,
 }
 
-/// What a config is used as.
+/// How a container receives a config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConfigTarget {
     /// A file in the container.
     File(FileTarget),
-    /// Something of the engine's (a credential spec); no file.
+    /// Used by the engine (a credential spec), without a file.
     Runtime,
 }
 
 /// A file in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileTarget {
-    /// Where.
+    /// The path.
     pub path: TargetPath,
-    /// Its owner, a number.
+    /// The numeric owner.
     pub uid: u32,
-    /// Its group, a number.
+    /// The numeric group.
     pub gid: u32,
-    /// Its permissions.
+    /// The permissions.
     pub mode: FileMode,
 }
 
@@ -72,86 +72,87 @@ pub struct FileTarget {
 #[serde(try_from = "u32", into = "u32")]
 pub struct FileMode(u32);
 
-/// A number that is no file's permissions.
+/// The error for a file mode above `0o7777`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid file mode {0:#o}: at most 0o7777")]
 pub struct InvalidFileMode(pub u32);
 
-/// Where in a container a secret or config is put, as the user wrote it: an absolute path, or one that is relative to
-/// `/run/secrets` (secrets) or `/` (configs). It climbs nowhere: no component is empty, `.` or `..`; no control characters.
+/// The target path of a secret or config, as the user specified it. It is absolute, or relative to `/run/secrets`
+/// (secrets) or `/` (configs). It cannot escape its base: no component is empty, `.` or `..`, and it has no control
+/// characters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TargetPath(String);
 checked_text!(TargetPath, 0);
 
-/// A string that is no target.
+/// An error from parsing a target path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid target {path:?} of a secret or config: {reason}")]
 pub struct InvalidTarget {
-    /// The target, cut to a readable length.
+    /// The path, truncated to a readable length.
     pub path: String,
-    /// What is wrong.
+    /// The reason.
     pub reason: &'static str,
 }
 
-/// Files of a container that get into each other's way, or where none may be.
+/// A conflict between a container's secret and config files, or a file at a reserved path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TargetConflict {
-    /// Two secrets, or two configs, are put at the same place. (SwarmKit's words.)
+    /// Two secrets or two configs have the same target. The message matches SwarmKit's.
     #[error("{kind} references '{first}' and '{second}' have a conflicting target: '{target}'")]
     Same {
         /// `secret` or `config`.
         kind: &'static str,
-        /// The name of one.
+        /// The name of the first.
         first: String,
-        /// The name of the other.
+        /// The name of the second.
         second: String,
-        /// Where.
+        /// The shared target.
         target: String,
     },
-    /// One is put below the other, or at a mount.
+    /// The target overlaps another file or a mount.
     #[error("the target '{target}' of {subject} conflicts with {other}: give another target")]
     Overlap {
-        /// Where.
+        /// The target path.
         target: String,
-        /// Of what, with its name.
+        /// The kind and name of the secret or config.
         subject: String,
-        /// What is there already.
+        /// A description of the conflicting file or mount.
         other: String,
     },
-    /// A relative target ends where none may be put.
+    /// A relative target resolves to a reserved path.
     #[error("invalid target '{target}' of {subject}: {reason}")]
     Reserved {
-        /// Where.
+        /// The target path.
         target: String,
-        /// Of what, with its name.
+        /// The kind and name of the secret or config.
         subject: String,
-        /// What is there.
+        /// Why the path is reserved.
         reason: &'static str,
     },
-    /// Too many for one service.
+    /// The service has too many references.
     #[error("a service can use at most {max} secrets and configs, not {0}", max = limits::DEPENDENCIES_PER_SERVICE_MAX)]
     TooMany(usize),
 }
 
-/// What a container says of a secret or config that it is granted.
+/// A container's reference to either a secret or a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DependencyRef<'a> {
-    /// Of what.
+    /// The ID of the secret or config.
     pub id: DependencyId,
-    /// Its name, as the user wrote it.
+    /// The name, as the user specified it.
     pub name: &'a DependencyName,
-    /// Where it is put; `None` when it is not to be a file.
+    /// The target file. `None` for a runtime config.
     pub file: Option<&'a FileTarget>,
-    /// Which version of it.
+    /// The selected data version.
     pub selection: &'a DataSelection,
 }
 
-/// A file that a container is given: where, with which owner and mode, and of what.
+/// A secret or config file in a container, with its resolved path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DependencyFile<'a> {
-    /// Of what.
+    /// The ID of the secret or config.
     pub id: DependencyId,
-    /// Which version of it.
+    /// The selected data version.
     pub selection: &'a DataSelection,
     /// The name of the secret or config.
     pub name: &'a str,
@@ -161,16 +162,16 @@ pub struct DependencyFile<'a> {
     pub target: &'a FileTarget,
 }
 
-/// The directory in a container that relative targets of secrets are put in.
+/// The base directory for relative secret targets.
 pub const SECRETS_DIR: &str = "/run/secrets";
 
 // === impl FileMode ===
 
 impl FileMode {
-    /// Docker's default: everybody may read.
+    /// Docker's default: world-readable.
     pub const DEFAULT: FileMode = FileMode(0o444);
 
-    /// The bits.
+    /// Returns the permission bits.
     pub fn bits(self) -> u32 {
         self.0
     }
@@ -192,12 +193,12 @@ impl From<FileMode> for u32 {
 // === impl TargetPath ===
 
 impl TargetPath {
-    /// As the user wrote it.
+    /// Returns the path as the user specified it.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The absolute path, taken from `base` when it is relative.
+    /// Returns the absolute path, resolving a relative one against `base`.
     pub fn resolve(&self, base: &str) -> String {
         if self.0.starts_with('/') { self.0.clone() } else { format!("{}/{}", base.trim_end_matches('/'), self.0) }
     }
@@ -236,7 +237,7 @@ impl std::str::FromStr for TargetPath {
 // === impl ContainerSpec ===
 
 impl ContainerSpec {
-    /// What it is granted: every secret and config that it refers to, secrets first.
+    /// Returns all secret and config references, secrets first.
     pub fn dependency_refs(&self) -> impl Iterator<Item = DependencyRef<'_>> {
         let secrets = self.secrets.iter().map(|r| DependencyRef {
             id: r.secret_id.clone().into(),
@@ -256,13 +257,13 @@ impl ContainerSpec {
         secrets.chain(configs)
     }
 
-    /// Which version it is given of each, to be changed.
+    /// Returns the selected data version of each reference, for modification.
     pub fn data_selections_mut(&mut self) -> impl Iterator<Item = (DependencyId, &mut DataSelection)> {
         let secrets = self.secrets.iter_mut().map(|r| (r.secret_id.clone().into(), &mut r.given));
         secrets.chain(self.configs.iter_mut().map(|r| (r.config_id.clone().into(), &mut r.given)))
     }
 
-    /// The files that it is given, secrets first.
+    /// Returns the container's secret and config files, secrets first.
     pub fn dependency_files(&self) -> impl Iterator<Item = DependencyFile<'_>> {
         self.dependency_refs().filter_map(|DependencyRef { id, name, file, selection: given }| {
             let target = file?;
@@ -274,7 +275,8 @@ impl ContainerSpec {
         })
     }
 
-    /// Refuses files that get into each other's, a mount's or the kernel's way. To be asked before a spec is taken.
+    /// Rejects targets that conflict with each other, with a mount or with a kernel file system. Call it before
+    /// accepting a spec.
     pub fn check_targets(&self) -> Result<(), TargetConflict> {
         let count = self.secrets.len() + self.configs.len();
         if count > limits::DEPENDENCIES_PER_SERVICE_MAX {
@@ -282,7 +284,7 @@ impl ContainerSpec {
         }
         let mut taken: BTreeMap<String, DependencyFile<'_>> = BTreeMap::new();
         for file in self.dependency_files() {
-            // Relative targets of configs begin at the root: `proc/1/mem` is as bad as `/proc/1/mem`.
+            // Relative config targets start at the root, so `proc/1/mem` must be rejected like `/proc/1/mem`.
             if let Some(reason) = reserved_reason(&file.path) {
                 return Err(TargetConflict::Reserved {
                     target: file.target.path.to_string(),
@@ -301,7 +303,7 @@ impl ContainerSpec {
             }
             for mount in &self.mounts {
                 let target = mount.target.trim_end_matches('/');
-                // A mount on or below one of our files or the directory of the secrets would hide it, or find no place.
+                // A mount at or below one of these files or the secrets directory would hide it or have no mount point.
                 let protected = if is_below(path, SECRETS_DIR) { SECRETS_DIR } else { path };
                 if target == protected || is_below(target, protected) {
                     return Err(file.overlap_error(format!("the mount at '{}'", mount.target)));
@@ -311,7 +313,7 @@ impl ContainerSpec {
         Ok(())
     }
 
-    /// Gives every reference what the same reference is given in `from`; nothing where there is none.
+    /// Copies each reference's data version from the same reference in `from`, and clears it if there is none.
     pub fn copy_data_selections(&mut self, from: &ContainerSpec) {
         let mut selections: BTreeMap<DependencyId, &DataSelection> = BTreeMap::new();
         for grant in from.dependency_refs() {
@@ -326,7 +328,7 @@ impl ContainerSpec {
 // === impl DependencyRef ===
 
 impl DependencyRef<'_> {
-    /// The version of the data that it is given; `None` before the control loops have chosen one.
+    /// Returns the ID of the selected payload, or `None` until the control loops select one.
     pub fn payload(&self) -> Option<PayloadId> {
         self.selection.payload(&self.id)
     }
@@ -343,12 +345,12 @@ impl DataSelection {
 // === impl DependencyFile ===
 
 impl DependencyFile<'_> {
-    /// The version of the data that is its content; `None` before the control loops have chosen one.
+    /// Returns the ID of the file's payload, or `None` until the control loops select one.
     pub fn payload(&self) -> Option<PayloadId> {
         self.selection.payload(&self.id)
     }
 
-    /// `secret NAME` or `config NAME`.
+    /// Returns `secret NAME` or `config NAME`.
     pub fn describe(&self) -> String {
         format!("{} {}", self.id.kind().as_str(), self.name)
     }
@@ -371,8 +373,8 @@ impl DependencyFile<'_> {
     }
 }
 
-/// Why no file may be put at this absolute path: what the kernel shows there is not ours to cover, and the directory of all
-/// secrets is no file.
+/// Returns the reason why this absolute path cannot be a target, if any. Kernel file systems must not be covered, and
+/// the secrets directory cannot be a file.
 fn reserved_reason(path: &str) -> Option<&'static str> {
     let under = |dir: &str| path == dir || is_below(path, dir);
     if under("/proc") || under("/sys") {
@@ -385,7 +387,7 @@ fn is_below(path: &str, dir: &str) -> bool {
     path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// The directories that a path is in, but for the root.
+/// Returns the parent directories of a path, except the root.
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(|(at, _)| &path[..at]).filter(|dir| !dir.is_empty())
 }

@@ -1,4 +1,4 @@
-//! What a task is: a container, or a plugin of its node's engine.
+//! The runtime of a task: a container or an engine plugin.
 
 use crate::{
     ContainerSpec, DependencyFile, DependencyId, DependencyRef, LogDriver, NetworkId, NetworkRequest, NetworkTarget,
@@ -7,9 +7,9 @@ use crate::{
 use serde::{Deserialize, Serialize, Serializer};
 use std::time::Duration;
 
-/// What each task of a service is. One of several, so that no task can be both or none.
+/// The runtime of a service's tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant)] // nearly all are containers, and one spec is shared by all tasks that have it
+#[allow(clippy::large_enum_variant)] // nearly all are containers, and tasks share one spec
 pub enum Runtime {
     /// A container.
     Container(ContainerSpec),
@@ -17,38 +17,38 @@ pub enum Runtime {
     Plugin(PluginSpec),
 }
 
-/// A plugin, in the engine's terms.
+/// An engine plugin specification.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PluginSpec {
-    /// The name that it gets on the node; that of `remote` when empty.
+    /// The local name on the node. If empty, `remote` is used.
     pub name: String,
-    /// Where it comes from: a reference in a registry.
+    /// The reference in a registry.
     pub remote: String,
-    /// What it is allowed. The engine installs it only when that is just what it asks for.
+    /// The granted privileges. The engine installs the plugin only if they match exactly those that it requests.
     pub privileges: Vec<PluginPrivilege>,
-    /// Installed, and not to be enabled.
+    /// Whether to install the plugin without enabling it.
     pub disabled: bool,
     /// `KEY=value` settings.
     pub env: Vec<String>,
-    /// What the registry asks for before it gives the plugin.
+    /// Registry credentials for pulling the plugin.
     pub registry_auth: Option<RegistryAuth>,
 }
 
-/// Something that a plugin is allowed.
+/// A privilege that is granted to a plugin.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PluginPrivilege {
-    /// What kind: `network`, `mount`, `device`, `capabilities` …
+    /// The kind, such as `network`, `mount`, `device` or `capabilities`.
     pub name: String,
-    /// The engine's words for it.
+    /// The engine's description.
     pub description: String,
-    /// Which.
+    /// The granted values.
     pub value: Vec<String>,
 }
 
 // === impl Runtime ===
 
 impl Runtime {
-    /// Docker's word.
+    /// Returns Docker's name for the runtime.
     pub fn as_str(&self) -> &'static str {
         match self {
             Runtime::Container(_) => "container",
@@ -78,7 +78,7 @@ impl From<PluginSpec> for Runtime {
 // === impl PluginSpec ===
 
 impl PluginSpec {
-    /// The name that the engine gives it: without what every name has (`docker.io/library/`), and with the tag that it means.
+    /// Returns the plugin's name in the engine: without the `docker.io/library/` prefix, and with an explicit tag.
     pub fn local_name(&self) -> String {
         let name = if self.name.is_empty() { &self.remote } else { &self.name };
         let name = name.split('@').next().unwrap_or(name);
@@ -93,7 +93,7 @@ impl PluginSpec {
 // === impl TaskSpec ===
 
 impl TaskSpec {
-    /// The container, when it is one.
+    /// Returns the container spec, if the task is a container.
     pub fn container(&self) -> Option<&ContainerSpec> {
         match &self.runtime {
             Runtime::Container(container) => Some(container),
@@ -101,7 +101,7 @@ impl TaskSpec {
         }
     }
 
-    /// The same, to be changed.
+    /// Returns the container spec for modification, if the task is a container.
     pub fn container_mut(&mut self) -> Option<&mut ContainerSpec> {
         match &mut self.runtime {
             Runtime::Container(container) => Some(container),
@@ -109,7 +109,7 @@ impl TaskSpec {
         }
     }
 
-    /// The plugin, when it is one.
+    /// Returns the plugin spec, if the task is a plugin.
     pub fn plugin(&self) -> Option<&PluginSpec> {
         match &self.runtime {
             Runtime::Plugin(plugin) => Some(plugin),
@@ -117,7 +117,7 @@ impl TaskSpec {
         }
     }
 
-    /// The same, to be changed.
+    /// Returns the plugin spec for modification, if the task is a plugin.
     pub fn plugin_mut(&mut self) -> Option<&mut PluginSpec> {
         match &mut self.runtime {
             Runtime::Plugin(plugin) => Some(plugin),
@@ -125,7 +125,7 @@ impl TaskSpec {
         }
     }
 
-    /// Where what it runs comes from: the container's image, or the plugin's remote reference.
+    /// Returns the container's image or the plugin's remote reference.
     pub fn image_reference(&self) -> &str {
         match &self.runtime {
             Runtime::Container(container) => &container.image,
@@ -133,7 +133,7 @@ impl TaskSpec {
         }
     }
 
-    /// What the registry asks for before it gives the image or the plugin.
+    /// Returns the registry credentials for the image or plugin.
     pub fn registry_auth(&self) -> Option<&RegistryAuth> {
         match &self.runtime {
             Runtime::Container(container) => container.registry_auth.as_ref(),
@@ -141,7 +141,7 @@ impl TaskSpec {
         }
     }
 
-    /// Puts other credentials in their place.
+    /// Replaces the registry credentials.
     pub fn set_registry_auth(&mut self, auth: Option<RegistryAuth>) {
         match &mut self.runtime {
             Runtime::Container(container) => container.registry_auth = auth,
@@ -149,7 +149,7 @@ impl TaskSpec {
         }
     }
 
-    /// The networks of the swarm that its container is on.
+    /// Returns the swarm networks that the container joins.
     pub fn swarm_networks(&self) -> impl Iterator<Item = &NetworkId> {
         self.networks.iter().filter_map(|n| match &n.network {
             NetworkTarget::Swarm(id) => Some(id),
@@ -157,35 +157,35 @@ impl TaskSpec {
         })
     }
 
-    /// What it is granted of secrets and configs. (A plugin is granted nothing.)
+    /// Returns the secret and config references. A plugin has none.
     pub fn dependency_refs(&self) -> impl Iterator<Item = DependencyRef<'_>> {
         self.container().into_iter().flat_map(ContainerSpec::dependency_refs)
     }
 
-    /// The secrets and configs that it is granted.
+    /// Returns the IDs of the referenced secrets and configs.
     pub fn dependencies(&self) -> impl Iterator<Item = DependencyId> + '_ {
         self.dependency_refs().map(|g| g.id)
     }
 
-    /// The versions of their data that it is given; without those for which the control loops have chosen none yet.
+    /// Returns the selected payloads, omitting references for which the control loops have not selected a version yet.
     pub fn payloads(&self) -> impl Iterator<Item = PayloadId> + '_ {
         self.dependency_refs().filter_map(|g| g.payload())
     }
 
-    /// The files that it is given of them.
+    /// Returns the secret and config files.
     pub fn dependency_files(&self) -> impl Iterator<Item = DependencyFile<'_>> {
         self.container().into_iter().flat_map(ContainerSpec::dependency_files)
     }
 
-    /// Time between the signal that asks it to stop and the kill, with the default filled in.
+    /// Returns the time between the stop signal and `SIGKILL`, or the default if unset.
     pub fn stop_grace_period(&self) -> Duration {
         self.container().and_then(|c| c.stop_grace_period).unwrap_or(limits::STOP_GRACE_PERIOD_DEFAULT)
     }
 }
 
-// === the persisted form ===
+// === Persisted format ===
 
-/// A task spec as it is persisted. Every release expects a container there: beside a plugin it is empty.
+/// The persisted form of a task spec. Every release expects `container`, so a plugin is stored with an empty one.
 #[derive(Deserialize)]
 pub(crate) struct StoredTaskSpec {
     container: ContainerSpec,
@@ -199,7 +199,7 @@ pub(crate) struct StoredTaskSpec {
     force_update: u64,
 }
 
-/// The same, of a spec that stays where it is.
+/// A borrowed [`StoredTaskSpec`], for serialization.
 #[derive(Serialize)]
 struct StoredTaskSpecRef<'a> {
     container: &'a ContainerSpec,

@@ -1,8 +1,8 @@
-//! Secrets and configs: small files that a cluster keeps and gives to those services that were granted them.
+//! Secrets and configs: small files that the cluster stores and delivers to the services that reference them.
 //!
-//! The two differ in how careful one has to be with them and in how large they may be, and in nothing else. Their data is kept apart
-//! from them, a [`Payload`] for each version: a version is written once, so a change of a label does not carry the data along, and an
-//! update in place does not have to hold the old and the new in one transaction.
+//! They differ only in confidentiality and maximum size. Their data is stored separately, as one immutable [`Payload`]
+//! per version. A label change therefore does not rewrite the data, and an in-place update does not need both versions
+//! in one transaction.
 
 use crate::text::checked_text;
 use crate::{ConfigId, InvalidId, Meta, SecretId, limits};
@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// A secret or a config. Its id says which: by its type where one of the two is meant, by its value where it may be either.
+/// A secret or a config. `Id` is [`SecretId`] or [`ConfigId`] for a specific kind, and [`DependencyId`] for either.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dependency<Id = DependencyId> {
-    /// Its id.
+    /// The ID.
     pub id: Id,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// What the user gave, but for the data.
+    /// The user-specified settings, without the data.
     pub spec: DependencySpec,
-    /// The version of its data that is handed out now, from 1; rises by one with each update of the data.
+    /// The current data version. It starts at 1 and increases with each data update.
     pub data_version: u64,
 }
 
@@ -30,36 +30,36 @@ pub type Secret = Dependency<SecretId>;
 /// A config.
 pub type Config = Dependency<ConfigId>;
 
-/// What a user says of a secret or config.
+/// The user-specified settings of a secret or config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DependencySpec {
-    /// Its name, unique among secrets, or among configs. Never changes.
+    /// The name, unique among secrets or among configs. Immutable.
     pub name: DependencyName,
-    /// User labels. [`UpdateBy::LABEL`] says what an update of the data does.
+    /// User labels. [`UpdateBy::LABEL`] selects the effect of a data update.
     pub labels: BTreeMap<String, String>,
-    /// The data is a template. Never changes.
+    /// The template driver, if the data is a template. Immutable.
     pub templating: Option<Templating>,
 }
 
-/// How data is made into the file that a task sees.
+/// The template driver that renders the data into a task's file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Templating {
-    /// Go's text/template, as far as [`crate::Template`] knows it.
+    /// The subset of Go's text/template that [`crate::Template`] supports.
     Golang,
 }
 
-/// One version of the data of a secret or a config. Never changes.
+/// One immutable version of a secret's or config's data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Payload {
-    /// Whose, and which.
+    /// The owning secret or config, and the version.
     pub id: PayloadId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
     /// The bytes.
     pub data: Data,
 }
 
-/// Which of the two.
+/// Distinguishes secrets from configs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DependencyKind {
     /// A secret.
@@ -68,7 +68,7 @@ pub enum DependencyKind {
     Config,
 }
 
-/// Names a secret or a config.
+/// The ID of a secret or a config.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DependencyId {
     /// A secret.
@@ -82,67 +82,67 @@ pub enum DependencyId {
 pub struct DependencyName(Arc<str>);
 checked_text!(DependencyName, 0);
 
-/// Names one version of the data of a secret or a config.
+/// Identifies one version of a secret's or config's data.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PayloadId {
-    /// Whose.
+    /// The secret or config.
     pub of: DependencyId,
-    /// Which, from 1.
+    /// The version, starting at 1.
     pub version: u64,
 }
 
-/// The bytes of a secret or a config; never shown by `Debug`. Cloning one copies no bytes.
+/// The bytes of a secret or config. `Debug` omits them, and cloning does not copy them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Data(Arc<[u8]>);
 
-/// Bytes that are no secret's or config's data, with SwarmKit's words (manager/controlapi/secret.go, config.go).
+/// The error for data of an invalid size. The messages match SwarmKit's (manager/controlapi/secret.go, config.go).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidData {
-    /// None, or too many.
+    /// The secret is empty or too large.
     #[error("secret data must be larger than 0 and less than {} bytes", limits::SECRET_BYTES_LIMIT)]
     Secret,
-    /// None, or too many.
+    /// The config is empty or too large.
     #[error("config data must be larger than 0 and less than {} bytes", limits::CONFIG_BYTES_LIMIT)]
     Config,
 }
 
-/// A string that is no secret's or config's name, with SwarmKit's words (manager/controlapi/common.go).
+/// An error from parsing a secret or config name. The messages match SwarmKit's (manager/controlapi/common.go).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidDependencyName {
-    /// Nothing at all.
+    /// The name is empty.
     #[error("name must be provided")]
     Empty,
-    /// Too long, or with other characters.
+    /// The name is too long or has invalid characters.
     #[error(
         "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]"
     )]
     Invalid,
 }
 
-/// What an update of the data does to the tasks that have the data before it.
+/// The effect of a data update on the tasks that use the previous version.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum UpdateBy {
-    /// They are replaced, under the service's own update policy.
+    /// The tasks are replaced according to the service's update policy.
     #[default]
     Roll,
-    /// Their file is replaced on the node, and the container gets the signal.
+    /// The file is replaced in place, and the container receives the signal.
     Signal(Signal),
-    /// They keep what they have, and so does the service, until its task template is changed (or an update is forced).
+    /// The service keeps the old version until its task template changes or an update is forced.
     Keep,
 }
 
-/// A signal for a container: one that Linux has, `SIG` and its name (`SIGHUP`, `SIGUSR1`). What the engine does not know it would
-/// refuse on the node, where nobody sees it.
+/// A Linux signal name, such as `SIGHUP` or `SIGUSR1`. It is validated here because the engine would reject an unknown
+/// one on the node, where the user does not see the error.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Signal(Arc<str>);
 checked_text!(Signal, 0);
 
-/// A string that is no signal's name.
+/// The error for an unknown signal name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid signal {0:?}: give a name such as SIGHUP")]
 pub struct InvalidSignal(pub String);
 
-/// A value of the label [`UpdateBy::LABEL`] that says nothing.
+/// The error for an invalid value of the [`UpdateBy::LABEL`] label.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid value {0:?} of the label {label}: give roll, keep, signal, or signal:<name> such as signal:SIGUSR1",
@@ -153,19 +153,19 @@ pub struct InvalidUpdateBy(pub String);
 // === impl Dependency ===
 
 impl<Id: Clone + Into<DependencyId>> Dependency<Id> {
-    /// The version of its data that is handed out now.
+    /// Returns the ID of the current data version.
     pub fn payload_id(&self) -> PayloadId {
         PayloadId { of: self.id.clone().into(), version: self.data_version }
     }
 }
 
 impl<Id> Dependency<Id> {
-    /// A new one, with its first data.
+    /// Creates a secret or config at data version 1.
     pub fn new(id: Id, spec: DependencySpec) -> Dependency<Id> {
         Dependency { id, meta: Meta::default(), spec, data_version: 1 }
     }
 
-    /// The same with its id in another form.
+    /// Returns the same object with an ID of another type.
     pub fn with_id<Other>(self, id: Other) -> Dependency<Other> {
         let Dependency { id: _, meta, spec, data_version } = self;
         Dependency { id, meta, spec, data_version }
@@ -175,10 +175,10 @@ impl<Id> Dependency<Id> {
 // === impl DependencySpec ===
 
 impl DependencySpec {
-    /// The label of secrets whose data is a web site's certificate, with its chain and key.
+    /// The label that marks a secret as a TLS certificate with its chain and key.
     pub const CERTIFICATE: &str = "swarmlite.certificate";
 
-    /// Whether nodes that take requests for routes show it.
+    /// Returns true if route nodes serve this secret as a TLS certificate.
     pub fn is_certificate(&self) -> bool {
         self.labels.contains_key(DependencySpec::CERTIFICATE)
     }
@@ -187,10 +187,10 @@ impl DependencySpec {
 // === impl DependencyKind ===
 
 impl DependencyKind {
-    /// The id of one.
+    /// Parses an ID of this kind.
     ///
     /// # Errors
-    /// The text is no id.
+    /// Fails if the text is not a valid ID.
     pub fn id(self, text: &str) -> Result<DependencyId, InvalidId> {
         match self {
             DependencyKind::Secret => text.parse().map(DependencyId::Secret),
@@ -198,7 +198,7 @@ impl DependencyKind {
         }
     }
 
-    /// Docker's word for one.
+    /// Returns Docker's name for the kind.
     pub fn as_str(self) -> &'static str {
         match self {
             DependencyKind::Secret => "secret",
@@ -210,7 +210,7 @@ impl DependencyKind {
 // === impl DependencyId ===
 
 impl DependencyId {
-    /// Which of the two it names.
+    /// Returns whether this identifies a secret or a config.
     pub fn kind(&self) -> DependencyKind {
         match self {
             DependencyId::Secret(_) => DependencyKind::Secret,
@@ -218,7 +218,7 @@ impl DependencyId {
         }
     }
 
-    /// The id's characters.
+    /// Returns the ID as a string.
     pub fn as_str(&self) -> &str {
         match self {
             DependencyId::Secret(id) => id.as_str(),
@@ -248,7 +248,7 @@ impl fmt::Display for DependencyId {
 // === impl DependencyName ===
 
 impl DependencyName {
-    /// The name's characters.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -270,7 +270,7 @@ impl std::str::FromStr for DependencyName {
 // === impl PayloadId ===
 
 impl PayloadId {
-    /// The characters of the id of the secret or config.
+    /// Returns the ID of the secret or config as a string.
     pub fn as_str(&self) -> &str {
         self.of.as_str()
     }
@@ -285,19 +285,19 @@ impl fmt::Display for PayloadId {
 // === impl Data ===
 
 impl Data {
-    /// The data of a secret: at least one byte, and fewer than [`limits::SECRET_BYTES_LIMIT`].
+    /// Creates secret data, which must be non-empty and shorter than [`limits::SECRET_BYTES_LIMIT`].
     pub fn of_secret(bytes: impl Into<Arc<[u8]>>) -> Result<Data, InvalidData> {
         let bytes = bytes.into();
         if (1..limits::SECRET_BYTES_LIMIT).contains(&bytes.len()) { Ok(Data(bytes)) } else { Err(InvalidData::Secret) }
     }
 
-    /// The data of a config: at least one byte, and fewer than [`limits::CONFIG_BYTES_LIMIT`].
+    /// Creates config data, which must be non-empty and shorter than [`limits::CONFIG_BYTES_LIMIT`].
     pub fn of_config(bytes: impl Into<Arc<[u8]>>) -> Result<Data, InvalidData> {
         let bytes = bytes.into();
         if (1..limits::CONFIG_BYTES_LIMIT).contains(&bytes.len()) { Ok(Data(bytes)) } else { Err(InvalidData::Config) }
     }
 
-    /// The bytes themselves. Not for logs, errors or traces.
+    /// Returns the raw bytes. Never put them in logs, errors or traces.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
@@ -309,7 +309,7 @@ impl fmt::Debug for Data {
     }
 }
 
-// As bytes, where serde would write a list of numbers.
+// Serialized as a byte string. The derived impl would write a list of numbers.
 impl Serialize for Data {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)
@@ -335,17 +335,17 @@ impl<'de> Deserialize<'de> for Data {
 // === impl UpdateBy ===
 
 impl UpdateBy {
-    /// The label, of a secret, a config, or a service, that says what an update of data does: `roll`, `keep`, `signal` or
-    /// `signal:<name>`. A service's own label goes before those of what it uses.
+    /// The label on a secret, config or service that selects the effect of a data update: `roll`, `keep`, `signal` or
+    /// `signal:<name>`. A service's label takes precedence.
     pub const LABEL: &'static str = "swarmlite.update";
 
-    /// What these labels say; `None` when they say nothing.
+    /// Parses the label. Returns `None` if it is absent.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<Option<UpdateBy>, InvalidUpdateBy> {
         labels.get(UpdateBy::LABEL).map(|value| value.parse()).transpose()
     }
 
-    /// What holds for a service with these labels and something it uses with those. A label that says nothing counts as
-    /// none: the API refuses it, but labels of an older release are what they are.
+    /// Returns the behavior for a service and one of its secrets or configs. An invalid label is ignored: the API
+    /// rejects it, but an older release may have stored it.
     pub fn effective(
         service_labels: &BTreeMap<String, String>,
         dependency_labels: &BTreeMap<String, String>,
@@ -371,19 +371,19 @@ impl std::str::FromStr for UpdateBy {
 // === impl Signal ===
 
 impl Signal {
-    /// The signal's name, `SIG…`.
+    /// Returns the name, including the `SIG` prefix.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// A name with or without `SIG`; `None` when it is none.
+    /// Parses a name with or without the `SIG` prefix. Returns `None` for an unknown signal.
     pub fn parse(name: &str) -> Option<Signal> {
         let short = name.strip_prefix("SIG").unwrap_or(name);
         SIGNALS.contains(&short).then(|| Signal(format!("SIG{short}").into()))
     }
 }
 
-/// signal(7), but for the numbered real-time signals.
+/// The signals from signal(7), except the numbered real-time signals.
 const SIGNALS: [&str; 36] = [
     "ABRT", "ALRM", "BUS", "CHLD", "CLD", "CONT", "FPE", "HUP", "ILL", "INT", "IO", "IOT", "KILL", "PIPE", "POLL",
     "PROF", "PWR", "QUIT", "RTMAX", "RTMIN", "SEGV", "STKFLT", "STOP", "SYS", "TERM", "TRAP", "TSTP", "TTIN", "TTOU",
@@ -398,7 +398,7 @@ impl std::str::FromStr for Signal {
 }
 
 impl Default for Signal {
-    /// `SIGHUP`: what daemons re-read their files for.
+    /// `SIGHUP`, which conventionally makes a daemon reload its files.
     fn default() -> Self {
         Signal("SIGHUP".into())
     }

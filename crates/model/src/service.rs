@@ -1,5 +1,5 @@
-//! Services and what they ask for. Optional fields keep "not given" apart from "given as the default", because the API
-//! must echo what the user sent.
+//! Services and their specs. Optional fields distinguish "unset" from "set to the default", because the API must echo
+//! what the user sent.
 
 use crate::text::checked_text;
 use crate::{
@@ -13,100 +13,101 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A service: a desired state in one object.
+/// A service: the desired state of a group of tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// Its id.
+    /// The service ID.
     pub id: ServiceId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// What the user wants.
+    /// The desired state.
     pub spec: ServiceSpec,
-    /// Rises with every change of the spec; tasks carry the one they were made from.
+    /// Increases with every spec change. Each task records the version that it was created from.
     pub spec_version: u64,
-    /// What the user wanted before.
+    /// The spec before the last change, used for rollback.
     pub previous_spec: Option<ServiceSpec>,
-    /// How far the last update has come; `None` when there was none, or the last change needed none (scaling). Whoever
-    /// changes the spec sets `None`; one that speaks of another `spec_version` than the service's counts as `None`.
+    /// The status of the last update. `None` if there was none or the last change needed none (scaling). A spec change
+    /// must reset it, and a status for another `spec_version` is treated as `None`.
     pub update_status: Option<UpdateStatus>,
-    /// What else has become of it.
+    /// Other orchestration state.
     pub progress: ServiceProgress,
-    /// What it was given to be reached by.
+    /// The allocated VIPs and published ports.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub endpoint: Endpoint,
 }
 
-/// How far an update (or a rollback) has come. Written by the updater; a user's `rollback` starts with one that says
-/// [`UpdateState::RollbackStarted`] and `manually requested rollback`.
+/// The progress of an update or rollback, written by the updater. A manual rollback starts with
+/// [`UpdateState::RollbackStarted`] and the message `manually requested rollback`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateStatus {
-    /// Where it stands.
+    /// The current state.
     pub state: UpdateState,
-    /// When it began.
+    /// When the update started.
     pub started_at: Timestamp,
-    /// When it was done; `None` until then.
+    /// When the update completed. `None` until then.
     pub completed_at: Option<Timestamp>,
-    /// Docker's words for it.
+    /// The status message, which matches Docker's.
     pub message: String,
-    /// The service's `spec_version` that it brings about.
+    /// The `spec_version` that the update rolls out.
     pub spec_version: u64,
 }
 
-/// Where an update stands.
+/// The state of an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpdateState {
     /// Tasks are being replaced.
     Updating,
-    /// Stopped by a failure; the next change of the service takes it up again.
+    /// Paused by a failure. The next change to the service resumes it.
     Paused,
-    /// All tasks are new.
+    /// All tasks are up to date.
     Completed,
-    /// Tasks are being replaced by what was before.
+    /// Tasks are being rolled back to the previous spec.
     RollbackStarted,
-    /// Stopped by a failure.
+    /// The rollback was paused by a failure.
     RollbackPaused,
-    /// All tasks are as before.
+    /// All tasks are rolled back.
     RollbackCompleted,
 }
 
-/// What a user wants of a service.
+/// The user-specified desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSpec {
-    /// Its name, unique in the cluster.
+    /// The name, unique in the cluster.
     pub name: ServiceName,
     /// User labels of the service.
     pub labels: BTreeMap<String, String>,
-    /// What each task runs.
+    /// The task template.
     pub task: Arc<TaskSpec>,
-    /// How many.
+    /// The mode, which determines the number of tasks.
     pub mode: Mode,
-    /// How it is updated.
+    /// The update settings.
     pub update: Option<UpdateConfig>,
-    /// How an update is undone.
+    /// The rollback settings.
     pub rollback: Option<UpdateConfig>,
-    /// How it is reached.
+    /// The endpoint mode and published ports.
     pub endpoint: Option<EndpointSpec>,
-    /// Of a job: when it runs by itself. From labels.
+    /// The schedule of a job. Parsed from labels.
     pub cron: Option<CronSpec>,
-    /// How the pause before a restart grows. From labels.
+    /// The restart backoff. Parsed from labels.
     pub backoff: Backoff,
-    /// A node sends the clients of a published port to its own tasks while any are ready. From labels.
+    /// Whether a node prefers its own ready tasks for connections to a published port. Parsed from labels.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_local: bool,
-    /// How long a task that has left the balancers still runs before it is asked to stop; `None` for
-    /// [`limits::SHUTDOWN_DELAY_DEFAULT`]. From labels.
+    /// How long a task keeps running between its removal from load balancing and its stop signal. `None` means
+    /// [`limits::SHUTDOWN_DELAY_DEFAULT`]. Parsed from labels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_delay: Option<Duration>,
-    /// The services that come before it: it is made, and changed, once they have come so far. From labels.
+    /// The services that this one depends on. Its creation and updates wait until each meets its condition. Parsed from
+    /// labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub after: BTreeMap<ServiceName, DependencyCondition>,
-    /// The HTTP requests that are for it. From labels.
+    /// The HTTP routes. Parsed from labels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<NativeRoute>,
-    /// HTTP requests are for it by its labels for Traefik, too, which the swarm reads where it takes requests itself.
+    /// Whether the service also has routes in Traefik labels, which the built-in proxy reads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_traefik_routes: bool,
-    /// What those requests may ask of it. From labels.
+    /// The limits on routed requests. Parsed from labels.
     #[serde(default, skip_serializing_if = "routes::Limits::is_none")]
     pub route_limits: routes::Limits,
 }
@@ -116,10 +117,10 @@ pub struct ServiceSpec {
 pub struct ServiceName(String);
 checked_text!(ServiceName, 0);
 
-/// A string that is not a service name, with SwarmKit's words.
+/// An error from parsing a service name. The messages match SwarmKit's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidServiceName {
-    /// Nothing at all.
+    /// The name is empty.
     #[error("meta: name must be provided")]
     Empty,
     /// Not a DNS label.
@@ -130,41 +131,42 @@ pub enum InvalidServiceName {
     TooLong,
 }
 
-/// What each task of a service runs.
+/// The template for a service's tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(from = "crate::runtime::StoredTaskSpec")]
 pub struct TaskSpec {
     /// A container, or a plugin.
     pub runtime: Runtime,
-    /// What it needs and may use.
+    /// Resource reservations and limits.
     pub resources: Option<ResourceRequirements>,
-    /// What happens when it ends.
+    /// The restart policy.
     pub restart: Option<RestartPolicy>,
-    /// Where it may run.
+    /// The placement rules.
     pub placement: Option<Placement>,
-    /// Where its output goes.
+    /// The log driver.
     pub log_driver: Option<LogDriver>,
-    /// The networks that its container is on.
+    /// The networks that the container joins.
     pub networks: Vec<NetworkRequest>,
-    /// Raised to replace all tasks though nothing changed.
+    /// Incremented to replace all tasks without any other change.
     pub force_update: u64,
 }
 
-/// What a task needs and may use.
+/// The resource reservations and limits of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ResourceRequirements {
     /// Enforced by the engine.
     pub limits: Option<Limits>,
     /// Reserved by the scheduler.
     pub reservations: Option<crate::Resources>,
-    /// Reserved of what else nodes have.
+    /// Reserved generic resources.
     pub generic: Vec<GenericRequest>,
-    /// Asked for by name. Nodes give out numbers only, so that such a task waits for ever.
+    /// Generic resources requested by name. The scheduler assigns only amounts, so such a task stays pending
+    /// indefinitely.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub named: Vec<crate::GenericResource>,
-    /// Bytes of swap; -1 for any; `None` when not given.
+    /// The swap limit in bytes. -1 is unlimited, and `None` is unset.
     pub swap_bytes: Option<i64>,
-    /// How readily the kernel swaps, 0 to 100; `None` when not given.
+    /// The kernel's swappiness, from 0 to 100. `None` if unset.
     pub memory_swappiness: Option<i64>,
 }
 
@@ -179,16 +181,16 @@ pub struct Limits {
     pub pids: i64,
 }
 
-/// What happens when a task ends. Fields that are `None` were not given and have Docker's defaults.
+/// The behavior when a task ends. Fields that are `None` use Docker's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RestartPolicy {
-    /// When it is restarted. Default: any.
+    /// When to restart. Default: any.
     pub condition: Option<RestartCondition>,
-    /// After what pause. Default: 5 s.
+    /// The delay before a restart. Default: 5 s.
     pub delay: Option<Duration>,
-    /// How often within the window; 0 for ever. Default: 0.
+    /// The maximum number of restarts within the window, or 0 for no limit. Default: 0.
     pub max_attempts: Option<u64>,
-    /// The window; zero means since the beginning. Default: 0.
+    /// The window for `max_attempts`, or zero for unbounded. Default: 0.
     pub window: Option<Duration>,
 }
 
@@ -206,42 +208,42 @@ pub enum RestartCondition {
 /// A logging driver.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LogDriver {
-    /// Its name; empty for the engine's default.
+    /// The driver name. Empty selects the engine's default.
     pub name: String,
-    /// Its options.
+    /// The driver options.
     pub options: BTreeMap<String, String>,
 }
 
-/// How an update (or a rollback) proceeds.
+/// The settings of an update or rollback.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateConfig {
-    /// Tasks at once; 0 for all.
+    /// The number of tasks updated concurrently. 0 means all.
     pub parallelism: u64,
-    /// Between two batches.
+    /// The delay between batches.
     pub delay: Duration,
-    /// What a failure does.
+    /// The action to take on failure.
     pub failure_action: FailureAction,
-    /// How long a new task is watched for failure.
+    /// How long a new task is monitored for failure.
     pub monitor: Option<Duration>,
-    /// Share of failures that is tolerated, in millionths.
+    /// The tolerated failure ratio, in parts per million.
     pub max_failure_ratio_ppm: u32,
-    /// Which first.
+    /// The order of stopping and starting tasks.
     pub order: UpdateOrder,
 }
 
-/// What a failed update does.
+/// The action to take when an update fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum FailureAction {
-    /// Stops where it is.
+    /// Pause the update.
     #[default]
     Pause,
-    /// Goes on.
+    /// Continue the update.
     Continue,
-    /// Goes back.
+    /// Roll back to the previous spec.
     Rollback,
 }
 
-/// Which task goes first in an update.
+/// The order in which an update stops and starts tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum UpdateOrder {
     /// The old one stops before the new one starts.
@@ -251,10 +253,10 @@ pub enum UpdateOrder {
     StartFirst,
 }
 
-/// How a service is reached.
+/// The endpoint mode and published ports of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct EndpointSpec {
-    /// By a virtual address or by names.
+    /// VIP or DNS round robin.
     pub mode: EndpointMode,
     /// Published ports.
     pub ports: Vec<PortConfig>,
@@ -263,7 +265,7 @@ pub struct EndpointSpec {
 /// How a service's name resolves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum EndpointMode {
-    /// To a virtual address.
+    /// To a VIP.
     #[default]
     Vip,
     /// To its tasks' addresses.
@@ -280,9 +282,9 @@ pub struct PortConfig {
     pub protocol: Protocol,
     /// Port in the container.
     pub target_port: u16,
-    /// Port outside; 0 lets the engine choose (host mode).
+    /// The published port. 0 lets the engine choose (host mode).
     pub published_port: u16,
-    /// Where it is published.
+    /// The publish mode.
     pub mode: PublishMode,
     /// The node addresses that the port is bound to, sorted; empty for all. `0.0.0.0` and `::` stand for a whole family. From labels.
     pub host_ips: Vec<IpAddr>,
@@ -335,7 +337,7 @@ pub enum PublishMode {
 // === impl ServiceName ===
 
 impl ServiceName {
-    /// The name's characters.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -347,7 +349,7 @@ impl std::str::FromStr for ServiceName {
         if s.is_empty() {
             return Err(InvalidServiceName::Empty);
         }
-        // The pattern says: letters, digits, `-`, `_`; the first and the last are letters or digits.
+        // Equivalent to the pattern: letters, digits, `-` and `_`, starting and ending with a letter or digit.
         let inner = s.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
         let ends = [s.as_bytes()[0], s.as_bytes()[s.len() - 1]].iter().all(u8::is_ascii_alphanumeric);
         if !(inner && ends) {
@@ -385,12 +387,12 @@ impl From<StoredPort> for PortConfig {
 // === impl RestartPolicy ===
 
 impl RestartPolicy {
-    /// When, with the default filled in.
+    /// Returns the condition, or the default if unset.
     pub fn condition(&self) -> RestartCondition {
         self.condition.unwrap_or(RestartCondition::Any)
     }
 
-    /// The pause, with the default filled in.
+    /// Returns the delay, or the default if unset.
     pub fn delay(&self) -> Duration {
         self.delay.unwrap_or(limits::RESTART_DELAY_DEFAULT)
     }
@@ -414,7 +416,7 @@ impl Default for UpdateConfig {
 // === impl UpdateState ===
 
 impl UpdateState {
-    /// Docker's word.
+    /// Returns Docker's name for the state.
     pub fn as_str(self) -> &'static str {
         match self {
             UpdateState::Updating => "updating",
@@ -440,19 +442,19 @@ impl Service {
         self.spec.is_exposed_via_ingress() || self.progress.is_authenticator
     }
 
-    /// The update status, if it speaks of the spec that the service has now.
+    /// Returns the update status if it refers to the current spec.
     pub fn current_update(&self) -> Option<&UpdateStatus> {
         self.update_status.as_ref().filter(|u| u.spec_version == self.spec_version)
     }
 
-    /// Of a replicated job's run: how many of its tasks have to end well. With a schedule that is what was asked for when the run
-    /// began.
+    /// Returns the required completions of a replicated job's run. A scheduled job uses the number that applied when
+    /// the run started.
     pub fn completions_of(&self, run: u64) -> u64 {
         let at_start = self.progress.cron.as_ref().and_then(|c| c.open.get(&run));
         at_start.copied().unwrap_or_else(|| self.spec.mode.completions())
     }
 
-    /// The host-mode ports that each of its tasks publishes on its node.
+    /// Returns the host-mode ports that each task publishes on its node.
     pub fn host_ports(&self) -> Vec<PortConfig> {
         let ports = self.spec.endpoint.iter().flat_map(|e| &e.ports);
         ports.filter(|p| p.mode == PublishMode::Host).cloned().collect()
@@ -462,31 +464,31 @@ impl Service {
 // === impl TaskSpec ===
 
 impl TaskSpec {
-    /// True when the two mean the same but for the versions of the data of secrets and configs.
+    /// Returns true if the specs are equivalent apart from the data versions of secrets and configs.
     pub fn matches_ignoring_data_versions(&self, other: &TaskSpec) -> bool {
         let mut with_same_data = other.clone();
         with_same_data.copy_data_selections(self);
         self.is_equivalent_to(&with_same_data)
     }
 
-    /// Gives every secret and config the version of its data that `from` gives it; nothing where there is none.
+    /// Copies the data version of each secret and config from `from`, and clears it if `from` has none.
     pub fn copy_data_selections(&mut self, from: &TaskSpec) {
         if let (Some(container), Some(from)) = (self.container_mut(), from.container()) {
             container.copy_data_selections(from);
         }
     }
 
-    /// True when the node is such as the constraints say.
+    /// Returns true if the node satisfies the placement constraints.
     pub fn is_allowed_on(&self, node: &crate::Node) -> bool {
         self.placement.iter().flat_map(|p| &p.constraints).all(|c| c.is_met_by(node))
     }
 
-    /// What the scheduler must set aside for a task.
+    /// Returns the resources that the scheduler must reserve for a task.
     pub fn reservations(&self) -> crate::Resources {
         self.resources.as_ref().and_then(|r| r.reservations).unwrap_or_default()
     }
 
-    /// The restart policy, with the default filled in.
+    /// Returns the restart policy, or the default if unset.
     pub fn restart_policy(&self) -> RestartPolicy {
         self.restart.clone().unwrap_or_default()
     }
@@ -495,31 +497,30 @@ impl TaskSpec {
 // === impl ServiceSpec ===
 
 impl ServiceSpec {
-    /// The ports that it publishes on every node (the routing mesh).
+    /// Returns the ports that are published on every node (the routing mesh).
     pub fn mesh_ports(&self) -> impl Iterator<Item = &PortConfig> {
         self.endpoint.iter().flat_map(|e| &e.ports).filter(|p| p.mode == PublishMode::Ingress)
     }
 
-    /// True when HTTP requests are for it.
+    /// Returns true if the service has HTTP routes.
     pub fn has_routes(&self) -> bool {
         !self.routes.is_empty() || self.has_traefik_routes
     }
 
-    /// True when every node leads to its tasks, by a published port or by a route.
+    /// Returns true if every node can forward traffic to the service's tasks, for a published port or a route.
     pub fn is_exposed_via_ingress(&self) -> bool {
         self.mesh_ports().next().is_some() || self.has_routes()
     }
 
-    /// True when the two are equal but for the versions of the data of secrets and configs: to users they are the same.
+    /// Returns true if the specs are equal apart from the data versions of secrets and configs, which users do not see.
     pub fn matches_ignoring_data_versions(&self, other: &ServiceSpec) -> bool {
         let mut candidate = self.clone();
         Arc::make_mut(&mut candidate.task).copy_data_selections(&other.task);
         candidate == *other
     }
 
-    /// Takes over which versions of the data of secrets and configs the service has, when the tasks are to be what they were:
-    /// neither scaling nor other credentials for the registry are a reason to replace any. To be called on a spec that came
-    /// from outside, which says nothing of versions.
+    /// Copies the data versions of secrets and configs from `old` if the tasks are otherwise unchanged, so that scaling
+    /// or new registry credentials do not replace tasks. Call it on a user-submitted spec, which has no versions.
     pub fn keep_data_versions(&mut self, old: &ServiceSpec) {
         if self.task.payloads().next().is_some() {
             return;

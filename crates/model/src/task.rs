@@ -1,13 +1,13 @@
-//! Tasks, their states, and who may move them.
+//! Tasks, their states, and the component that may make each transition.
 //!
-//! A task has two states: the one that it should reach ([`Task::desired`]) and the one that it is in ([`TaskStatus::state`]). Both only
-//! ever rise. The first is the control loops' alone, which run on the leader. The second is written by whoever knows:
+//! A task has a desired state ([`Task::desired`]) and an observed state ([`TaskStatus::state`]). Both only ever
+//! increase. Only the leader's control loops write the desired state. The observed state is written as follows:
 //!
-//! | state | who writes it |
+//! | State | Writer |
 //! |---|---|
-//! | `Pending`, `Assigned` | the control loops, which make a task and look for its node; mostly in one commit |
-//! | `Accepted` to `Rejected` | the agent of that node, as it gets on ([`TaskState::agent_may_move`]) |
-//! | `Orphaned` | the control loops again, when the node was removed or has been down for a day |
+//! | `Pending`, `Assigned` | The control loops, which create and schedule a task, usually in one commit |
+//! | `Accepted` to `Rejected` | The agent of the task's node ([`TaskState::agent_may_move`]) |
+//! | `Orphaned` | The control loops, when the node was removed or has been down for a day |
 
 use crate::{
     Attachment, GenericResource, LogDriver, Meta, NodeId, PortConfig, ServiceId, ServiceName, SlotId, SlotKey, TaskId,
@@ -18,78 +18,78 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// One container (or plugin of the engine) that should run, on one node, once. A task is never run again: its slot gets a new task.
+/// A single run of a container or engine plugin on one node. A task is never restarted: its slot gets a new task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// Its id; never used twice.
+    /// The task ID, which is never reused.
     pub id: TaskId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// The service it belongs to. Never changes.
+    /// The owning service. Immutable.
     pub service_id: ServiceId,
-    /// The service's name when the task was made.
+    /// The service's name when the task was created.
     pub service_name: ServiceName,
-    /// Which of the service's replicas it is, from 1; of a job, from 0; 0 for a global task. Never changes.
+    /// The slot number, from 1 for a replicated service and from 0 for a job. 0 for a global task. Immutable.
     pub slot: u64,
-    /// The node that a global task is for. Never changes.
+    /// The node that a global task belongs to. Immutable.
     pub for_node: Option<NodeId>,
-    /// Of a job: the run that it belongs to. Never changes.
+    /// The run that a job's task belongs to. Immutable.
     pub job_iteration: Option<u64>,
-    /// What it takes from its service and its cluster besides `spec`; `None` for nothing. Never changes.
+    /// Settings inherited from the service and the cluster in addition to `spec`, if any. Immutable.
     pub inherited: Option<Arc<Inherited>>,
-    /// What it runs. Never changes, but for the data of secrets and configs that is updated in place.
+    /// The task spec. Immutable, except for in-place updates of secret and config data.
     pub spec: Arc<TaskSpec>,
-    /// The service's `spec_version` it was made from. Never changes.
+    /// The service's `spec_version` that the task was created from. Immutable.
     pub spec_version: u64,
-    /// Ports to publish on its node (host mode). Never changes.
+    /// The host-mode ports to publish on the node. Immutable.
     pub host_ports: Vec<PortConfig>,
-    /// Where it runs; set once, by the scheduler.
+    /// The assigned node. The scheduler sets it once.
     pub node_id: Option<NodeId>,
-    /// What it was given of its node beyond CPU and memory; set with the node.
+    /// The assigned generic resources. Set together with the node.
     pub generic: Vec<GenericResource>,
-    /// Its addresses on the swarm's networks; set with the node.
+    /// The addresses on swarm networks. Set together with the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attachments: Vec<Attachment>,
-    /// The state it should reach: `Ready`, `Running` (or `Complete`, of a job), `Shutdown` or `Remove`. Only ever rises.
+    /// The desired state: `Ready`, `Running` (`Complete` for a job), `Shutdown` or `Remove`. It only ever increases.
     pub desired: TaskState,
     /// For a replacement that waits for its restart delay: when its desired state becomes `Running`.
     pub run_after: Option<Timestamp>,
-    /// Tasks of its slot that failed in a row just before it, none of which ran for long: the pause before the next one grows
-    /// with them. Never changes.
+    /// The number of consecutive short-lived failed tasks in this slot before this one. The restart backoff grows with
+    /// it. Immutable.
     pub failures: u32,
-    /// The state it is in.
+    /// The observed state.
     pub status: TaskStatus,
 }
 
-/// What a task takes from its service and its cluster besides the service's task spec, as they were when it was made.
+/// The service and cluster settings that a task inherits at creation, in addition to its spec.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Inherited {
-    /// Where its output goes, as its spec does not say: the cluster's default.
+    /// The cluster's default log driver, if the spec has none.
     pub log_driver: Option<LogDriver>,
-    /// The service's labels, when a template may ask for them.
+    /// The service's labels, if a template references them.
     pub service_labels: BTreeMap<String, String>,
-    /// Whose API it reaches where it mounts Docker's socket and its spec does not say: the cluster's default.
+    /// The cluster's default API behind a mounted Docker socket.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub docker_socket: crate::DockerSocket,
 }
 
-/// The state a task is in, and why.
+/// The observed state of a task, with details.
 ///
-/// Programs decide by the state, and by [`TaskStatus::stop_reason`]; the texts are for people.
+/// Code must rely only on the state and [`TaskStatus::stop_reason`]. The messages are for people.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TaskStatus {
-    /// The state. Only ever rises.
+    /// The state, which only ever increases.
     pub state: TaskState,
-    /// When it was reached, by the clock of whoever wrote it.
+    /// When the state was reached, by the writer's clock.
     pub at: Timestamp,
-    /// What happened, for people.
+    /// A human-readable status message.
     pub message: String,
-    /// What went wrong; empty when nothing did.
+    /// The error message, or empty if there is none.
     pub err: String,
-    /// When it reached `Running`, by the clock of its node; kept when it ends, so that an update knows whether it failed
-    /// while it was still watched. `None` when it never ran.
+    /// When the task reached `Running`, by its node's clock, or `None` if it never did. It is kept after the task ends,
+    /// so that an update can tell whether it failed within the monitor period.
     pub running_at: Option<Timestamp>,
-    /// Its container, once there is one.
+    /// The container, once it exists.
     pub container: Option<ContainerStatus>,
     /// Ports the engine published (host mode).
     pub ports: Vec<PortStatus>,
@@ -101,9 +101,9 @@ pub struct TaskStatus {
 /// A task's container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ContainerStatus {
-    /// The engine's id.
+    /// The container ID in the engine.
     pub id: String,
-    /// Process id on the node; 0 when it does not run.
+    /// The process ID on the node. 0 if not running.
     pub pid: i64,
     /// Exit code, once it ended.
     pub exit_code: Option<i64>,
@@ -126,44 +126,45 @@ pub struct PortStatus {
     pub published_port: u16,
 }
 
-/// Why the control loops stopped a task that could have gone on, where the state around it may not tell any more.
+/// The reason why the control loops stopped a healthy task. It is recorded because the state may no longer show the
+/// cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {
-    /// Its node is no longer what it needs: it has another label, say, or less memory.
+    /// The node no longer meets the task's requirements, for example after a label change or with less memory.
     NodeUnsuitable,
 }
 
-/// A task's state. The order is the life of a task; the names are SwarmKit's.
+/// The state of a task, in lifecycle order. The names match SwarmKit's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub enum TaskState {
-    /// No task is stored in it. SwarmKit's are made so, and clients may filter by the word.
+    /// Never stored. SwarmKit creates tasks in this state, and clients may filter by it.
     #[default]
     New,
-    /// Looks for a node.
+    /// Waiting to be scheduled.
     Pending,
-    /// Has a node.
+    /// Assigned to a node.
     Assigned,
-    /// The node's agent knows of it.
+    /// Received by the node's agent.
     Accepted,
-    /// The image is being pulled, the container made.
+    /// The agent is pulling the image and creating the container.
     Preparing,
-    /// Can be started.
+    /// Ready to start.
     Ready,
-    /// Is being started.
+    /// The container is starting.
     Starting,
-    /// Runs (and is healthy).
+    /// Running and healthy.
     Running,
-    /// Ended well.
+    /// Exited successfully.
     Complete,
-    /// Was stopped.
+    /// Stopped by the orchestrator.
     Shutdown,
-    /// Ended badly once it was to be started.
+    /// Failed during or after start.
     Failed,
     /// Could not be prepared.
     Rejected,
-    /// Only as a desired state: should be stopped and forgotten.
+    /// Only a desired state: the task should be stopped and deleted.
     Remove,
-    /// Was given up: its node was removed, or away for too long.
+    /// The node was removed or has been down for too long.
     Orphaned,
 }
 
@@ -188,12 +189,12 @@ impl TaskState {
         TaskState::Orphaned,
     ];
 
-    /// True when nothing runs any more and nothing will.
+    /// Returns true if the task has ended and will never run again.
     pub fn is_terminal(self) -> bool {
         self > TaskState::Running
     }
 
-    /// Docker's word.
+    /// Returns Docker's name for the state.
     pub fn as_str(self) -> &'static str {
         match self {
             TaskState::New => "new",
@@ -213,12 +214,12 @@ impl TaskState {
         }
     }
 
-    /// The state with Docker's word.
+    /// Parses Docker's name for a state.
     pub fn parse(name: &str) -> Option<TaskState> {
         TaskState::ALL.into_iter().find(|s| s.as_str() == name)
     }
 
-    /// True when the agent of a task's node may say that the task went from one state to the other. It may leave out what is between.
+    /// Returns true if the agent of a task's node may report this transition. It may skip intermediate states.
     pub fn agent_may_move(from: TaskState, to: TaskState) -> bool {
         let is_agent_state = !matches!(to, TaskState::Remove | TaskState::Orphaned);
         from >= TaskState::Assigned && is_agent_state && (to == from || to > from && !from.is_terminal())
@@ -233,16 +234,17 @@ impl fmt::Display for TaskState {
 
 // === impl TaskStatus ===
 
-/// What a status says of [`StopReason::NodeUnsuitable`], in SwarmKit's words.
+/// The stored error for [`StopReason::NodeUnsuitable`]. It matches SwarmKit's.
 const NODE_UNSUITABLE: &str = "assigned node no longer meets constraints";
 
 impl TaskStatus {
-    /// Why the control loops stopped the task, if they said so. It is stored as a text, which stays when the agent reports the end.
+    /// Returns the reason why the control loops stopped the task, if they recorded one. It is stored as the error text,
+    /// which is kept when the agent reports the final state.
     pub fn stop_reason(&self) -> Option<StopReason> {
         (self.err == NODE_UNSUITABLE).then_some(StopReason::NodeUnsuitable)
     }
 
-    /// Notes why the control loops stop the task.
+    /// Records why the control loops are stopping the task.
     pub fn set_stop_reason(&mut self, reason: StopReason) {
         let (message, err) = match reason {
             StopReason::NodeUnsuitable => ("task rejected by constraint enforcer", NODE_UNSUITABLE),
@@ -262,13 +264,13 @@ impl Task {
         }
     }
 
-    /// The place of its service that it fills.
+    /// Returns the slot that the task fills.
     pub fn slot_key(&self) -> SlotKey {
         let place = self.for_node.clone().map_or(SlotId::Number(self.slot), SlotId::Node);
         SlotKey { run: self.job_iteration, slot: place }
     }
 
-    /// True when the task should run (now, or after its restart delay), or run to its end.
+    /// Returns true if the task should run, now or after its restart delay, or run to completion.
     pub fn should_run(&self) -> bool {
         self.desired <= TaskState::Complete
     }
@@ -278,7 +280,8 @@ impl Task {
         self.desired == TaskState::Ready
     }
 
-    /// True when its container runs or may come to run: it counts for the scheduler's spreading.
+    /// Returns true if the container is running or may still start. The scheduler counts such tasks when it spreads a
+    /// service.
     pub fn is_active(&self) -> bool {
         self.should_run() && !self.status.state.is_terminal()
     }

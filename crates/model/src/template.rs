@@ -1,14 +1,16 @@
-//! Templates in secrets, configs and some fields of a container: the part of Go's text/template that Docker Swarm's templates
-//! are made of. Values of the service, the node and the task, the container's environment, and other files that the task is
-//! given; conditions on them, and a few functions. Loops, variables and definitions are refused when the object is made, not
-//! when a task fails.
+//! Templates in secrets, configs and some container fields: the subset of Go's text/template that Docker Swarm
+//! templates use.
+//!
+//! It supports service, node and task values, the container's environment, the task's other secrets and configs,
+//! conditionals, and a few functions. Loops, variables and definitions are rejected when the object is created, instead
+//! of failing a task later.
 
 mod expr;
 
 use expr::{Expr, ExprParser};
 use std::fmt;
 
-/// A template that was read.
+/// A parsed template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template(Vec<TemplateNode>);
 
@@ -16,18 +18,18 @@ pub struct Template(Vec<TemplateNode>);
 enum TemplateNode {
     Text(String),
     Output(Expr),
-    /// The first branch whose condition holds, else the last pieces.
+    /// Renders the first branch whose condition is true, or else the `else` branch.
     If(Vec<(Expr, Vec<TemplateNode>)>, Vec<TemplateNode>),
 }
 
-/// Something that a template puts in its place.
+/// A value that a template can reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TemplateValue {
     /// `{{.Service.ID}}`
     ServiceId,
     /// `{{.Service.Name}}`
     ServiceName,
-    /// `{{index .Service.Labels "KEY"}}`: nothing when the service has no such label.
+    /// `{{index .Service.Labels "KEY"}}`: empty if the service has no such label.
     ServiceLabel(String),
     /// `{{.Service.Labels.KEY}}`: an error when the service has no such label.
     RequiredServiceLabel(String),
@@ -45,7 +47,7 @@ pub enum TemplateValue {
     TaskName,
     /// `{{.Task.Slot}}`
     TaskSlot,
-    /// `{{env "NAME"}}`: of the container.
+    /// `{{env "NAME"}}`: an environment variable of the container.
     Env(String),
     /// `{{secret "TARGET"}}`: the data of the task's secret with this target.
     Secret(String),
@@ -53,7 +55,7 @@ pub enum TemplateValue {
     Config(String),
 }
 
-/// A text that is no template, or uses more of Go's templates than there is here.
+/// The error for a template that is malformed or uses unsupported features.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTemplate {
     /// Not UTF-8.
@@ -62,16 +64,16 @@ pub enum InvalidTemplate {
     /// `{{` without `}}`.
     #[error("the template has an action that does not end: {{{{ without }}}} in line {line}")]
     UnclosedAction {
-        /// Where it begins.
+        /// The line on which the action starts.
         line: usize,
     },
     /// `{{if}}` without `{{end}}`.
     #[error("the template has a condition that does not end: {{{{if}}}} without {{{{end}}}} in line {line}")]
     UnclosedIf {
-        /// Where it begins.
+        /// The line on which the condition starts.
         line: usize,
     },
-    /// Something else between the braces.
+    /// An unsupported action.
     #[error(
         "the template uses {{{{{action}}}}} in line {line}, which is not supported: use .Service.ID, .Service.Name, \
          index .Service.Labels \"KEY\", .Node.ID, .Node.Hostname, .Node.Platform.OS, .Node.Platform.Architecture, .Task.ID, \
@@ -79,27 +81,27 @@ pub enum InvalidTemplate {
          secrets and configs also env \"NAME\", secret \"TARGET\" and config \"TARGET\""
     )]
     Unsupported {
-        /// What, cut to a readable length.
+        /// The action, truncated to a readable length.
         action: String,
-        /// Where.
+        /// The line of the action.
         line: usize,
     },
 }
 
-/// Conditions within conditions.
+/// The maximum nesting depth of conditionals.
 const BLOCKS_MAX: usize = 16;
 
-/// A condition whose end was not read yet.
+/// A conditional whose `{{end}}` has not been parsed yet.
 struct Block {
-    /// What stands before it.
+    /// The nodes that precede it.
     before: Vec<TemplateNode>,
     branches: Vec<(Expr, Vec<TemplateNode>)>,
-    /// Of the branch that is being read; `None` after `{{else}}`.
+    /// The condition of the current branch. `None` after `{{else}}`.
     condition: Option<Expr>,
     line: usize,
 }
 
-/// What is read so far.
+/// The state of parsing a template.
 #[derive(Default)]
 struct TemplateParser {
     nodes: Vec<TemplateNode>,
@@ -110,10 +112,10 @@ struct TemplateParser {
 // === impl Template ===
 
 impl Template {
-    /// Reads a template.
+    /// Parses a template.
     ///
     /// # Errors
-    /// What it has that is not supported, and in which line.
+    /// Returns the malformed or unsupported action and its line.
     pub fn parse(data: &[u8]) -> Result<Template, InvalidTemplate> {
         let text = std::str::from_utf8(data).map_err(|_| InvalidTemplate::NotText)?;
         let mut parser = TemplateParser::default();
@@ -144,17 +146,17 @@ impl Template {
         }
     }
 
-    /// Fills the template in. What is in a branch that is not taken is not asked for.
+    /// Renders the template. Values in branches that are not taken are not resolved.
     ///
     /// # Errors
-    /// The first one of `value`.
+    /// Returns the first error from `value`.
     pub fn render<E>(&self, mut value: impl FnMut(&TemplateValue) -> Result<Vec<u8>, E>) -> Result<Vec<u8>, E> {
         let mut out = Vec::new();
         render_nodes(&self.0, &mut value, &mut out)?;
         Ok(out)
     }
 
-    /// What it may ask for, each as often as it stands there.
+    /// Returns every value reference in the template, including duplicates.
     pub fn values(&self) -> impl Iterator<Item = &TemplateValue> {
         let mut values = Vec::new();
         collect(&self.0, &mut values);
@@ -200,7 +202,7 @@ fn collect<'a>(nodes: &'a [TemplateNode], values: &mut Vec<&'a TemplateValue>) {
     }
 }
 
-/// What Go's templates trim.
+/// The whitespace that Go's templates trim.
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 // === impl TemplateParser ===
@@ -214,7 +216,7 @@ impl TemplateParser {
         }
     }
 
-    /// An action without its braces; a comment is nothing. `None` when it is not supported.
+    /// Parses an action without its braces, ignoring comments. Returns `None` if it is unsupported.
     fn push_action(&mut self, action: &str, line: &dyn Fn() -> usize) -> Option<()> {
         if action.starts_with("/*") {
             return action.ends_with("*/").then_some(());
@@ -255,7 +257,7 @@ impl TemplateParser {
     }
 }
 
-/// Where the braces of an action close; not within a string or a comment.
+/// Returns the position of the closing braces, skipping strings and comments.
 fn find_action_end(action: &str) -> Option<usize> {
     if let Some(comment) = action.trim_start_matches(SPACE).strip_prefix("/*") {
         let end = action.len() - comment.len() + comment.find("*/")?;
@@ -398,7 +400,7 @@ mod tests {
         assert!(shown.starts_with("the template uses {{if .X}} in line 1, which is not supported"), "{shown}");
     }
 
-    /// With slot 2, no label, and a node in zone `b`.
+    /// Renders for slot 2 on node `b`, with no labels.
     fn render_sample(text: &str) -> String {
         let filled = Template::parse(text.as_bytes()).unwrap().render(|value| match value {
             TemplateValue::TaskSlot => Ok(b"2".to_vec()),
@@ -416,7 +418,7 @@ mod tests {
         for times in [16, 100_000] {
             assert!(matches!(render(&piped(times)), Err(InvalidTemplate::Unsupported { .. })), "{times}");
         }
-        // Parentheses multiply what pipes add.
+        // Parentheses multiply the depth that pipes add.
         let wide = |inner: String| format!("({inner}{})", " | print".repeat(15));
         let deep = (0..8).fold(".Task.ID".to_owned(), |inner, _| wide(inner));
         assert_eq!(render(&format!("{{{{{deep}}}}}")).as_deref(), Ok("<.Task.ID>"));
@@ -433,7 +435,7 @@ mod tests {
             ("{{or (index .Service.Labels \"x\") .Node.Hostname}}{{and .Node.Hostname \"c\"}}", "bc"),
             ("{{eq .Task.Slot \"2\"}} {{not .Task.Slot}}", "true false"),
             ("a {{- if .Task.Slot -}} b {{- end -}} c", "abc"),
-            // What is not taken is not asked for.
+            // Values in branches that are not taken are not resolved.
             ("{{if eq .Task.Slot \"1\"}}{{.Task.ID}}{{end}}{{or .Task.Slot .Task.ID}}{{and \"\" .Task.ID}}", "2"),
             ("{{printf \"%s of %v, 100%%\" .Task.Slot .Node.Hostname}}", "2 of b, 100%"),
             ("{{.Task.Slot | printf \"web-%s\" | print \"a\"}}", "aweb-2"),

@@ -1,17 +1,17 @@
-//! What templates say of a task, its service and its node.
+//! The task, service and node values that templates can reference.
 
 use crate::{ContainerSpec, ExpandError, Node, Platform, Task, TemplateValue};
 use std::borrow::Cow;
 
-/// Bytes of the longest host name that Linux takes.
+/// The maximum length of a host name on Linux.
 const HOSTNAME_BYTES_MAX: usize = 64;
 
-/// What templates say of the node.
+/// The node attributes that templates can reference.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TemplateContext {
-    /// Its id.
+    /// The node ID.
     pub id: String,
-    /// Its host name.
+    /// The node's host name.
     pub hostname: String,
     /// Architecture and operating system.
     pub platform: Platform,
@@ -20,10 +20,10 @@ pub struct TemplateContext {
 // === impl TemplateContext ===
 
 impl TemplateContext {
-    /// A value that is neither a file's nor of the environment; nothing for those.
+    /// Resolves a template value for a task. Returns an empty string for secrets, configs and environment variables.
     ///
     /// # Errors
-    /// When the service has no label that the template cannot do without.
+    /// Fails if the service lacks a label that the template requires.
     pub fn value(&self, task: &Task, value: &TemplateValue) -> Result<String, String> {
         let label = |key: &String| task.inherited.as_ref().and_then(|i| i.service_labels.get(key)).cloned();
         Ok(match value {
@@ -39,17 +39,17 @@ impl TemplateContext {
             TemplateValue::NodeArchitecture => self.platform.architecture.clone(),
             TemplateValue::TaskId => task.id.to_string(),
             TemplateValue::TaskName => task.name(),
-            // Where there are no slots, the node says which of the service's tasks it is (SwarmKit template/context.go).
+            // A task without a slot is identified by its node (SwarmKit template/context.go).
             TemplateValue::TaskSlot if task.slot == 0 => self.id.clone(),
             TemplateValue::TaskSlot => task.slot.to_string(),
             TemplateValue::Env(_) | TemplateValue::Secret(_) | TemplateValue::Config(_) => String::new(),
         })
     }
 
-    /// The container of the task, its templates filled in.
+    /// Returns the task's container spec with its templates expanded.
     ///
     /// # Errors
-    /// The first field that cannot be filled in.
+    /// Fails on the first field that cannot be expanded.
     pub fn expand<'a>(&self, task: &Task, container: &'a ContainerSpec) -> Result<Cow<'a, ContainerSpec>, ExpandError> {
         container.expanded(|value| self.value(task, value))
     }
@@ -66,9 +66,9 @@ impl From<&Node> for TemplateContext {
 // === impl Task ===
 
 impl Task {
-    /// The host name that its container is given on a node; `None` where the engine chooses one, or there can be none.
+    /// Returns the container's host name on `node`. Returns `None` if the engine chooses it or it is invalid.
     pub fn hostname_on(&self, node: &Node) -> Option<String> {
-        // Most have none, and a network may have a hundred thousand of them.
+        // Fast path: most tasks have no host name, and a network can have 100,000 tasks.
         let container = self.spec.container().filter(|container| !container.hostname.is_empty())?;
         let context = TemplateContext::from(node);
         let hostname = container.expanded_hostname(|value| context.value(self, value)).ok()?;

@@ -1,7 +1,7 @@
-//! Sample objects for tests, of this crate and of others. Each makes sense as it is; a test changes the fields that it is about
-//! (`Task { slot: 2, ..testing::task() }`), so that a new field concerns no other test.
+//! Sample objects for the tests of this and other crates. Each is valid as it is. A test overrides only the fields that
+//! it cares about (`Task { slot: 2, ..testing::task() }`), so adding a field does not affect it.
 //!
-//! Crates ask for it with the feature `testing` in their `[dev-dependencies]`: no program that is released has it.
+//! Crates enable the `testing` feature in `[dev-dependencies]`. Released binaries do not include it.
 
 use crate::{
     Cluster, ClusterSpec, Config, Data, DependencySpec, InvalidId, JoinTokens, Meta, Mode, Network, NetworkSpec, Node,
@@ -11,18 +11,18 @@ use crate::{
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// An id of any kind, by its number.
+/// Returns an ID of any kind, derived from a number.
 pub fn id<T: FromStr<Err = InvalidId>>(n: u64) -> T {
     format!("{n:025}").parse().expect("25 digits are an id")
 }
 
-/// The id of what has this name: its letters and digits, and as many `x` as it takes.
+/// Returns an ID derived from a name: its letters and digits, padded with `x`.
 fn id_of<T: FromStr<Err = InvalidId>>(name: &str) -> T {
     let plain: String = name.to_ascii_lowercase().chars().filter(char::is_ascii_alphanumeric).collect();
     format!("{plain:x<25.25}").parse().expect("25 letters and digits are an id")
 }
 
-/// A cluster whose founder asked for nothing special. Its root and its tokens are mere words.
+/// Returns a cluster with default settings and placeholder root CA and tokens.
 pub fn cluster() -> Cluster {
     Cluster {
         id: id_of("cluster"),
@@ -43,7 +43,7 @@ pub fn cluster() -> Cluster {
     }
 }
 
-/// A worker that takes tasks, with 4 CPUs and 8 GiB of memory.
+/// Returns a schedulable worker with 4 CPUs and 8 GiB of memory.
 pub fn node(hostname: &str) -> Node {
     Node {
         id: id_of(hostname),
@@ -60,13 +60,13 @@ pub fn node(hostname: &str) -> Node {
     }
 }
 
-/// TCP port 80 of a container, published on every node; 0 for one that the swarm chooses.
+/// Returns container TCP port 80, published on every node. Pass 0 to let the swarm choose the published port.
 pub fn port(published_port: u16) -> PortConfig {
     let (protocol, mode) = (Protocol::Tcp, PublishMode::Ingress);
     PortConfig { name: String::new(), protocol, target_port: 80, published_port, mode, host_ips: Vec::new() }
 }
 
-/// A service of one replica.
+/// Returns a service with one replica.
 pub fn service(name: &str) -> Service {
     Service {
         id: id_of(name),
@@ -96,7 +96,7 @@ pub fn service(name: &str) -> Service {
     }
 }
 
-/// The task of the service `web`, which runs on the node `h1`.
+/// Returns a task of the service `web`, running on the node `h1`.
 pub fn task() -> Task {
     let service = service("web");
     Task {
@@ -153,7 +153,7 @@ fn dependency(name: &str) -> DependencySpec {
     DependencySpec { name, labels: Default::default(), templating: None }
 }
 
-/// This data of a secret or a config.
+/// Returns a secret or config payload with the given data.
 pub fn payload(id: PayloadId, data: impl Into<Arc<[u8]>>) -> Payload {
     Payload { id, meta: Meta::default(), data: Data::of_config(data).expect("at least a byte, and not too many") }
 }

@@ -1,6 +1,6 @@
-//! Values that are a checked text: shown and stored as that text, and checked again when they are read.
+//! Support for validated string types, which are displayed and stored as text and validated again on deserialization.
 
-/// What follows for such a type from its `FromStr`, and from the field that has the text.
+/// Implements `Display`, `Debug` and serde for a type, given its `FromStr` impl and the field that holds the text.
 macro_rules! checked_text {
     ($name:ident, $field:tt) => {
         impl std::fmt::Display for $name {

@@ -1,4 +1,4 @@
-//! What tasks hold of their nodes: the arithmetic behind reservations, host-mode ports and generic resources.
+//! Accounting of the node resources that tasks hold: reservations, host-mode ports and generic resources.
 
 use crate::{GenericResource, PortConfig, Protocol, Resources, Task};
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,30 +6,32 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A port on a node.
 pub type HostPort = (Protocol, u16);
 
-/// What the tasks of one slot hold of one node. Those that are wanted may run side by side, and hold what each of them asks
-/// for. Those that are being stopped run before them, one after another, so they hold the most that any of them asks for, and
-/// what follows them shares it. A task that is held back starts after all others of its slot have stopped, and shares likewise.
+/// The resources that the tasks of one slot hold on one node.
+///
+/// Tasks that should run can run concurrently, so their requests add up. Stopping tasks finish before those start, so
+/// only the largest request counts, and it is shared with the tasks that follow. A held-back task starts after all
+/// others in its slot have stopped, and shares in the same way.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SlotUsage {
-    /// Tasks that are wanted and not over.
+    /// The number of tasks that should run and have not ended.
     pub active: usize,
     /// CPU and memory.
     pub resources: Resources,
-    /// Ports that were asked for by number.
+    /// Explicitly numbered host ports.
     pub ports: BTreeSet<HostPort>,
-    /// Generic resources that have names, as (kind, name).
+    /// Named generic resources, as (kind, name).
     pub named: BTreeSet<(String, String)>,
-    /// How many of each kind of the other generic resources.
+    /// The amount of each discrete generic resource.
     pub discrete: BTreeMap<String, i64>,
 }
 
-/// What all tasks hold of one node: the sum of the [`SlotUsage`]s of its slots.
+/// The resources that all tasks hold on one node: the sum of its slots' [`SlotUsage`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeUsage {
     active: usize,
     nano_cpus: i128,
     memory_bytes: i128,
-    /// By how many slots; so for all that follows.
+    /// The number of slots that hold each port. `named` works the same way.
     ports: BTreeMap<HostPort, usize>,
     named: BTreeMap<(String, String), usize>,
     discrete: BTreeMap<String, i128>,
@@ -38,7 +40,7 @@ pub struct NodeUsage {
 // === impl PortConfig ===
 
 impl PortConfig {
-    /// The port on the node that was asked for by number; `None` when the engine finds a free one.
+    /// Returns the explicitly numbered host port, or `None` if the engine chooses one.
     pub fn fixed(&self) -> Option<HostPort> {
         (self.published_port != 0).then_some((self.protocol, self.published_port))
     }
@@ -47,12 +49,12 @@ impl PortConfig {
 // === impl Task ===
 
 impl Task {
-    /// True when it has a node and is not over: what it asked for there is not free.
+    /// Returns true if the task is assigned and has not ended, so its resources are still reserved.
     pub fn holds_resources(&self) -> bool {
         self.node_id.is_some() && !self.status.state.is_terminal()
     }
 
-    /// True when both hold the same of the same node.
+    /// Returns true if both tasks hold the same resources on the same node.
     pub fn holds_same_resources(&self, other: &Task) -> bool {
         match (self.holds_resources(), other.holds_resources()) {
             (true, true) => {
@@ -71,7 +73,7 @@ impl Task {
 // === impl SlotUsage ===
 
 impl SlotUsage {
-    /// What these tasks of one slot, on one node, hold there. A task that is over holds nothing.
+    /// Computes the usage of one slot's tasks on one node. Finished tasks hold nothing.
     pub fn of<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> SlotUsage {
         let (mut running, mut stopping) = (SlotUsage::default(), SlotUsage::default());
         for task in tasks.into_iter().filter(|t| t.holds_resources()) {
@@ -99,7 +101,7 @@ impl SlotUsage {
         running.shared_with(stopping)
     }
 
-    /// What is held when what holds `self` begins after what holds `stopping`: the larger of the two, in everything.
+    /// Combines this usage with that of tasks that end before it starts, by taking the maximum of each resource.
     pub fn shared_with(mut self, stopping: SlotUsage) -> SlotUsage {
         self.resources.nano_cpus = self.resources.nano_cpus.max(stopping.resources.nano_cpus);
         self.resources.memory_bytes = self.resources.memory_bytes.max(stopping.resources.memory_bytes);
@@ -116,17 +118,17 @@ impl SlotUsage {
 // === impl NodeUsage ===
 
 impl NodeUsage {
-    /// True when nothing is held.
+    /// Returns true if no resources are held.
     pub fn is_empty(&self) -> bool {
         *self == NodeUsage::default()
     }
 
-    /// Tasks that are wanted and not over.
+    /// Returns the number of tasks that should run and have not ended.
     pub fn active(&self) -> usize {
         self.active
     }
 
-    /// What is left of a node that has this much; less than nothing when it has shrunk under what it runs.
+    /// Returns the unreserved part of a node's capacity. It is negative if the node has shrunk below its reservations.
     pub fn remaining(&self, capacity: Resources) -> Resources {
         let left = |capacity: i64, held: i128| {
             let left = i128::from(capacity) - held;
@@ -138,27 +140,27 @@ impl NodeUsage {
         }
     }
 
-    /// True when the port is taken.
+    /// Returns true if the port is in use.
     pub fn has_port(&self, port: &HostPort) -> bool {
         self.ports.contains_key(port)
     }
 
-    /// True when the generic resource with this name is taken.
+    /// Returns true if the named generic resource is in use.
     pub fn has_named(&self, kind: &str, name: &str) -> bool {
         !self.named.is_empty() && self.named.contains_key(&(kind.to_owned(), name.to_owned()))
     }
 
-    /// How many of a kind of generic resources without names are taken.
+    /// Returns the amount of a discrete generic resource that is in use.
     pub fn discrete(&self, kind: &str) -> i64 {
         self.discrete.get(kind).map_or(0, |n| i64::try_from(*n).unwrap_or(i64::MAX))
     }
 
-    /// A task less is wanted, though it still holds what it holds.
+    /// Counts one task less as active, without releasing its resources.
     pub fn decrement_active(&mut self) {
         self.active = self.active.saturating_sub(1);
     }
 
-    /// Adds what a slot holds.
+    /// Adds a slot's usage.
     pub fn add(&mut self, usage: &SlotUsage) {
         self.active += usage.active;
         self.nano_cpus += i128::from(usage.resources.nano_cpus);
@@ -170,7 +172,7 @@ impl NodeUsage {
         }
     }
 
-    /// Takes back what was added.
+    /// Subtracts a slot's usage that was added before.
     pub fn subtract(&mut self, usage: &SlotUsage) {
         self.active = self.active.saturating_sub(usage.active);
         self.nano_cpus = (self.nano_cpus - i128::from(usage.resources.nano_cpus)).max(0);

@@ -29,7 +29,7 @@ pub struct InvalidVolumeName;
 pub struct Volume {
     /// The volume's name.
     pub id: VolumeName,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
     /// The known copies, oldest first, at most one for each node.
     pub copies: Vec<VolumeCopy>,
@@ -165,7 +165,7 @@ impl OnNodeLoss {
     }
 }
 
-// === the mounts of tasks and services ===
+// === Mounts of tasks and services ===
 
 impl Mount {
     /// Returns true for a named volume of the `local` driver that is neither a network file system nor a tmpfs.
@@ -239,7 +239,8 @@ impl NameContext<'_> {
         Some(LocalMount { name: name.parse().ok()?, per_slot, read_only })
     }
 
-    /// Expands the template as [`crate::TemplateContext::value`] does. Returns `None` if that needs the node or the task's id.
+    /// Expands the template as [`crate::TemplateContext::value`] does. Returns `None` if that needs the node or the
+    /// task ID.
     fn expand(self, template: &Template) -> Option<String> {
         let label = |key: &String| self.labels.and_then(|labels| labels.get(key)).cloned();
         let value = |value: &TemplateValue| match value {

@@ -1,8 +1,8 @@
-//! Schedules: the five fields of a crontab, and the times that they mean.
+//! Parsing and evaluation of five-field crontab schedules.
 //!
-//! The rules are those of cron(8): where both the day of the month and the day of the week are given, one of them is enough; a
-//! time of day that the clocks skip in spring is run as much later as they skip, one that they repeat in autumn is run once.
-//! A schedule for every hour (its hour begins with `*`) follows the hours that really pass.
+//! The rules follow cron(8). If both the day of the month and the day of the week are restricted, either one matches. A
+//! time that daylight saving skips runs later by the length of the gap, and a repeated time runs once. An hourly
+//! schedule (its hour field starts with `*`) follows elapsed hours instead.
 
 use super::TimeZoneName;
 use crate::Timestamp;
@@ -12,20 +12,20 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Span, ToSpan as _};
 use std::time::Duration;
 
-/// Days that are searched for the next time: the 29th of February may be eight years away, and fall on a given weekday only
-/// some decades later.
+/// The number of days searched for the next run. February 29 can be eight years away, and decades away on a given
+/// weekday.
 const DAYS_MAX: usize = 366 * 45;
-/// Bytes of a schedule's text.
+/// The maximum length of a schedule.
 const BYTES_MAX: usize = 256;
-/// As far as clocks are set back anywhere at a change of their time: times of the day are looked at from so much earlier.
+/// The largest backward clock change in any time zone. The search for the next run starts this much earlier.
 const SET_BACK_MAX_HOURS: i64 = 3;
 
-/// Times, as the five fields of a crontab say them: minute, hour, day of the month, month, day of the week.
+/// A crontab schedule: minute, hour, day of the month, month and day of the week.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Schedule {
-    /// As the user wrote it.
+    /// The original text.
     text: String,
-    /// Bit n for minute n; the others alike.
+    /// Bit n is set if minute n matches. The other fields work the same way.
     minutes: u64,
     hours: u64,
     days: u64,
@@ -40,41 +40,41 @@ pub struct Schedule {
 
 checked_text!(Schedule, text);
 
-/// Text that is no schedule.
+/// An error from parsing a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSchedule {
-    /// Not five fields, and no word.
+    /// The text is neither five fields nor an `@` alias.
     #[error("a schedule has five fields (minute, hour, day of the month, month, day of the week), '{0}' has not")]
     FieldCount(String),
-    /// A word that begins with `@` and is none of cron's.
+    /// An unknown `@` alias.
     #[error("unknown schedule '{0}': use five fields, or @hourly, @daily, @weekly, @monthly or @yearly")]
     UnknownAlias(String),
-    /// A field that cannot be read.
+    /// An invalid field.
     #[error("'{text}' is not valid as {field} of a schedule: use numbers from {min} to {max}, as in *, */5, 1-5, 1,15")]
     Field {
-        /// Which.
+        /// The field name.
         field: &'static str,
-        /// What it says.
+        /// The field's text.
         text: String,
-        /// The smallest number.
+        /// The minimum value.
         min: u32,
-        /// The largest number.
+        /// The maximum value.
         max: u32,
     },
-    /// Such a day never comes.
+    /// The schedule matches no date.
     #[error("the schedule '{0}' never comes: no such month has such a day")]
     NeverRuns(String),
-    /// Longer than any schedule needs.
+    /// The text is too long.
     #[error("a schedule has at most {BYTES_MAX} characters")]
     TooLong,
 }
 
-/// What one field may say.
+/// The allowed values of a crontab field.
 struct Field {
     name: &'static str,
     min: u32,
     max: u32,
-    /// Names of its numbers, the first for `min`.
+    /// Names for the values, starting at `min`.
     names: &'static [&'static str],
 }
 
@@ -94,19 +94,19 @@ const WEEKDAY: Field =
 // === impl Schedule ===
 
 impl Schedule {
-    /// As the user wrote it.
+    /// Returns the original text.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// The first time after `after`; `None` when there is none before the calendar ends.
+    /// Returns the first scheduled time after `after`, or `None` if there is none within the supported range.
     pub fn next_after(&self, after: Timestamp, zone: &TimeZoneName) -> Option<Timestamp> {
         let zone = zone.zone();
         let seconds = i64::try_from(after.0 / 1_000_000_000).ok()?;
         let local = zone.to_datetime(jiff::Timestamp::from_second(seconds).ok()?);
         let begin = local.checked_sub(SET_BACK_MAX_HOURS.hours()).ok()?;
-        // The first time that is found may not be the first that comes: where clocks are set back, some of an earlier hour
-        // come after some of a later one.
+        // The first match in local time is not always the earliest instant: when clocks are set back, some times of an
+        // earlier hour occur after those of a later hour.
         let mut first: Option<(DateTime, Timestamp)> = None;
         for time in self.times_from(begin) {
             if first.is_some_and(|(found, _)| time.checked_sub(SET_BACK_MAX_HOURS.hours()).is_ok_and(|t| t > found)) {
@@ -119,7 +119,7 @@ impl Schedule {
         first.map(|(_, at)| at)
     }
 
-    /// The local times that match, from `begin` on.
+    /// Returns the matching local times, starting at `begin`.
     fn times_from(&self, begin: DateTime) -> impl Iterator<Item = DateTime> {
         let date = begin.date();
         let dates = (0..DAYS_MAX as i64).map_while(move |n| date.checked_add(Span::new().try_days(n).ok()?).ok());
@@ -138,7 +138,7 @@ impl Schedule {
         has_bit(self.months, date.month()) && if self.either_day { day || weekday } else { day && weekday }
     }
 
-    /// When it is that time: once, unless the clocks are changed around it.
+    /// Returns the instants for a local time. There is exactly one, except around a clock change.
     fn instants(&self, time: DateTime, zone: &TimeZone) -> [Option<Timestamp>; 2] {
         let at = |offset: jiff::tz::Offset| offset.to_timestamp(time).ok().and_then(from_jiff);
         match zone.to_ambiguous_timestamp(time).offset() {
@@ -198,7 +198,7 @@ fn expand_alias(text: &str) -> Result<&'static str, InvalidSchedule> {
 }
 
 impl Field {
-    /// The numbers that the text stands for, as bits.
+    /// Parses a field into a bit set of values.
     fn parse(&self, text: &str) -> Result<u64, InvalidSchedule> {
         let invalid = || InvalidSchedule::Field { field: self.name, text: text.into(), min: self.min, max: self.max };
         text.split(',').try_fold(0, |bits, part| Ok(bits | self.parse_part(part).ok_or_else(invalid)?))
@@ -212,7 +212,7 @@ impl Field {
         let (from, to) = match range.split_once('-') {
             _ if range == "*" => (self.min, self.max),
             Some((from, to)) => (self.number(from)?, self.number(to)?),
-            // `5/15` goes on to the end.
+            // `5/15` continues to the field's maximum.
             None => (self.number(range)?, if step.is_some() { self.max } else { self.number(range)? }),
         };
         let step = usize::try_from(step.unwrap_or(1)).ok()?;
@@ -229,7 +229,7 @@ impl Field {
     }
 }
 
-/// Digits only: a sign is none.
+/// Parses a number that consists only of digits, without a sign.
 fn number(text: &str) -> Option<u32> {
     let digits = !text.is_empty() && text.len() <= 4 && text.bytes().all(|b| b.is_ascii_digit());
     digits.then(|| text.parse().ok()).flatten()

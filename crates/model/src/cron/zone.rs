@@ -1,19 +1,18 @@
-//! Time zones, by their IANA names, from a database that is part of the program: what a name means must not depend on the
-//! machine.
+//! IANA time zones. The database is bundled in the binary, so that a name means the same on every host.
 
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The name of a time zone, `Europe/Zurich` for example, in the database's own spelling.
+/// The name of a time zone in its canonical spelling, such as `Europe/Zurich`.
 ///
-/// A name is checked when a user gives it. What was stored is believed: a release whose database lacks a name still has to
-/// read the state, and takes such a zone for UTC.
+/// User input is validated, but stored names are not: a release whose database lacks a name must still read the state.
+/// It treats such a zone as UTC.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TimeZoneName(String);
 
-/// A string that names no time zone.
+/// The error for a name that is not in the time zone database.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown time zone '{0}': use a name of the IANA time zone database, such as Europe/Zurich, or UTC")]
 pub struct UnknownTimeZone(String);

@@ -113,7 +113,7 @@ fn attack_23_conflicting_targets_are_rejected() {
     }
     assert!(check(&[], &[("c", "/etc/c")], &["/etc/c"]).is_err());
     assert!(check(&[], &[("c", "/etc/c")], &["/etc/c/d"]).is_err());
-    // What is relative is judged by where it ends.
+    // A relative target is validated after it is resolved.
     for below_root in ["proc/1/mem", "sys/kernel/x", "proc", "run/secrets", "run"] {
         let error = check(&[], &[("c", below_root)], &[]).expect_err(below_root);
         assert!(error.starts_with(&format!("invalid target '{below_root}' of config c: ")), "{error}");
@@ -152,7 +152,7 @@ fn file_mode_is_limited_to_twelve_bits() {
 }
 
 proptest! {
-    /// Whatever is taken stays below its base, read the way the kernel reads it.
+    /// Every accepted relative path stays below its base when the kernel resolves it.
     // Promise: secret-target
     #[test]
     fn attack_23_no_target_leaves_its_base(path in "[a./\\\\ ~\0]{0,12}") {

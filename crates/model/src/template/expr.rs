@@ -1,40 +1,41 @@
-//! What stands between the braces of a template: values, strings, and functions of them.
+//! Template expressions: the values, strings and function calls between the braces.
 
 use super::{SPACE, TemplateValue};
 use crate::limits::SEPARATOR_BYTES_MAX;
 
-/// Something that can be put into a template, or asked whether it holds.
+/// An expression that can be output or used as a condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Expr {
     Text(String),
     Value(TemplateValue),
     /// The parts with a separator between them.
     Join(String, Vec<Expr>),
-    /// The first is one of the others.
+    /// Whether the first operand equals any of the others.
     IsOneOf(Box<Expr>, Vec<Expr>),
     Not(Box<Expr>),
-    /// The first that does not hold, or the last.
+    /// The first false operand, or the last operand.
     And(Vec<Expr>),
-    /// The first that holds, or the last.
+    /// The first true operand, or the last operand.
     Or(Vec<Expr>),
 }
 
-/// What an expression comes to.
+/// The result of evaluating an expression.
 pub(super) enum ExprValue {
     Text(Vec<u8>),
     Bool(bool),
 }
 
-/// Reads expressions, and keeps count of what they may come to.
+/// Parses the expressions of one template and limits the size of their output.
 #[derive(Default)]
 pub(super) struct ExprParser {
-    /// Bytes of separators that the template's joins put in.
+    /// The total size of the separators that the template's joins insert.
     separators: usize,
 }
 
-/// Parentheses within parentheses.
+/// The maximum nesting depth of parentheses.
 const DEPTH_MAX: usize = 8;
-/// Commands in one pipeline. Each is within the next, and whoever evaluates them, or only drops them, goes as deep.
+/// The maximum number of commands in a pipeline. Each is nested in the next, so evaluating or dropping them recurses
+/// this deep.
 const PIPELINE_MAX: usize = 16;
 
 // === impl ExprValue ===
@@ -47,7 +48,7 @@ impl ExprValue {
         }
     }
 
-    /// Go's truth: an empty string is none.
+    /// Returns the truth value as Go defines it: an empty string is false.
     pub(super) fn is_truthy(&self) -> bool {
         match self {
             ExprValue::Text(text) => !text.is_empty(),
@@ -87,7 +88,7 @@ impl Expr {
         })
     }
 
-    /// The values in it.
+    /// Appends the values that the expression references.
     pub(super) fn collect<'a>(&'a self, values: &mut Vec<&'a TemplateValue>) {
         match self {
             Expr::Text(_) => {}
@@ -132,7 +133,7 @@ enum Token<'a> {
 // === impl ExprParser ===
 
 impl ExprParser {
-    /// Reads an action; `None` when it is none that is supported.
+    /// Parses an action. Returns `None` if it is unsupported.
     pub(super) fn parse(&mut self, action: &str) -> Option<Expr> {
         let tokens = tokenize(action)?;
         let mut rest = tokens.as_slice();
@@ -140,7 +141,7 @@ impl ExprParser {
         rest.is_empty().then_some(expr)
     }
 
-    /// Commands, each of which is given what the one before came to, up to a closing parenthesis or the end.
+    /// Parses commands up to a closing parenthesis or the end. Each command receives the result of the previous one.
     fn pipeline(&mut self, rest: &mut &[Token<'_>], depth: usize) -> Option<Expr> {
         let mut piped = None;
         for _ in 0..PIPELINE_MAX {
@@ -153,7 +154,7 @@ impl ExprParser {
         None
     }
 
-    /// One operand, or a function and its operands; `given` is the last of them.
+    /// Parses one operand, or a function call with `piped` as its last argument.
     fn command(&mut self, rest: &mut &[Token<'_>], piped: Option<Expr>, depth: usize) -> Option<Expr> {
         if let [Token::Name(name), after @ ..] = rest
             && !name.starts_with('.')
@@ -216,7 +217,7 @@ impl ExprParser {
     }
 }
 
-/// Go's `printf`, as far as strings go.
+/// Translates Go's `printf`, for string verbs only.
 fn printf(format: &str, arguments: &[Expr]) -> Option<Expr> {
     let (mut parts, mut arguments) = (Vec::new(), arguments.iter());
     let mut pieces = format.split('%');
@@ -227,7 +228,7 @@ fn printf(format: &str, arguments: &[Expr]) -> Option<Expr> {
                 parts.push(arguments.next()?.clone());
                 text.to_owned()
             }
-            // `%%`: what is between the two is nothing, and what follows the second is text.
+            // `%%` splits into an empty piece, and the piece after it is literal text.
             None if piece.is_empty() => format!("%{}", pieces.next()?),
             None => return None,
         };
@@ -236,7 +237,7 @@ fn printf(format: &str, arguments: &[Expr]) -> Option<Expr> {
     arguments.next().is_none().then_some(Expr::Join(String::new(), parts))
 }
 
-/// A value that needs no argument.
+/// Parses a field path such as `.Service.ID`.
 fn path(name: &str) -> Option<TemplateValue> {
     Some(match name {
         ".Service.ID" => TemplateValue::ServiceId,
@@ -249,7 +250,7 @@ fn path(name: &str) -> Option<TemplateValue> {
         ".Task.Name" => TemplateValue::TaskName,
         ".Task.Slot" => TemplateValue::TaskSlot,
         name => {
-            // Go's identifiers; labels with other characters are reached with `index`.
+            // Only Go identifiers are valid here. Other label names require `index`.
             let key = name.strip_prefix(".Service.Labels.")?;
             let letters = key.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
             let begins = key.bytes().next().is_some_and(|b| !b.is_ascii_digit());
@@ -258,7 +259,7 @@ fn path(name: &str) -> Option<TemplateValue> {
     })
 }
 
-/// The words of an action. Operands have spaces between them.
+/// Splits an action into tokens. Operands must be separated by whitespace.
 fn tokenize(action: &str) -> Option<Vec<Token<'_>>> {
     let mut tokens: Vec<Token<'_>> = Vec::new();
     let mut rest = action.trim_matches(SPACE);
@@ -289,7 +290,7 @@ fn tokenize(action: &str) -> Option<Vec<Token<'_>>> {
     Some(tokens)
 }
 
-/// Where the string that `text` begins with closes.
+/// Returns the position of the quote that closes the string at the start of `text`.
 fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     for (at, c) in text.char_indices().skip(1) {
@@ -303,7 +304,7 @@ fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
     None
 }
 
-/// A string of Go's: `"…"` with escapes, or `` `…` `` without.
+/// Parses a Go string literal: `"…"` with escapes, or `` `…` `` without.
 fn string(quoted: &str) -> Option<String> {
     if let Some(raw) = quoted.strip_prefix('`').and_then(|s| s.strip_suffix('`')) {
         return (!raw.contains('`')).then(|| raw.to_owned());

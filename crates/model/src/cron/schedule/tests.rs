@@ -1,7 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 
-/// `2024-03-01T10:20:30Z` as a timestamp.
+/// Parses a time such as `2024-03-01T10:20:30Z`.
 fn utc(text: &str) -> Timestamp {
     from_jiff(text.parse().unwrap()).unwrap()
 }
@@ -39,7 +39,7 @@ fn fields_follow_cron_rules() {
         ("0 12 * * 7", ["2024-03-03T12:00:00Z", "2024-03-10T12:00:00Z"]),
         ("0 12 * * 5-7", ["2024-03-01T12:00:00Z", "2024-03-02T12:00:00Z"]),
         ("0 0 * Dec 0", ["2024-12-01T00:00:00Z", "2024-12-08T00:00:00Z"]),
-        // Both days: one of them is enough; with a star, both are asked.
+        // If both day fields are restricted, either matches. If one starts with `*`, both must match.
         ("0 0 13 * 5", ["2024-03-08T00:00:00Z", "2024-03-13T00:00:00Z"]),
         ("0 0 */2 * 5", ["2024-03-15T00:00:00Z", "2024-03-29T00:00:00Z"]),
         ("@hourly", ["2024-03-01T11:00:00Z", "2024-03-01T12:00:00Z"]),
@@ -55,22 +55,22 @@ fn fields_follow_cron_rules() {
 // Promise: cron-times
 #[test]
 fn schedule_handles_zones_and_daylight_saving() {
-    // Zurich: on 31 March 2024 02:00 becomes 03:00, on 27 October 03:00 becomes 02:00 again.
+    // In Zurich, 02:00 becomes 03:00 on March 31, 2024, and 03:00 becomes 02:00 on October 27.
     for (schedule, after, expected) in [
         ("0 2 * * *", "2024-01-01T00:00:00Z", ["2024-01-01T01:00:00Z", "2024-01-02T01:00:00Z"]),
-        // Skipped: as much later. The next day it is itself again.
+        // A skipped time runs an hour later, and at the normal time on the next day.
         ("30 2 * * *", "2024-03-30T12:00:00Z", ["2024-03-31T01:30:00Z", "2024-04-01T00:30:00Z"]),
-        // Every hour: what does not exist is nothing.
+        // An hourly schedule omits the time that does not exist.
         ("30 * * * *", "2024-03-31T00:20:00Z", ["2024-03-31T00:30:00Z", "2024-03-31T01:30:00Z"]),
-        // Repeated: once...
+        // A repeated time runs once...
         ("30 2 * * *", "2024-10-26T12:00:00Z", ["2024-10-27T00:30:00Z", "2024-10-28T01:30:00Z"]),
-        // ...but every hour is every hour.
+        // ...but an hourly schedule runs in both hours.
         ("30 * * * *", "2024-10-27T00:00:00Z", ["2024-10-27T00:30:00Z", "2024-10-27T01:30:00Z"]),
         ("*/30 * * * *", "2024-10-27T00:30:00Z", ["2024-10-27T01:00:00Z", "2024-10-27T01:30:00Z"]),
     ] {
         assert_eq!(next(schedule, "Europe/Zurich", 2, after), expected, "{schedule} after {after}");
     }
-    // Two hours back at once, and two zones that are odd.
+    // A two-hour clock change, and a zone with a half-hour offset.
     assert_eq!(
         next("0 * * * *", "Antarctica/Troll", 4, "2024-10-26T22:30:00Z"),
         ["2024-10-26T23:00:00Z", "2024-10-27T00:00:00Z", "2024-10-27T01:00:00Z", "2024-10-27T02:00:00Z"]
@@ -129,7 +129,7 @@ fn schedule_is_persisted_as_text() {
     let bytes = rmp_serde::to_vec_named(&schedule).unwrap();
     assert_eq!(crate::persisted::decode::<String>(&bytes).unwrap(), "0 3 * * MON");
     assert_eq!(crate::persisted::decode::<Schedule>(&bytes).unwrap(), schedule);
-    // A zone that this release does not know is still read.
+    // A zone that this release does not know can still be decoded.
     let bytes = rmp_serde::to_vec_named("Mars/Olympus").unwrap();
     let zone: TimeZoneName = crate::persisted::decode(&bytes).unwrap();
     assert_eq!(zone.as_str(), "Mars/Olympus");
@@ -137,7 +137,7 @@ fn schedule_is_persisted_as_text() {
 }
 
 proptest! {
-    /// Nothing comes twice, out of order, or is passed over: going from time to time meets the same as going from anywhere.
+    /// No time is repeated, reordered or skipped, regardless of where the search starts.
     // Promise: cron-times
     #[test]
     fn times_are_ordered_and_complete(
