@@ -1,6 +1,6 @@
-//! How many names a second are answered with 100,000 containers on a network, and what a change costs:
-//! `cargo bench -p swarmlite-network --bench names`. It asks over the machine's loopback only.
-#![allow(clippy::disallowed_methods)] // a measurement asks as clients do
+//! Measures DNS throughput and update cost with 100,000 containers on a network: `cargo bench -p swarmlite-network
+//! --bench names`. It uses only the loopback interface.
+#![allow(clippy::disallowed_methods)] // the benchmark uses real sockets and clocks
 
 use seams::real::{OsRand, TokioNet};
 use seams::{Net as _, Tasks};

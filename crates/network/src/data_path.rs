@@ -1,4 +1,5 @@
-//! A node's data path: keeps the kernel as it should be, answers to names, and answers the engine.
+//! A node's data path. It reconciles the kernel with the desired networks, serves DNS, and handles the engine's driver
+//! requests.
 
 mod container_dns;
 mod dns_servers;
@@ -35,65 +36,65 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::Instant;
 use vip_cache::VipRuleCache;
 
-/// How often the kernel is looked at, whether something changed or not: others change things there, too.
+/// How often the kernel's state is read again without a change, because other processes modify it too.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause after a step that failed.
+/// The delay after a failed reconciliation.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// How often is looked which address the machine has, where it is not the one that other nodes know.
+/// How often the host's address is checked while it differs from the one that other nodes use.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// For the steps on one network.
+/// The timeout for the steps on one network.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Containers whose rules are changed at once: each takes a process for a moment.
+/// Containers whose rules are updated concurrently. Each update runs an `nft` process.
 const MAX_CONCURRENT_RULE_UPDATES: usize = 8;
-/// For a container's end to be plugged in after it was made, or to be removed after it was unplugged.
+/// How long an endpoint may stay without a container after its creation or after the container left.
 const DETACHED_ENDPOINT_TIMEOUT: Duration = Duration::from_secs(50);
-/// Between two looks for the sandbox of a container that is being started.
+/// The interval for polling the sandbox of a starting container.
 const SANDBOX_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// This node's networks.
 pub struct DataPath {
     fabric: Arc<dyn Fabric>,
     disk: Arc<dyn Disk>,
-    /// Where the driver's memory is.
+    /// The file that stores the driver's state.
     path: PathBuf,
-    /// `None` until somebody has said something: all stays as it is.
+    /// `None` until a daemon has sent a state. Until then, the kernel is left unchanged.
     desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
-    /// What the driver remembers, for others to follow.
+    /// The driver's state.
     state: watch::Sender<Arc<DriverState>>,
-    /// Whoever has the lock may change the kernel's networks.
+    /// This lock serializes changes to the kernel's networks.
     networks: Mutex<KernelState>,
-    /// Whoever has it may change the driver's memory. Who needs both takes it second, and keeps nobody from it who only remembers: the
-    /// engine starts no other container on a network meanwhile.
+    /// This lock serializes changes to the driver's state. Take it after `networks`, and do not hold it during kernel
+    /// changes: while a request waits for it, the engine starts no other container on that network.
     state_lock: Mutex<()>,
     dns: Arc<DnsState>,
-    /// Whoever has it tells the kernel of published ports, so that the newest rules stay.
+    /// This lock serializes updates of the host's rules, so that the newest rules win.
     publish_lock: Mutex<()>,
-    /// The machine's own address on the way to other nodes, where that is not the one that they know.
+    /// The host's address on the path to other nodes, if it differs from the one that they use.
     local: parking_lot::Mutex<Option<IpAddr>>,
     vip_cache: VipRuleCache,
     container_dns: ContainerDns,
     hosts_files: HostsFiles,
-    /// Who gives addresses that the engine does not say.
+    /// Allocates addresses for standalone containers.
     allocator: OnceLock<Arc<dyn AddressAllocator>>,
     tasks: Tasks,
-    /// Containers' ends that are not plugged in, and since when that is known.
+    /// The endpoints without a container, and when each was first seen that way.
     detached_since: parking_lot::Mutex<BTreeMap<String, Instant>>,
-    /// Those whose turn it is not yet: the engine waits for as long as it takes.
+    /// The endpoints whose join request is in progress. They never expire, because the engine waits for the response.
     joining: parking_lot::Mutex<BTreeSet<String>>,
-    /// Something failed while the engine waited.
+    /// Triggers a reconciliation after a failure during a driver request.
     retry: Notify,
     last_error: watch::Sender<Option<FabricError>>,
 }
 
 struct KernelState {
-    /// What the kernel had when it was last looked at, and what was done since; `None` when that is not certain.
+    /// The last observed state, with the changes made since. `None` if it is uncertain.
     observed: Option<ObservedState>,
     servers: NetworkDnsServers,
-    /// What names follow from once containers reach the virtual addresses in it.
+    /// The state that DNS switches to once containers can reach its VIPs.
     pending_dns: Option<Arc<DesiredNetworks>>,
 }
 
-/// A container's end that is to be plugged in, for as long as somebody waits for that.
+/// Marks an endpoint as joining until dropped.
 struct JoinGuard<'a>(&'a DataPath, &'a str);
 
 impl Drop for JoinGuard<'_> {
@@ -103,19 +104,19 @@ impl Drop for JoinGuard<'_> {
 }
 
 struct ObservedState {
-    /// The data path's address, and the way to the other nodes.
+    /// The data path address and its uplink.
     uplink: Option<(IpAddr, Uplink)>,
     overlays: Overlays,
     ingress: Ingress,
-    /// Who may speak on each network; a network that is missing is not certain.
+    /// The anti-spoofing rules of each network. A missing entry means that they are unknown.
     anti_spoof: BTreeMap<Vni, AntiSpoofRules>,
 }
 
 // === impl DataPath ===
 
 impl DataPath {
-    /// A node's data path, with what the driver remembers in a file of its own. Names that are not the swarm's are the business of
-    /// the name servers in `resolv_conf`. What goes on by itself does so until `tasks` stop.
+    /// Opens a node's data path, with the driver's state in the file at `path`. External names are forwarded to the
+    /// servers in `resolv_conf`. Background work runs until `tasks` stop.
     pub async fn open(
         fabric: Arc<dyn Fabric>,
         env: Env,
@@ -159,23 +160,23 @@ impl DataPath {
         }))
     }
 
-    /// Says who gives addresses to containers that are started by hand. The first word counts.
+    /// Sets the address allocator for standalone containers. Only the first call has an effect.
     pub fn set_allocator(&self, from: Arc<dyn AddressAllocator>) {
         let _ = self.allocator.set(from);
     }
 
-    /// The engine's networks and the containers on them, as they change.
+    /// Subscribes to the engine's networks and endpoints.
     pub fn state(&self) -> watch::Receiver<Arc<DriverState>> {
         self.state.subscribe()
     }
 
-    /// Why the kernel is not as it should be; `None` while it is.
+    /// Subscribes to the error of the last reconciliation, which is `None` after a success.
     pub fn last_error(&self) -> watch::Receiver<Option<FabricError>> {
         self.last_error.subscribe()
     }
 
-    /// Keeps the kernel as it should be, for as long as it is polled: now, at each change, and once a minute against what the
-    /// kernel really has.
+    /// Runs the reconciliation loop: immediately, after each change, and once a minute against a fresh reading of the
+    /// kernel's state.
     pub async fn run(self: &Arc<Self>) {
         let mut desired = self.desired.clone();
         let (mut resync_at, mut external_change) =
@@ -190,7 +191,7 @@ impl DataPath {
             }
             self.last_error.send_replace(result.err());
             let is_behind_nat = self.local.lock().is_some();
-            // Looking comes first: in a busy swarm there is always a change.
+            // The resync has priority, because a busy swarm always has a pending change.
             tokio::select! {
                 biased;
                 () = &mut external_change => {}
@@ -204,8 +205,7 @@ impl DataPath {
         }
     }
 
-    /// Makes the kernel as it should be: the ways between containers, and then who new connections go to. What fails does not keep
-    /// the rest from it.
+    /// Reconciles the overlay networks, and then the load balancing rules. A failure does not stop the remaining steps.
     pub async fn reconcile(self: &Arc<Self>) -> Result<(), FabricError> {
         let mut networks = self.networks.lock().await;
         let result = match self.observe(&mut networks.observed).await {
@@ -220,8 +220,8 @@ impl DataPath {
         result
     }
 
-    /// Answers the engine. What has to be remembered is on disk then, and a container that is to be plugged in is, and knows its
-    /// virtual addresses. What else follows may come later: the engine is never kept from stopping a container.
+    /// Handles a driver request. On return, the state is on disk, and a joining container is attached and has its VIP
+    /// rules. Other effects may follow later, so that the engine can always stop a container.
     pub async fn handle(self: &Arc<Self>, request: DriverRequest) -> DriverResponse {
         if let DriverRequest::RequestAddress(pool, address_request) = request {
             return self.request_address(pool, address_request).await;
@@ -266,7 +266,7 @@ impl DataPath {
         }
     }
 
-    /// An address for the gateway or for a container. The engine says those of tasks itself.
+    /// Returns an address for a gateway or a container. For a task, the engine requests a specific one.
     async fn request_address(&self, pool: Pool, address_request: driver::RequestedAddress) -> DriverResponse {
         let state = Arc::clone(&self.state.borrow());
         let is_match = |network: &&driver::DriverNetwork| match &pool.network {
@@ -277,7 +277,8 @@ impl DataPath {
         if let (Some(true), driver::RequestedAddress::Specific(address)) =
             (network.map(|network| network.ingress), address_request)
         {
-            // Nobody is beside a published container: all go through the machine.
+            // Use a host prefix: containers on the ingress network have no on-link neighbors, and route everything
+            // through the host.
             return handle_request(
                 DriverState::default(),
                 DriverRequest::RequestAddress(IpNet::from(address).into(), address_request),
@@ -290,7 +291,7 @@ impl DataPath {
                 self.desired.borrow().as_ref().is_some_and(|w| w.is_local_task_address(&n.id, address))
             })
         };
-        // Even where nobody can be asked.
+        // Known addresses are granted even if no daemon is reachable.
         let is_known = |address| is_gateway(address) || is_of_task(address);
         if matches!(address_request, driver::RequestedAddress::Specific(address) if is_known(address)) {
             return handle_request(DriverState::default(), DriverRequest::RequestAddress(pool, address_request)).1;
@@ -316,14 +317,15 @@ impl DataPath {
         JoinGuard(self, endpoint)
     }
 
-    /// Whether several nodes are on this machine, and may want the same of its engine at once.
+    /// Returns true if several nodes share this host, and may send the same request to its engine concurrently.
     fn shares_host(&self) -> bool {
         self.desired.borrow().as_ref().is_some_and(|desired| desired.data_path.is_loopback())
     }
 
     async fn handle_kernel_request(self: &Arc<Self>, request: DriverRequest) -> DriverResponse {
         let mut networks = self.networks.lock().await;
-        // Before the memory has a container whose plug is still to be made.
+        // Observe before recording the join. Otherwise the endpoint would be pruned, because its veth pair does not
+        // exist yet.
         let observation = self.observe(&mut networks.observed).await;
         if let DriverRequest::Join(endpoint, sandbox) = &request {
             self.check_address_free(endpoint, sandbox).await?;
@@ -342,14 +344,14 @@ impl DataPath {
         if joins.is_none() { answer } else { result.map_err(DriverError::from).and(answer) }
     }
 
-    /// Keeps a container from an address that another one here has. An engine that was killed leaves ends behind, and
-    /// the container that starts may be the one that such an end was of.
+    /// Rejects a join if another local container has the same address. A killed engine leaves stale endpoints behind,
+    /// which may belong to the container that is starting.
     async fn check_address_free(&self, endpoint: &str, sandbox: &str) -> Result<(), DriverError> {
         let (shared, desired) =
             (self.state.borrow().address_conflicts(endpoint, sandbox), self.desired.borrow().clone());
         let Some(desired) = desired else { return Ok(()) };
         for (network, address, other) in shared {
-            // One that is about to stop may have lost its address to a task.
+            // A stopping container may already have lost its address to a new task.
             if desired.is_ready_local_address(&network, address) && self.fabric.sandbox_exists(&other).await {
                 return Err(DriverError::AddressInUse(address));
             }
@@ -357,8 +359,8 @@ impl DataPath {
         Ok(())
     }
 
-    /// Keeps a container from ports on which something else on the machine listens, and would hear no more. Those that
-    /// lead to it already stay its own, whoever listens there by now.
+    /// Rejects host ports on which another process listens, because the rules would take its traffic. Ports that the
+    /// container already has are not checked again.
     async fn check_ports_free(&self, endpoint: &str, ports: &[driver::HostPort]) -> Result<(), DriverError> {
         let known = self.state.borrow().endpoints.get(endpoint).map(|endpoint| endpoint.host_ports.clone());
         let known = BTreeSet::from_iter(known.unwrap_or_default());
@@ -370,7 +372,7 @@ impl DataPath {
         self.fabric.find_taken_port(new).await?.map_or(Ok(()), |port| Err(DriverError::PortInUse(port)))
     }
 
-    /// The answer, once what has to be remembered is on disk, and whoever is to be plugged in before the engine has it.
+    /// Computes the response and persists the new state. Also returns the attachment to make before responding.
     async fn record(self: &Arc<Self>, request: DriverRequest) -> Result<(DriverResponse, Option<Join>), DriverError> {
         let _guard = self.state_lock.lock().await;
         let before = Arc::clone(&self.state.borrow());
@@ -380,7 +382,7 @@ impl DataPath {
         {
             return Err(DriverError::DuplicateNetwork(network.id.clone()));
         }
-        // The engine says so once, whatever it is answered.
+        // The engine sends these requests only once, whatever the response.
         let is_removal = matches!(
             request,
             DriverRequest::Leave(_) | DriverRequest::DeleteEndpoint(_) | DriverRequest::DeleteNetwork(_)
@@ -392,7 +394,8 @@ impl DataPath {
         Ok((answer, joins))
     }
 
-    /// What only `takes_away` is true whether it can be written or not, and is written with the next change.
+    /// Writes the state to disk and publishes it. A removal takes effect even if the write fails, and is written with
+    /// the next change.
     async fn persist(self: &Arc<Self>, state: DriverState, is_removal: bool) -> Result<(), DriverError> {
         let failed = |error: io::Error| DriverError::Disk(self.path.display().to_string(), error.to_string());
         let bytes = rmp_serde::to_vec_named(&state).map_err(|error| failed(io::Error::other(error)))?;
@@ -409,10 +412,10 @@ impl DataPath {
     }
 }
 
-// === The kernel's networks ===
+// === Kernel networks ===
 
 impl DataPath {
-    /// Looks at the kernel, unless it is known what is there.
+    /// Reads the kernel's state, unless it is already known.
     async fn observe(self: &Arc<Self>, observed: &mut Option<ObservedState>) -> Result<(), FabricError> {
         if observed.is_none() {
             let (segments, ingress) = (self.fabric.read_overlays().await?, self.fabric.read_ingress().await?);
@@ -422,8 +425,9 @@ impl DataPath {
         Ok(())
     }
 
-    /// Makes the kernel as it should be, and then plugs in whoever joins, whose outcome it is where there is any: what fails elsewhere
-    /// does not concern a container. After a failure nothing is certain.
+    /// Converges the kernel to the desired state, and then attaches the joining container, if any. With a join, only
+    /// that result counts, because unrelated failures must not affect the container. After any failure, the observed
+    /// state is discarded.
     async fn converge(self: &Arc<Self>, networks: &mut KernelState, joins: Option<&Join>) -> Result<(), FabricError> {
         let Some(mut known) = networks.observed.take() else { return Ok(()) };
         let (state, desired) = (Arc::clone(&self.state.borrow()), self.desired.borrow().clone());
@@ -435,7 +439,8 @@ impl DataPath {
             result = self.apply_steps(&mut known, &steps).await;
             result = result.and(self.change_ingress(&mut known, &changes).await);
             let ids = network_ids(&desired, &state);
-            // Who connects to a virtual address before its container knows it waits for a second. Whoever joins needs its names at once.
+            // Connecting to a VIP before its rule exists costs a one-second retransmission, so new names wait for the
+            // rules. A joining container needs its names immediately.
             if joins.is_none() && self.dns.has_new_vips(&desired) {
                 networks.pending_dns = Some(desired);
             } else {
@@ -456,11 +461,11 @@ impl DataPath {
         if result.is_ok() && joined.is_ok() {
             networks.observed = Some(known);
         }
-        // What failed first says best why.
+        // The first error is the most informative.
         if joins.is_none() || joined.is_err() { result.and(joined) } else { Ok(()) }
     }
 
-    /// What the kernel should have.
+    /// Computes the state that the kernel should have.
     async fn desired_kernel_state(
         self: &Arc<Self>,
         known: &mut ObservedState,
@@ -479,7 +484,7 @@ impl DataPath {
         Ok((desired_overlays(desired, state, uplink), desired_ingress(desired, state, uplink)))
     }
 
-    /// Carries out steps, network by network; the first failure is what is said of them.
+    /// Applies the steps network by network, and returns the first error.
     async fn apply_steps(&self, known: &mut ObservedState, steps: &[OverlayStep]) -> Result<(), FabricError> {
         let mut outcome = Ok(());
         for steps in steps.chunk_by(|one, next| one.network == next.network) {
@@ -494,7 +499,7 @@ impl DataPath {
         outcome
     }
 
-    /// Keeps containers from each other's addresses: whoever joins does not speak before.
+    /// Updates the anti-spoofing rules, before a joining container can send anything.
     async fn update_anti_spoof(&self, known: &mut ObservedState, state: &DriverState) -> Result<(), FabricError> {
         known.anti_spoof.retain(|network, _| known.overlays.contains_key(network));
         for network in known.overlays.keys() {
@@ -521,7 +526,8 @@ impl DataPath {
         Ok(())
     }
 
-    /// The rules keep a container from what the machine offers to itself alone, so they are there first.
+    /// Attaches a container to the ingress network. The rules come first, because they protect the host's loopback
+    /// services from it.
     async fn join_ingress(
         &self,
         known: &mut ObservedState,
@@ -532,8 +538,9 @@ impl DataPath {
         self.change_ingress(known, &[IngressChange::AddVeth(name.clone(), container.clone())]).await
     }
 
-    /// A container whose plug is gone has ended without a word from the engine: its addresses may be another's by now. The engine removes its
-    /// end at once, and says so once: one that is still there after a while was removed while nobody listened.
+    /// Detaches endpoints whose veth pair is gone: their container ended without a request from the engine, and their
+    /// addresses may have been reassigned. Also removes endpoints that have been detached for long, because the engine
+    /// sends `DeleteEndpoint` only once and the driver may have missed it.
     async fn prune_endpoints(self: &Arc<Self>, segments: &Overlays, ingress: &Ingress) {
         let _guard = self.state_lock.lock().await;
         let before = Arc::clone(&self.state.borrow());
@@ -565,7 +572,8 @@ impl DataPath {
     }
 }
 
-/// Whether the kernel has nothing of it: a container's end is there from when it joins until it leaves.
+/// Returns true if the request needs no kernel change. An endpoint exists in the kernel only between `Join` and
+/// `Leave`.
 fn affects_only_state(request: &DriverRequest, state: &DriverState) -> bool {
     match request {
         DriverRequest::CreateEndpoint(_) => true,
@@ -574,16 +582,16 @@ fn affects_only_state(request: &DriverRequest, state: &DriverState) -> bool {
     }
 }
 
-/// Which networks of the swarm the kernel's are.
+/// Maps each VNI to its swarm network.
 fn network_ids(desired: &DesiredNetworks, state: &DriverState) -> BTreeMap<Vni, NetworkId> {
     let known = state.networks.values().map(|network| (network.vni, network.id.clone()));
     known.chain(desired.networks.values().map(|network| (network.vni, network.id.clone()))).collect()
 }
 
-// === Who new connections go to ===
+// === Load balancing ===
 
 impl DataPath {
-    /// Makes this machine's published ports lead where they should.
+    /// Updates the host's rules for published ports and tunnels.
     async fn publish(&self) -> Result<(), FabricError> {
         let _guard = self.publish_lock.lock().await;
         let Some(desired) = self.desired.borrow().clone() else { return Ok(()) };
@@ -594,7 +602,7 @@ impl DataPath {
         self.fabric.publish((mesh_rules(&desired, state.host_ports()), tunnel_filter(&desired, local, plugged))).await
     }
 
-    /// Makes a container's new connections go where they should; `false` when it is not there, yet or any more.
+    /// Updates a container's VIP rules. Returns `false` if its sandbox does not exist.
     async fn update_vip_rules(&self, sandbox: &str) -> Result<bool, FabricError> {
         let Some(desired) = self.desired.borrow().clone() else { return Ok(true) };
         let state = Arc::clone(&self.state.borrow());
@@ -622,8 +630,8 @@ impl DataPath {
         outcome
     }
 
-    /// Gives a container that was plugged in its virtual addresses. Older engines make the sandbox only after the answer to that, and
-    /// before they start the container's first process: whatever that asks for first waits until it can be reached.
+    /// Installs the VIP rules of a container that has joined. Older engines create the sandbox only after the `Join`
+    /// response, so the container's DNS queries are held until the rules exist.
     async fn set_up_vips(self: &Arc<Self>, endpoint: &str) -> Result<(), DriverError> {
         let state = Arc::clone(&self.state.borrow());
         let Some(endpoint) = state.endpoints.get(endpoint) else { return Ok(()) };
@@ -648,7 +656,7 @@ impl DataPath {
         Ok(())
     }
 
-    /// Takes virtual addresses from containers that have left networks since then, and may go on without them.
+    /// Removes VIP rules from containers that have left a network since `before`, because they may keep running.
     fn remove_stale_vips(self: &Arc<Self>, before: &DriverState) {
         let now = Arc::clone(&self.state.borrow());
         let now = now.sandboxes();

@@ -1,4 +1,4 @@
-//! What this node was told of networks.
+//! The desired network state that a node receives from the managers.
 
 use model::{EndpointRecord, KeysRecord, Network, NetworkId, NodeId, NodeRecord, ServiceId, ServiceRecord, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,37 +6,38 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The networks that this node's containers are on, and who else is.
+/// The networks that this node's containers are attached to, and their members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredNetworks {
-    /// Where other nodes send packets for this one. That may be a router's address.
+    /// The address to which other nodes send tunnel packets for this one. It may belong to a NAT router.
     pub data_path: IpAddr,
-    /// The UDP port for them, the same on every node.
+    /// The UDP port for tunnel packets, the same on every node.
     pub port: u16,
-    /// The networks.
+    /// The networks by ID.
     pub networks: BTreeMap<NetworkId, Arc<Network>>,
-    /// The services on them.
+    /// The services on each network.
     pub services: BTreeMap<(NetworkId, ServiceId), Arc<ServiceRecord>>,
-    /// The containers on them, this node's among them.
+    /// The containers on each network, including this node's.
     pub endpoints: BTreeMap<(NetworkId, TaskId), Arc<EndpointRecord>>,
-    /// The keys of those that are encrypted.
+    /// The keys of encrypted networks.
     pub keys: BTreeMap<NetworkId, Arc<KeysRecord>>,
-    /// All nodes, on the ingress network.
+    /// All nodes of the swarm, as members of the ingress network.
     pub nodes: BTreeMap<(NetworkId, NodeId), Arc<NodeRecord>>,
-    /// Where this node has containers on internal networks that its engine has on others, too, which lead out.
+    /// The addresses of local containers on internal networks that are also attached to an engine network with external
+    /// connectivity.
     pub has_egress: BTreeSet<(NetworkId, IpAddr)>,
     /// The engine's directory of containers, if the engine writes IPv4-mapped addresses into their hosts files.
     pub mapped_hosts_dir: Option<PathBuf>,
 }
 
-/// A record that is not the same in two maps.
+/// A record that differs between two maps.
 pub(crate) struct Difference<'a, K, T> {
     pub(crate) key: &'a K,
     pub(crate) old: Option<&'a Arc<T>>,
     pub(crate) new: Option<&'a Arc<T>>,
 }
 
-/// The records that are not the same in both, by one walk through both. A record says its own key.
+/// Returns the records that differ, in one pass over both maps. Each record must contain its own key.
 pub(crate) fn differences<'a, K: Ord, T: Eq>(
     old: Option<&'a BTreeMap<K, Arc<T>>>,
     new: &'a BTreeMap<K, Arc<T>>,
@@ -44,7 +45,7 @@ pub(crate) fn differences<'a, K: Ord, T: Eq>(
     let mut found = Vec::new();
     let mut old = old.into_iter().flatten().peekable();
     for (key, record) in new {
-        // Nearly all are the same, and their keys far apart in memory.
+        // Most records are unchanged, and comparing pointers avoids the cache misses of comparing keys.
         if old.next_if(|(_, before)| Arc::ptr_eq(before, record)).is_some() {
             continue;
         }
@@ -63,7 +64,7 @@ pub(crate) fn differences<'a, K: Ord, T: Eq>(
 // === impl DesiredNetworks ===
 
 impl DesiredNetworks {
-    /// What a node knows that was told nothing yet but where its data path is.
+    /// Creates a state without networks.
     pub fn empty(data_path: IpAddr, port: u16) -> DesiredNetworks {
         DesiredNetworks {
             data_path,
@@ -78,7 +79,8 @@ impl DesiredNetworks {
         }
     }
 
-    /// The same, where new connections do not go to the containers of these nodes as long as their service has others that are ready.
+    /// Returns a copy in which containers on these nodes get no new connections, as long as their service has ready
+    /// containers elsewhere.
     pub fn avoiding(self: &Arc<Self>, nodes: &BTreeSet<NodeId>) -> Arc<DesiredNetworks> {
         let ready = || self.endpoints.iter().filter(|(_, endpoint)| endpoint.is_ready);
         let (avoided, others): (Vec<_>, Vec<_>) = ready().partition(|(_, endpoint)| nodes.contains(&endpoint.node));
@@ -91,36 +93,37 @@ impl DesiredNetworks {
         desired
     }
 
-    /// Where the other nodes take packets from this one, as far as it is told of them. Some are said more than once.
+    /// Returns the data path addresses of the other known nodes, possibly with duplicates.
     pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        // A swarm without an ingress network tells of nodes by their containers alone.
+        // Without an ingress network, nodes are known only through their containers.
         let nodes = self.nodes.values().map(|node| node.data_path).chain(self.endpoints.values().map(|e| e.data_path));
         nodes.filter(|node| node.is_ipv4() == self.data_path.is_ipv4() && *node != self.data_path)
     }
 
-    /// The containers on a network.
+    /// Returns the containers on a network.
     pub fn endpoints_on(&self, network: &NetworkId) -> impl Iterator<Item = &Arc<EndpointRecord>> {
         self.endpoints.values().filter(move |e| e.network == *network)
     }
 
-    /// Whether a task of this node has the address: its container is being started, and needs nobody's leave for it.
+    /// Returns true if the address belongs to a task on this node, so that its container may use it without an
+    /// allocation request.
     pub fn is_local_task_address(&self, network: &NetworkId, address: IpAddr) -> bool {
         let is_here = |e: &EndpointRecord| !e.is_standalone && e.data_path == self.data_path;
         self.endpoints_on(network).any(|endpoint| is_here(endpoint) && endpoint.addresses.contains(&address))
     }
 
-    /// Whether a container of this node has the address, and takes connections there.
+    /// Returns true if the address belongs to a ready container on this node.
     pub(crate) fn is_ready_local_address(&self, network: &NetworkId, address: IpAddr) -> bool {
         let is_serving = |e: &Arc<EndpointRecord>| e.is_ready && e.data_path == self.data_path;
         self.endpoints_on(network).any(|endpoint| is_serving(endpoint) && endpoint.addresses.contains(&address))
     }
 
-    /// Whether nodes lead to containers on the ingress network, by published ports or by routes.
+    /// Returns true if any service on the ingress network has published ports or routes.
     pub(crate) fn uses_ingress(&self, ingress: &NetworkId) -> bool {
         self.services_on(ingress).any(|service| !service.ports.is_empty() || service.has_routes)
     }
 
-    /// The services on a network.
+    /// Returns the services on a network.
     pub fn services_on(&self, network: &NetworkId) -> impl Iterator<Item = &Arc<ServiceRecord>> {
         self.services.values().filter(move |s| s.network == *network)
     }

@@ -1,4 +1,4 @@
-//! What carries out steps: the kernel, or a stand-in in memory.
+//! The interface to the kernel's networking, and an in-memory implementation.
 
 use crate::balance::{AntiSpoofRules, HostRules, VipRules};
 use crate::ingress::{Ingress, IngressChange};
@@ -13,76 +13,76 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Where questions about names arrive: as datagrams, and over connections.
+/// The UDP socket and TCP listener of a DNS server.
 pub type DnsSockets = (Box<dyn DatagramSocket>, Box<dyn Listener>);
 
-/// Where the world asks for names.
 pub(crate) const DNS_PORT: u16 = 53;
 
-/// The way from this machine to the other nodes.
+/// This host's network path to the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Uplink {
-    /// Its own address there. Others know another one where that is on none of its links, as behind 1:1 NAT.
+    /// The local address. It differs from the data path address if that is on no interface, as behind 1:1 NAT.
     pub local: IpAddr,
-    /// The longest packet.
+    /// The MTU of the interface.
     pub mtu: u32,
 }
 
 /// A protocol, a port of the host, and the address that the port is bound to, if any.
 pub type PortBinding = (Protocol, u16, Option<IpAddr>);
 
-/// Networks as a kernel has them.
+/// The kernel operations that the data path needs.
 #[async_trait]
 pub trait Fabric: Send + Sync + 'static {
-    /// The way to the other nodes: by the link that has this address, or that leads to another node where the address
-    /// is on none that leads anywhere.
+    /// Finds the uplink: the interface with the data path address, or the route to `peer` if no external interface has
+    /// that address.
     async fn uplink(&self, data_path: IpAddr, peer: Option<IpAddr>) -> Result<Uplink, FabricError>;
-    /// All that is ours.
+    /// Reads the state of all overlay networks.
     async fn read_overlays(&self) -> Result<Overlays, FabricError>;
-    /// Carries out steps for one network, in their order, up to the first that fails.
+    /// Applies the steps for one network in order, and stops at the first failure.
     async fn apply(&self, steps: &[OverlayStep]) -> Result<(), FabricError>;
-    /// What the machine itself has of the ingress network.
+    /// Reads the host's state for the ingress network.
     async fn read_ingress(&self) -> Result<Ingress, FabricError>;
-    /// Makes changes there, in their order; the first failure is what is said of them.
+    /// Applies changes to the ingress network in order, and returns the first error.
     async fn change_ingress(&self, changes: &[IngressChange]) -> Result<(), FabricError>;
-    /// Makes the machine's published ports and tunnels follow these rules, and no others.
+    /// Replaces the host's rules for published ports and tunnels.
     async fn publish(&self, rules: HostRules) -> Result<(), FabricError>;
-    /// Returns the first of these ports that another program on the host listens on, so that it must not lead to a container.
+    /// Returns the first of these ports on which another process listens, so that it must not be forwarded to a
+    /// container.
     async fn find_taken_port(&self, _ports: Vec<PortBinding>) -> Result<Option<u16>, FabricError> {
         Ok(None)
     }
-    /// Returns when somebody else has changed the machine's rules: a firewall that is loaded again takes ours away.
+    /// Waits until another process changes the host's rules. A firewall reload removes Swarmlite's.
     async fn wait_for_external_change(&self) {
         std::future::pending().await
     }
-    /// Has a network's containers on this node speak with these addresses alone.
+    /// Restricts a network's local containers to these source addresses.
     async fn set_anti_spoof_rules(&self, network: Vni, containers: AntiSpoofRules) -> Result<(), FabricError>;
-    /// Opens sockets for questions about names on one of a network's gateways. They hold what they were opened in: who removes the
-    /// network drops them before.
+    /// Opens DNS sockets on one of a network's gateway addresses. They keep the namespace alive, so drop them before
+    /// removing the network.
     async fn open_dns_sockets(&self, network: Vni, gateway: IpAddr) -> Result<DnsSockets, FabricError>;
-    /// Opens sockets for questions about names inside a container, and the way to its engine's own resolver there. `None` when there is
-    /// no container in this sandbox, yet or any more.
+    /// Opens DNS sockets inside a container, and a network for queries to the engine's resolver there. Returns `None`
+    /// if the sandbox does not exist.
     async fn open_container_dns(&self, _sandbox: &str) -> Result<Option<(DnsSockets, Arc<dyn Net>)>, FabricError> {
         Err(FabricError::new("answer inside containers", "there are none"))
     }
-    /// Whether there is a container in this sandbox.
+    /// Returns true if the sandbox exists.
     async fn sandbox_exists(&self, sandbox: &str) -> bool;
-    /// Makes a container's new connections follow these rules, and no others. They are asked for when it is the container's turn, so
-    /// that the newest ones stay. `false` when there is no container in this sandbox, yet or any more.
+    /// Replaces a container's VIP rules. `rules` is called under the container's lock, so that the newest rules win.
+    /// Returns `false` if the sandbox does not exist.
     async fn set_vip_rules(&self, sandbox: &str, rules: &(dyn Fn() -> VipRules + Sync)) -> Result<bool, FabricError>;
 }
 
-/// The kernel did not do it.
+/// A failed kernel operation. The data path sends it to daemons, which may run another release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("cannot {what}: {why}")]
 pub struct FabricError {
-    /// What was to be done, and on what.
+    /// The operation and its object.
     pub what: String,
-    /// What the kernel says.
+    /// The cause.
     pub why: String,
 }
 
-/// Networks in memory, for tests and for the simulation.
+/// An in-memory [`Fabric`] for tests and the simulation.
 #[derive(Debug, Default)]
 pub struct MemoryFabric {
     overlays: Mutex<Overlays>,
@@ -94,7 +94,7 @@ pub struct MemoryFabric {
     other_address: Mutex<Option<IpAddr>>,
 }
 
-/// A socket that nobody speaks to.
+/// A socket that never receives anything.
 struct IdleSocket(SocketAddr);
 
 // === impl FabricError ===
@@ -108,37 +108,37 @@ impl FabricError {
 // === impl MemoryFabric ===
 
 impl MemoryFabric {
-    /// What is there, to look at or to disturb.
+    /// Returns the overlay networks, for tests to inspect or modify.
     pub fn overlays(&self) -> MutexGuard<'_, Overlays> {
         self.overlays.lock()
     }
 
-    /// What there is of the ingress network.
+    /// Returns the state of the ingress network.
     pub fn ingress(&self) -> MutexGuard<'_, Ingress> {
         self.ingress.lock()
     }
 
-    /// The rules of published ports and tunnels.
+    /// Returns the rules for published ports and tunnels.
     pub fn published(&self) -> MutexGuard<'_, HostRules> {
         self.published.lock()
     }
 
-    /// Who may speak on each network.
+    /// Returns the anti-spoofing rules of each network.
     pub fn anti_spoof(&self) -> MutexGuard<'_, BTreeMap<Vni, AntiSpoofRules>> {
         self.anti_spoof.lock()
     }
 
-    /// The containers' sandboxes with their rules. Whoever starts a container puts it here.
+    /// Returns the sandboxes with their rules. Insert an entry to simulate a started container.
     pub fn sandboxes(&self) -> MutexGuard<'_, BTreeMap<String, VipRules>> {
         self.sandboxes.lock()
     }
 
-    /// The ports that others on the machine listen on. Whoever starts such a program puts them here.
+    /// Returns the ports on which other processes listen. Insert an entry to simulate one.
     pub fn used_ports(&self) -> MutexGuard<'_, BTreeSet<(Protocol, u16)>> {
         self.used_ports.lock()
     }
 
-    /// The machine's address, where it does not have the data path's.
+    /// Returns the host's address if it differs from the data path address.
     pub fn other_address(&self) -> MutexGuard<'_, Option<IpAddr>> {
         self.other_address.lock()
     }

@@ -1,17 +1,17 @@
-//! How processes of one machine speak to each other: MessagePack, each message after its length.
+//! Framing for local inter-process messages: MessagePack with a length prefix.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// The longest message: what a node is told of the largest swarm has room.
+/// Large enough for the desired state of the largest swarm.
 const MAX_MESSAGE_BYTES: usize = 1 << 30;
 
-/// The next message. Whoever stops waiting for it has lost its place.
+/// Reads the next message. This is not cancel-safe: a canceled read loses the position in the stream.
 ///
 /// # Errors
-/// There is none, or it cannot be read.
+/// Fails if the stream ends or the message is invalid.
 pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let length = usize::try_from(from.read_u32().await?).unwrap_or(usize::MAX);
     if length > MAX_MESSAGE_BYTES {
@@ -22,10 +22,10 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> i
     rmp_serde::from_slice(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Sends a message.
+/// Writes a message.
 ///
 /// # Errors
-/// Nobody takes it, or it is too long.
+/// Fails if the stream is closed or the message is too large.
 pub async fn write<T: Serialize>(to: &mut (impl AsyncWrite + Unpin), message: &T) -> io::Result<()> {
     let bytes = rmp_serde::to_vec_named(message).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_MESSAGE_BYTES);

@@ -1,8 +1,8 @@
-//! What published ports need in the machine's own network namespace, beside rules: a tunnel to the other nodes, this node's containers,
-//! and the ways to both. Here is what has to be done so that the kernel has it: a function without I/O.
+//! The ingress network's state in the host's namespace, apart from nftables rules: the tunnel, the local containers and
+//! their routes. A pure function computes the changes.
 //!
-//! Only packets with marks of ours find these ways. To all others the containers' addresses mean what they mean on the machine's own
-//! networks, where somebody else may have them.
+//! Only packets with Swarmlite's marks use these routes, so the containers' addresses may overlap with the host's own
+//! networks.
 
 use crate::{Mac, VethName};
 use ipnet::Ipv4Net;
@@ -10,141 +10,143 @@ use model::Vni;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The mark of packets to published containers, and the table with their ways.
+/// The mark of packets to ingress containers, and the ID of their routing table.
 pub const TO_CONTAINERS: u32 = 0x5200_0000;
-/// The marks of packets back to the node that a client spoke to, and the tables with the way there: these bits, and the node's number.
+/// The base of the marks and routing table IDs for replies to the node that a client connected to. The low bits hold
+/// the node's number.
 pub const TO_NODES: u32 = 0x5300_0000;
-/// The bits of [`TO_NODES`] that are no number.
+/// The bits of [`TO_NODES`] that are not part of the node's number.
 pub const TO_NODES_MASK: u32 = 0xff00_0000;
-/// The bits that both have in common.
+/// The bits that [`TO_CONTAINERS`] and [`TO_NODES`] have in common.
 pub const SWARMLITE_MARK_MASK: u32 = 0xfe00_0000;
-/// A container's way out: this node's end of its link. It is the same on each, and on no other network.
+/// The containers' gateway: the host's end of each veth pair. It is the same on every node and belongs to no other
+/// network.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 83, 83);
 
-/// This node's part of the ingress network, as it should be or as it is.
+/// The desired or observed state of the ingress network on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ingress {
-    /// The tunnel to the other nodes; `None` where it is missing.
+    /// The tunnel to the other nodes, or `None` if it is missing.
     pub tunnel: Option<IngressTunnel>,
-    /// The other nodes, by their addresses in the tunnel.
+    /// The other nodes, by their address in the tunnel.
     pub peers: BTreeMap<Ipv4Addr, IngressPeer>,
-    /// What goes through the tunnel, and to which node.
+    /// The routes through the tunnel, each with its next hop.
     pub routes: BTreeMap<IngressRoute, Ipv4Addr>,
-    /// Which packets follow routes of ours alone.
+    /// The policy routing rules.
     pub policies: BTreeSet<RoutingPolicy>,
-    /// Whether the machine's firewall lets packets through.
+    /// The state of the host's firewall.
     pub firewall: FirewallState,
-    /// This node's containers; `None` where only the link is there, or half of what belongs to it.
+    /// The local containers. `None` if the veth pair exists but is not fully configured.
     pub containers: BTreeMap<VethName, Option<IngressContainer>>,
 }
 
 /// The VXLAN device between the nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressTunnel {
-    /// What tells its packets from those of others.
+    /// The VXLAN network identifier.
     pub vni: Vni,
-    /// Where this node takes packets from others.
+    /// The local address of the tunnel.
     pub local: IpAddr,
-    /// The UDP port for them.
+    /// The UDP port.
     pub port: u16,
-    /// The longest packet.
+    /// The MTU.
     pub mtu: u32,
-    /// Its link-layer address.
+    /// The device's MAC address.
     pub mac: Mac,
-    /// This node's address in it.
+    /// This node's address in the tunnel.
     pub address: Ipv4Addr,
 }
 
-/// Another node.
+/// Another node on the ingress network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngressPeer {
-    /// Its link-layer address in the tunnel.
+    /// The node's MAC address in the tunnel.
     pub mac: Mac,
-    /// Where it takes packets from others.
+    /// The node's data path address.
     pub node: IpAddr,
 }
 
-/// Packets that go through the tunnel.
+/// The key of a route through the tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IngressRoute {
-    /// The table of routes.
+    /// The routing table.
     pub table: u32,
-    /// Where they are to go.
+    /// The destination.
     pub to: Ipv4Net,
 }
 
-/// A rule that says who looks into which table of routes. They stand one behind the other, so that packets that none of them is about
-/// pass over them in one step, however many nodes there are.
+/// A policy routing rule (`ip rule`). The rules are contiguous, so that unrelated packets skip all of them in one step,
+/// however many nodes there are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RoutingPolicy {
-    /// Where those go on.
+    /// The jump target after the last rule.
     End,
-    /// Packets with none of our marks go on behind the last one.
+    /// Sends packets without a Swarmlite mark to `End`.
     SkipUnmarked,
-    /// Packets with this mark follow the table of the same number.
+    /// Routes packets with this mark by the table with the same ID.
     Marked(u32),
-    /// Packets with a mark of ours that no table knows a way for go nowhere.
+    /// Rejects marked packets for which no table has a route.
     Unreachable,
-    /// What this node says as the containers' gateway goes to them. Where `arp_filter` is on, the kernel answers a
-    /// container's question for its gateway only if it knows that way.
+    /// Routes packets from the gateway address to the containers. With `arp_filter`, the kernel answers a container's
+    /// ARP request for its gateway only if this route exists.
     Gateway,
-    /// Whoever finds no other way follows the containers' table. Where `rp_filter` is on, the kernel drops what comes
-    /// from a container if it knows no way there, as on a machine without a default route.
+    /// Uses the containers' table as the last resort. With `rp_filter`, the kernel drops packets from a container to
+    /// which it has no route, as on a host without a default route.
     Fallback,
 }
 
-/// What the machine's firewall has of ours.
+/// The state of Swarmlite's rules in the host's firewall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FirewallState {
-    /// Nothing: there is none, or nothing has to pass.
+    /// No rules: there is no firewall, or nothing needs to pass.
     #[default]
     Untouched,
-    /// Something that is not enough.
+    /// Some rules are missing or misplaced.
     Incomplete,
-    /// All that it takes to let published ports be.
+    /// The firewall lets traffic for published ports pass.
     Open,
 }
 
-/// A container whose ports are published, as its link needs it.
+/// A local container on the ingress network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressContainer {
-    /// Its address.
+    /// The container's IP address.
     pub address: Ipv4Addr,
-    /// Its link-layer address.
+    /// The container's MAC address.
     pub mac: Mac,
 }
 
-/// What to do. Each can be done again without harm.
+/// An idempotent change to the ingress network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IngressChange {
-    /// Remove a container's link.
+    /// Removes a container's veth pair.
     RemoveVeth(VethName),
-    /// No longer look into a table.
+    /// Removes a policy routing rule.
     RemovePolicy(RoutingPolicy),
-    /// Remove a route.
+    /// Removes a route.
     RemoveRoute(IngressRoute),
-    /// Forget a node.
+    /// Removes a node.
     RemovePeer(Ipv4Addr, IngressPeer),
-    /// Remove the tunnel.
+    /// Removes the tunnel.
     RemoveTunnel,
-    /// Make the tunnel, in place of one that is there. It knows nobody yet.
+    /// Creates the tunnel, replacing an existing one. It starts without peers and routes.
     CreateTunnel(IngressTunnel),
-    /// Know a node.
+    /// Adds a node.
     AddPeer(Ipv4Addr, IngressPeer),
-    /// Send packets to a node.
+    /// Adds a route through a node.
     AddRoute(IngressRoute, Ipv4Addr),
-    /// Look into a table.
+    /// Adds a policy routing rule.
     AddPolicy(RoutingPolicy),
-    /// Have the firewall let packets through, or take that back.
+    /// Adds or removes the firewall rules.
     SetFirewall(FirewallState),
-    /// Make a container's link. The container's end stays where the engine finds it.
+    /// Creates a container's veth pair. The container's end stays in the host's namespace until the engine moves it.
     AddVeth(VethName, IngressContainer),
-    /// Make the ways to a container whose link is there.
+    /// Configures the address, neighbor entry and route of an existing veth pair.
     ConfigureContainer(VethName, IngressContainer),
 }
 
-/// What turns what is seen into what is wanted, in an order in which it can be done. Links of containers are made when the engine
-/// asks for them and at no other time: one that is missing was a container's that has ended.
+/// Returns the ordered changes from the observed to the desired state. Veth pairs are created only when the engine
+/// requests them: a missing one means that its container has ended.
 pub fn plan_changes(desired: &Ingress, observed: &Ingress) -> Vec<IngressChange> {
     let mut changes = Vec::new();
     let removed = observed.containers.keys().filter(|name| !desired.containers.contains_key(name));
@@ -161,7 +163,7 @@ pub fn plan_changes(desired: &Ingress, observed: &Ingress) -> Vec<IngressChange>
         let removed = peers.iter().filter(|(address, _)| !desired.peers.contains_key(address));
         changes.extend(removed.map(|(address, peer)| IngressChange::RemovePeer(*address, *peer)));
     } else {
-        // They go with the tunnel.
+        // Peers and routes disappear with the tunnel.
         (peers, routes) = (&no_peers, &no_routes);
         changes.push(desired.tunnel.clone().map_or(IngressChange::RemoveTunnel, IngressChange::CreateTunnel));
     }
@@ -183,7 +185,7 @@ pub fn plan_changes(desired: &Ingress, observed: &Ingress) -> Vec<IngressChange>
 // === impl Ingress ===
 
 impl Ingress {
-    /// What is there after a change, if it was made.
+    /// Updates the state to reflect a successful change.
     pub(crate) fn apply(&mut self, change: &IngressChange) {
         match change.clone() {
             IngressChange::RemoveVeth(name) => drop(self.containers.remove(&name)),
@@ -212,12 +214,12 @@ impl Ingress {
 // === impl IngressRoute ===
 
 impl IngressRoute {
-    /// To a container.
+    /// Returns the route to a container.
     pub fn to(container: Ipv4Addr) -> IngressRoute {
         IngressRoute { table: TO_CONTAINERS, to: container.into() }
     }
 
-    /// Back to where a client is, for packets with this mark.
+    /// Returns the default route for replies with this mark.
     pub fn return_path(mark: u32) -> IngressRoute {
         IngressRoute { table: mark, to: Ipv4Net::default() }
     }

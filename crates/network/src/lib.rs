@@ -1,9 +1,11 @@
-//! A node's part of the swarm's networks: bridges and tunnels, names, virtual addresses, and what the engine asks of a driver.
+//! A node's part of the swarm's networks: bridges and tunnels, DNS, virtual IPs (VIPs), published ports and the
+//! engine's network driver.
 //!
-//! **Owns** the way from [`DesiredNetworks`], all that the managers have told this node, to what the kernel has. What is to be done follows
-//! from what is wanted and what is there, and is decided by functions without I/O.
+//! **Owns** the path from [`DesiredNetworks`], the state that the managers send to this node, to the kernel's
+//! configuration. Pure functions compute the changes from the desired and the observed state.
 //!
-//! **Must never** ask a manager, or know a service's mode. It goes on with what it was told last while nobody can be reached.
+//! **Must never** query a manager, or know a service's mode. While no manager is reachable, it keeps using the last
+//! state that it received.
 
 #![forbid(unsafe_code)]
 

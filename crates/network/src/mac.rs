@@ -1,16 +1,16 @@
-//! Link-layer addresses.
+//! MAC addresses.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// The link-layer address of a container or a bridge.
+/// The MAC address of a container or a bridge.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Mac(pub [u8; 6]);
 
-/// Text that is no link-layer address.
+/// An error from parsing a [`Mac`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a MAC address: one looks like 02:42:0a:00:01:05")]
 pub struct InvalidMac(String);
@@ -18,8 +18,8 @@ pub struct InvalidMac(String);
 // === impl Mac ===
 
 impl Mac {
-    /// What follows from the addresses that something has, so that nobody has to be told it. Containers with both families have
-    /// the one that follows from IPv4, as in Docker.
+    /// Derives a MAC address from IP addresses, so that nodes need not exchange it. IPv4 takes precedence, as in
+    /// Docker.
     pub fn derive(addresses: impl IntoIterator<Item = IpAddr>) -> Option<Mac> {
         let address = addresses.into_iter().min_by_key(IpAddr::is_ipv6)?;
         Some(match address {

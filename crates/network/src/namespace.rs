@@ -1,7 +1,7 @@
-//! Work inside network namespaces.
+//! Runs code inside network namespaces.
 //!
-//! A namespace is a thread's, so each piece of work has a thread of its own: one that was elsewhere must not go back among the
-//! runtime's.
+//! A namespace belongs to a thread, so each operation gets a new thread. A thread that has switched namespaces must
+//! never return to the runtime's pool.
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
@@ -12,17 +12,17 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// What a file system of namespaces says it is.
+/// The file system type of namespace files.
 const NSFS_MAGIC: u64 = 0x6e73_6673;
 
-/// Opens the namespace at a path; `None` where there is none.
+/// Opens the namespace at a path, or returns `None` if there is none.
 pub(crate) fn open(path: &Path) -> io::Result<Option<Arc<OwnedFd>>> {
     let file = match rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()) {
         Ok(file) => file,
         Err(Errno::NOENT) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    // A name without a mount is what a crash leaves, what is there a moment before the mount, or another mount namespace.
+    // A plain file is left by a crash, exists briefly before the mount, or is seen from another mount namespace.
     let is_namespace = u64::try_from(rustix::fs::fstatfs(&file)?.f_type).is_ok_and(|kind| kind == NSFS_MAGIC);
     Ok(is_namespace.then(|| Arc::new(file)))
 }
@@ -32,7 +32,7 @@ pub(crate) fn enter(namespace: &OwnedFd) -> io::Result<()> {
     Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
 }
 
-/// Does something in a network namespace.
+/// Runs `work` in a network namespace.
 pub(crate) async fn inside<T: Send + 'static>(
     namespace: &Arc<OwnedFd>,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -41,14 +41,14 @@ pub(crate) async fn inside<T: Send + 'static>(
     on_thread(move || enter(&namespace).and_then(|()| work())).await
 }
 
-/// Does something on a thread that ends with it.
+/// Runs `work` on a new thread.
 pub(crate) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (done, outcome) = oneshot::channel();
     let runtime = tokio::runtime::Handle::current();
     std::thread::Builder::new().name("swarmlite-net".into()).spawn(move || {
-        // Sockets that are opened here are served by the runtime.
+        // Register sockets that are opened here with the runtime.
         let _runtime = runtime.enter();
         let _ = done.send(work());
     })?;

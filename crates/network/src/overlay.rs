@@ -1,4 +1,5 @@
-//! What has to be done so that the kernel has what it should: one function of both, without I/O.
+//! The state of overlay networks on this node, and a pure function that computes the steps from the observed to the
+//! desired state.
 
 use crate::Mac;
 use ipnet::IpNet;
@@ -8,103 +9,104 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// What the names of links begin with that lead from the machine's own namespace to published containers.
+/// The name prefix of the host's interfaces to containers on the ingress network.
 pub const CONTAINER_LINKS: &str = "slwm";
 
-/// This node's part of its networks, as it should be or as it is.
+/// The desired or observed overlay networks of this node.
 pub type Overlays = BTreeMap<Vni, Overlay>;
 
-/// This node's part of a network: a namespace with a bridge that its containers are plugged into, and a tunnel to the others.
+/// This node's part of an overlay network: a namespace with a bridge for its containers and a tunnel to the other
+/// nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Overlay {
-    /// The bridge; `None` where it is missing.
+    /// The bridge, or `None` if it is missing.
     pub bridge: Option<Bridge>,
-    /// The tunnel, a port of the bridge; `None` where it is missing.
+    /// The tunnel, which is a port of the bridge, or `None` if it is missing.
     pub tunnel: Option<Tunnel>,
-    /// Who has an address on another node. The tunnel answers for them when a container asks.
+    /// The MAC addresses of remote containers, from which ARP and NDP requests are answered locally.
     pub neighbors: BTreeMap<IpAddr, Mac>,
-    /// The node that frames to an address go to; `None` where only half of such an entry is there.
+    /// The node for each remote MAC address. `None` if only one of its two FDB entries exists.
     pub fdb: BTreeMap<Mac, Option<IpAddr>>,
-    /// What an encrypted tunnel seals with, first, and the others that it opens.
+    /// The keys of an encrypted tunnel. The first encrypts, and all decrypt.
     pub keys: Vec<SharedKey>,
-    /// The plugs of this node's containers.
+    /// The veth pairs of local containers.
     pub veths: BTreeSet<VethName>,
 }
 
 /// A network's bridge on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bridge {
-    /// Its link-layer address.
+    /// The bridge's MAC address.
     pub mac: Mac,
-    /// The gateways' addresses, which every node has.
+    /// The gateway addresses, which are the same on every node.
     pub addresses: BTreeSet<IpNet>,
-    /// The longest packet.
+    /// The MTU.
     pub mtu: u32,
 }
 
-/// A network's VXLAN device on this node, or what is in its place where packets are encrypted.
+/// A network's VXLAN device on this node, or its TAP device if the network is encrypted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
-    /// Where this machine takes packets from other nodes.
+    /// The local address of the tunnel.
     pub local: IpAddr,
-    /// The UDP port for them.
+    /// The UDP port.
     pub port: u16,
-    /// The longest packet.
+    /// The MTU.
     pub mtu: u32,
-    /// Where nobody on the way can read them: the address that they are sealed for, by which others know this node.
+    /// For an encrypted tunnel, this node's data path address, which peers authenticate as the receiver.
     pub encrypted_for: Option<IpAddr>,
 }
 
-/// The name of a container's plug, which is a pair of links: one end in the network's namespace, the other in the container.
+/// The name of a container's veth pair, which has one end in the network's namespace and the other in the container.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VethName(String);
 
-/// A container's plug.
+/// A container's veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Veth {
-    /// Its name.
+    /// The pair's name.
     pub name: VethName,
-    /// The container's link-layer address.
+    /// The container's MAC address.
     pub mac: Mac,
 }
 
-/// One thing to do on one network.
+/// One change to one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OverlayStep {
-    /// Which network.
+    /// The network's VNI.
     pub network: Vni,
-    /// What to do.
+    /// The change.
     pub change: OverlayChange,
 }
 
-/// What to do on a network. Each can be done again without harm.
+/// An idempotent change to an overlay network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OverlayChange {
-    /// Remove the namespace with all that is in it.
+    /// Removes the namespace and everything in it.
     Remove,
-    /// Make the bridge, or make it be so.
+    /// Creates or reconfigures the bridge.
     ConfigureBridge(Bridge),
-    /// Make the tunnel, in place of one that is there. It knows nobody yet.
+    /// Creates the tunnel, replacing an existing one. It starts without entries and keys.
     CreateTunnel(Tunnel),
-    /// Change the keys of an encrypted tunnel.
+    /// Sets the keys of an encrypted tunnel.
     SetKeys(Vec<SharedKey>),
-    /// Forget who has an address.
+    /// Removes a neighbor entry.
     RemoveNeighbor(IpAddr),
-    /// Forget where frames to an address go.
+    /// Removes the FDB entries of a MAC address.
     RemoveFdbEntry(Mac),
-    /// Know who has an address.
+    /// Adds a neighbor entry.
     AddNeighbor(IpAddr, Mac),
-    /// Know the node that frames to an address go to.
+    /// Adds the FDB entries that map a MAC address to a node.
     AddFdbEntry(Mac, IpAddr),
-    /// Make a container's plug. Its other end stays where the engine finds it.
+    /// Creates a container's veth pair. The container's end stays in the host's namespace until the engine moves it.
     AddVeth(Veth),
-    /// Remove a container's plug.
+    /// Removes a container's veth pair.
     RemoveVeth(VethName),
 }
 
-/// The steps from what is seen to what is wanted, in an order in which they can be done. Plugs are made when the engine asks
-/// for them and at no other time: one that is missing was a container's that has ended.
+/// Returns the ordered steps from the observed to the desired state. Veth pairs are created only when the engine
+/// requests them: a missing one means that its container has ended.
 pub fn plan_steps(desired: &Overlays, observed: &Overlays) -> Vec<OverlayStep> {
     let mut steps = Vec::new();
     for network in observed.keys().filter(|network| !desired.contains_key(network)) {
@@ -138,7 +140,7 @@ fn plan_changes(desired: &Overlay, observed: &Overlay) -> Vec<OverlayChange> {
     changes.extend(removed.map(|address| OverlayChange::RemoveNeighbor(*address)));
     let removed = fdb.keys().filter(|mac| !desired.fdb.contains_key(mac));
     changes.extend(removed.map(|mac| OverlayChange::RemoveFdbEntry(*mac)));
-    // The way before the name: whoever learns an address can send to it at once.
+    // FDB entries come first, so that a container can send as soon as it has resolved an address.
     for (mac, node) in desired.fdb.iter().filter(|(mac, node)| fdb.get(mac) != Some(node)) {
         changes.extend(node.map(|node| OverlayChange::AddFdbEntry(*mac, node)));
     }
@@ -148,7 +150,7 @@ fn plan_changes(desired: &Overlay, observed: &Overlay) -> Vec<OverlayChange> {
     changes
 }
 
-/// What is there after a step, if it was done.
+/// Updates the state to reflect a successful step.
 pub(crate) fn apply_step(overlays: &mut Overlays, step: &OverlayStep) {
     if step.change == OverlayChange::Remove {
         overlays.remove(&step.network);
@@ -177,21 +179,21 @@ pub(crate) fn apply_step(overlays: &mut Overlays, step: &OverlayStep) {
 // === impl VethName ===
 
 impl VethName {
-    /// The characters of the engine's id of an endpoint that go into the names of links, which have room for 15.
+    /// The length of the endpoint ID prefix in interface names, which are limited to 15 characters.
     const LEN: usize = 11;
 
-    /// The plug of the engine's endpoint with this id; `None` when it is none.
+    /// Derives the name from the engine's endpoint ID. Returns `None` if the ID is invalid.
     pub fn from_endpoint_id(id: &str) -> Option<VethName> {
         let part = id.get(..Self::LEN)?;
         part.bytes().all(|b| b.is_ascii_hexdigit()).then(|| VethName(part.to_ascii_lowercase()))
     }
 
-    /// The plug that a link in a network's namespace belongs to.
+    /// Parses the name of an interface in a network's namespace.
     pub fn from_bridge_end(link: &str) -> Option<VethName> {
         VethName::with_prefix("slwh", link)
     }
 
-    /// The plug that a link belongs to which leads from the machine's own namespace to a container.
+    /// Parses the name of a host interface on the ingress network.
     pub fn from_host_end(link: &str) -> Option<VethName> {
         VethName::with_prefix(CONTAINER_LINKS, link)
     }
@@ -200,17 +202,17 @@ impl VethName {
         link.strip_prefix(prefix).filter(|rest| rest.len() == Self::LEN).and_then(VethName::from_endpoint_id)
     }
 
-    /// The name of the end in the network's namespace.
+    /// Returns the name of the end in the network's namespace.
     pub fn bridge_end(&self) -> String {
         format!("slwh{}", self.0)
     }
 
-    /// The name of the end in the machine's own namespace, on the ingress network.
+    /// Returns the name of the end in the host's namespace, for the ingress network.
     pub fn host_end(&self) -> String {
         format!("{CONTAINER_LINKS}{}", self.0)
     }
 
-    /// The name of the end that the engine takes into the container.
+    /// Returns the name of the end that the engine moves into the container.
     pub fn container_end(&self) -> String {
         format!("slwc{}", self.0)
     }

@@ -1,5 +1,5 @@
-//! What a node may be told, in few words: for tests, of this crate and of others, which ask for it with the feature `testing` in
-//! their `[dev-dependencies]`. The node is 192.0.2.1.
+//! Builders for desired network states in tests. Other crates enable the `testing` feature in their
+//! `[dev-dependencies]`. The local node is 192.0.2.1.
 
 use crate::{DesiredNetworks, Uplink};
 use ipnet::IpNet;
@@ -14,31 +14,31 @@ use std::sync::Arc;
 /// This node's data-path address.
 pub const NODE: &str = "192.0.2.1";
 
-/// Its way to the other nodes.
+/// This node's uplink.
 pub const UPLINK: Uplink = Uplink { local: IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), mtu: 1500 };
 
-/// The id with a number.
+/// Returns the ID for a number.
 pub fn id<T: FromStr<Err: std::fmt::Debug>>(number: usize) -> T {
     format!("{number:025}").parse().expect("25 digits are an id")
 }
 
-/// An address.
+/// Parses an address.
 pub fn address(text: &str) -> IpAddr {
     text.parse().expect("an address")
 }
 
-/// Addresses with spaces between them.
+/// Parses space-separated addresses.
 pub fn addresses(text: &str) -> Vec<IpAddr> {
     text.split_whitespace().map(address).collect()
 }
 
-/// No networks yet.
+/// Returns a desired state without networks.
 pub fn no_networks() -> DesiredNetworks {
     DesiredNetworks::empty(address(NODE), 4789)
 }
 
-/// The network with a number, a name that says whether it is internal or the ingress network, and subnets with spaces between them. The
-/// first address of each is the gateway's.
+/// Builds a network with space-separated subnets, whose first address is the gateway. A name that starts with
+/// `internal` makes it internal, and `ingress` makes it the ingress network.
 pub fn network(number: usize, name: &str, subnets: &str) -> Network {
     let subnets = subnets.split_whitespace().map(|text| {
         let subnet: IpNet = text.parse().expect("a subnet");
@@ -62,7 +62,7 @@ pub fn put_network(desired: &mut DesiredNetworks, number: usize, name: &str, sub
     id
 }
 
-/// Adds or changes a service: its names, the first of which is its own, and its virtual addresses.
+/// Adds or replaces a service. `names` holds its name and aliases, separated by spaces.
 pub fn put_service(desired: &mut DesiredNetworks, network: &NetworkId, number: usize, names: &str, vips: &str) {
     let service: ServiceId = id(number);
     let mut names = names.split_whitespace();
@@ -83,7 +83,7 @@ pub fn put_service(desired: &mut DesiredNetworks, network: &NetworkId, number: u
     desired.services.insert((network.clone(), service), Arc::new(record));
 }
 
-/// Has a service publish its port 80 on every node, over TCP and UDP.
+/// Publishes a service's port 80 on every node, over TCP and UDP.
 pub fn publish(desired: &mut DesiredNetworks, ingress: &NetworkId, service: usize, published_port: u16) {
     let port = |protocol| PortConfig {
         name: String::new(),
@@ -146,7 +146,8 @@ pub fn put_container_on(
     desired.endpoints.insert((network.clone(), id(number)), Arc::new(record));
 }
 
-/// The network 1, `front`, with a service of containers that are ready: the addresses of each, and its node's.
+/// Builds network 1, `front`, with one service whose containers are ready. Each container is given as its addresses and
+/// its node.
 pub fn front<'a>(subnets: &str, containers: impl IntoIterator<Item = (&'a str, &'a str)>) -> DesiredNetworks {
     let mut desired = no_networks();
     let front = put_network(&mut desired, 1, "front", subnets);

@@ -1,4 +1,4 @@
-//! What the kernel should have: from what the managers told this node, and from what its engine asked for.
+//! Computes the kernel state that this node should have, from the desired networks and the driver's state.
 
 mod ingress;
 
@@ -13,13 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// What a packet grows by on its way to another node: outer Ethernet, IP and UDP headers, and VXLAN's.
+/// The VXLAN encapsulation overhead: the Ethernet, IP, UDP and VXLAN headers.
 const OVERHEAD_V4: u32 = 50;
 const OVERHEAD_V6: u32 = 70;
 
-/// This node's part of all networks that its containers are on, but for the ingress network.
+/// Returns the desired state of all overlay networks on this node, except the ingress network.
 ///
-/// A container stays on its network when the managers have not told of it (yet): without them it reaches this node's others.
+/// A network with attached containers is kept even if the managers have not sent it, so that local containers can still
+/// reach each other.
 pub(crate) fn desired_overlays(desired: &DesiredNetworks, state: &DriverState, uplink: Uplink) -> Overlays {
     let mut overlays = Overlays::new();
     let is_attached = |known: &&DriverNetwork| !known.ingress && state.attached(known.vni).next().is_some();
@@ -57,7 +58,7 @@ fn base_overlay(desired: &DesiredNetworks, known: &DriverNetwork, uplink: Uplink
     }
 }
 
-/// What fits into a packet between nodes, unless somebody said otherwise.
+/// Returns the network's MTU option, or else the uplink's MTU minus the overhead.
 fn overlay_mtu(known: &DriverNetwork, uplink: Uplink) -> u32 {
     let overhead = match (known.is_encrypted, uplink.local.is_ipv6()) {
         (false, false) => OVERHEAD_V4,
@@ -68,7 +69,7 @@ fn overlay_mtu(known: &DriverNetwork, uplink: Uplink) -> u32 {
     known.mtu.unwrap_or(uplink.mtu.saturating_sub(overhead))
 }
 
-/// Writes down where the containers of other nodes are.
+/// Adds the neighbor and FDB entries of containers on other nodes.
 fn add_remote_endpoints(overlay: &mut Overlay, desired: &DesiredNetworks, state: &DriverState, network: &Network) {
     for (address, endpoint) in remote_addresses(desired, state, network) {
         let Some(mac) = Mac::derive(endpoint.addresses.iter().copied()) else { continue };
@@ -77,7 +78,7 @@ fn add_remote_endpoints(overlay: &mut Overlay, desired: &DesiredNetworks, state:
     }
 }
 
-/// The addresses that containers of other nodes have on a network.
+/// Returns the addresses of a network's containers on other nodes.
 fn remote_addresses<'a>(
     desired: &'a DesiredNetworks,
     state: &DriverState,
@@ -88,7 +89,7 @@ fn remote_addresses<'a>(
     let mut nodes: BTreeMap<IpAddr, &EndpointRecord> = BTreeMap::new();
     for endpoint in desired.endpoints_on(&network.id).filter(is_remote) {
         for address in endpoint.addresses.iter().filter(|address| !here.contains(address)) {
-            // An address that was given again belongs to the container that runs, not to the one that ends.
+            // A reused address belongs to the ready container, not to the one that is stopping.
             let known = nodes.entry(*address).or_insert(endpoint);
             if endpoint.is_ready && !known.is_ready {
                 *known = endpoint;

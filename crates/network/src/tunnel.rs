@@ -1,8 +1,8 @@
-//! Encrypted tunnels between nodes, in user space, so that they are the same on every kernel.
+//! Encrypted tunnels between nodes. They run in user space, so that they work the same on every kernel.
 //!
-//! In the place of the VXLAN device a network's bridge has a port that hands its frames to this process. They are cut, sealed and sent
-//! from here, and what other nodes send is opened and handed back. A frame is taken only from the node that its sender is on, and only
-//! what is for a container elsewhere goes out: never to all.
+//! Instead of a VXLAN device, the network's bridge has a TAP port that passes frames to this process, which segments,
+//! encrypts and sends them. A received frame is accepted only from the node that hosts its source MAC address. Only
+//! frames for a known remote container are sent, and broadcasts never are.
 
 mod frame;
 mod peers;
@@ -29,30 +29,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use tap::Tap;
 
-/// What a packet grows by on its way to another node, beside the outer IP header: UDP, the seal, and the inner Ethernet header.
+/// The overhead of a packet without the outer IP header: UDP, encryption, the segment header and the inner Ethernet
+/// header.
 pub(crate) const OVERHEAD: u32 = 8 + ENCRYPTION_OVERHEAD as u32 + SEGMENT_HEADER_BYTES as u32 + 14;
 
 /// Removed tunnels whose replay state is kept.
 const MAX_REMOVED: usize = 256;
 
-/// This node's ends of encrypted tunnels.
+/// This node's encrypted tunnels.
 pub(crate) struct EncryptedTunnels {
     rand: Arc<dyn Rand>,
-    /// Of each network, or why there is none.
+    /// The tunnel of each network, or the error from creating it.
     tunnels: Mutex<BTreeMap<Vni, Result<Arc<EncryptedTunnel>, String>>>,
     sockets: Mutex<BTreeMap<SocketAddr, Weak<SharedSocket>>>,
     /// The replay state of removed tunnels, oldest first. A tunnel is recreated whenever a container returns to its network.
     removed: Mutex<VecDeque<(Vni, SessionHistory)>>,
 }
 
-/// The end of one network's tunnel.
+/// The local endpoint of one network's encrypted tunnel.
 struct EncryptedTunnel {
     network: Vni,
     tunnel: Tunnel,
     tap: Tap,
     socket: Arc<SharedSocket>,
     peers: RwLock<Peers>,
-    /// The first seals.
+    /// The first key encrypts.
     keys: RwLock<Vec<SharedKey>>,
     incoming: Mutex<ReceiveState>,
     is_closed: AtomicBool,
@@ -63,7 +64,7 @@ struct ReceiveState {
     reassembler: Reassembler<(SessionId, u32)>,
 }
 
-/// The wire, and the ends that it is shared by.
+/// A UDP socket and the tunnels that share it.
 struct SharedSocket {
     udp: TunnelSocket,
     tunnels: RwLock<BTreeMap<Vni, Weak<EncryptedTunnel>>>,
@@ -76,7 +77,8 @@ impl EncryptedTunnels {
         EncryptedTunnels { rand, tunnels: Mutex::default(), sockets: Mutex::default(), removed: Mutex::default() }
     }
 
-    /// Makes the end of a network's tunnel: a link with this name in the network's namespace. It knows nobody yet, and has no key.
+    /// Creates a network's tunnel, as a TAP device with this name in the network's namespace. It starts without peers
+    /// and keys.
     pub(crate) async fn create(
         &self,
         network: Vni,
@@ -140,7 +142,7 @@ impl EncryptedTunnels {
         Ok(endpoint)
     }
 
-    /// Forgets a network's end. Its link goes, too, unless that was removed before.
+    /// Removes a network's tunnel and its TAP device.
     pub(crate) fn remove(&self, network: Vni) {
         if let Some(Ok(endpoint)) = self.tunnels.lock().remove(&network) {
             endpoint.close();
@@ -157,17 +159,17 @@ impl EncryptedTunnels {
         self.tunnels.lock().get(&network)?.as_ref().ok().cloned()
     }
 
-    /// What the network's tunnel is, where it is encrypted.
+    /// Returns the settings of a network's tunnel, if it is encrypted.
     pub(crate) fn tunnel(&self, network: Vni) -> Option<Tunnel> {
         self.get(network).map(|endpoint| endpoint.tunnel.clone())
     }
 
-    /// The node that frames to an address go to.
+    /// Returns the node that hosts a MAC address.
     pub(crate) fn node(&self, network: Vni, mac: Mac) -> Option<IpAddr> {
         self.get(network)?.peers.read().node(mac)
     }
 
-    /// Changes the node that frames to an address go to. `false` when the network's tunnel is not encrypted.
+    /// Sets or removes the node for a MAC address. Returns `false` if the network's tunnel is not encrypted.
     pub(crate) fn set_node(&self, network: Vni, mac: Mac, node: Option<IpAddr>) -> bool {
         let Some(endpoint) = self.get(network) else { return false };
         let mut peers = endpoint.peers.write();
@@ -178,12 +180,12 @@ impl EncryptedTunnels {
         true
     }
 
-    /// The keys of a network.
+    /// Returns a network's keys.
     pub(crate) fn keys(&self, network: Vni) -> Vec<SharedKey> {
         self.get(network).map(|endpoint| endpoint.keys.read().clone()).unwrap_or_default()
     }
 
-    /// Changes them: the first seals from now on, and all open.
+    /// Sets a network's keys. The first encrypts, and all decrypt.
     pub(crate) fn set_keys(&self, network: Vni, keys: &[SharedKey]) {
         if let Some(endpoint) = self.get(network) {
             endpoint.incoming.lock().decryptor.set_keys(keys.to_vec());
@@ -191,7 +193,7 @@ impl EncryptedTunnels {
         }
     }
 
-    /// Whether a container may come up on a network: where it should be encrypted, it has to be.
+    /// Checks that a container may join a network. An encrypted network needs a working tunnel with a key.
     pub(crate) fn check(&self, network: Vni) -> io::Result<()> {
         let reason = match self.tunnels.lock().get(&network) {
             None => return Ok(()),
@@ -209,7 +211,7 @@ impl Drop for EncryptedTunnels {
     }
 }
 
-/// Sealing keeps a processor busy, which the runtime's threads are not for.
+/// Spawns a dedicated thread, because encryption would block the runtime's threads.
 fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
 }
@@ -222,7 +224,7 @@ impl EncryptedTunnel {
         self.socket.tunnels.write().remove(&self.network);
     }
 
-    /// Sends what the kernel hands over, until the link is gone.
+    /// Sends the frames from the TAP device until the tunnel is closed.
     fn send_loop(&self, rand: &dyn Rand) {
         let (mut buffer, mut datagrams) = (vec![0; MAX_FRAME_BYTES], Vec::with_capacity(2 * socket::MAX_BATCH_BYTES));
         let mut encryptor = None;
@@ -268,7 +270,7 @@ impl EncryptedTunnel {
         }
     }
 
-    /// Takes a datagram from another node.
+    /// Handles a datagram from another node.
     fn receive(&self, from: IpAddr, header: &PacketHeader, datagram: &mut [u8]) {
         if !self.peers.read().has(from) {
             return;
@@ -283,7 +285,7 @@ impl EncryptedTunnel {
         }
     }
 
-    /// Nothing more comes for now.
+    /// Delivers a partly reassembled frame when no more datagrams are waiting.
     fn flush(&self) {
         self.incoming.lock().reassembler.flush(|frame| self.tap.write(frame));
     }
@@ -292,7 +294,7 @@ impl EncryptedTunnel {
 // === impl SharedSocket ===
 
 impl SharedSocket {
-    /// Takes what comes, for as long as somebody shares the wire.
+    /// Receives datagrams until no tunnel uses the socket.
     fn receive_loop(this: &Weak<SharedSocket>) {
         let mut buffer = vec![0; socket::MAX_BATCH_BYTES];
         let mut last: Option<Arc<EncryptedTunnel>> = None;
@@ -314,7 +316,7 @@ impl SharedSocket {
                     last.take().inspect(|endpoint| endpoint.flush());
                     shared.udp.wait();
                 }
-                // What somebody said of a datagram that went: the socket is fine.
+                // An ICMP error for an earlier datagram. The socket is still usable.
                 Err(error) => tracing::trace!(%error, "an encrypted datagram did not arrive"),
             }
         }

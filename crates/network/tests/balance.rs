@@ -1,4 +1,4 @@
-//! The rules for virtual addresses and published ports as text.
+//! The nftables scripts for VIPs and published ports.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -140,7 +140,7 @@ add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xf
     assert!(change.as_str().contains(elements), "{}", change.as_str());
     assert!(change.as_str().contains(expected), "{}", change.as_str());
 
-    // A service that prefers the tasks of the node that is asked.
+    // The service prefers tasks on the node that receives the connection.
     desired.services.values_mut().for_each(|service| Arc::make_mut(service).prefer_local = true);
     assert!(!mesh_rules(&desired, []).forbids_more_than(&both), "whoever speaks to another node's already goes on");
     let own = mesh_rules(&desired, []).changes_from(&both).unwrap();
@@ -213,7 +213,7 @@ fn udp_flows_follow_port_changes() {
     assert!(allows(&closed, tcp, "10.0.0.5:80"), "a connection goes on while its container is there");
 }
 
-/// A node that is told of `services` services, each with `ports` ports and `tasks` ready tasks.
+/// Builds a desired state with `services` services, each with `ports` ports and `tasks` ready tasks.
 fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_network::DesiredNetworks {
     let mut desired = no_networks();
     let ingress = put_network(&mut desired, 1, "ingress", "10.0.0.0/16");

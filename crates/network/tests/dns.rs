@@ -1,4 +1,4 @@
-//! What the name server answers, by its public surface.
+//! The DNS server's responses, tested through its public API.
 
 use model::NetworkId;
 use proptest::prelude::*;
@@ -12,7 +12,7 @@ use swarmlite_network::DesiredNetworks;
 use swarmlite_network::dns::{DnsState, QueryOutcome, Transport, respond};
 use swarmlite_network::testing::{address, id, no_networks, put_container, put_network, put_service};
 
-/// Who asks in these tests, unless they say otherwise: `web.1` on `front`.
+/// The default client of these tests: `web.1` on `front`.
 const CLIENT: &str = "10.1.0.11";
 
 /// Two networks and an internal one. `web` is on the first two.
@@ -72,7 +72,7 @@ fn respond_to(
     respond(&names.zones(), network, address(from), transport, &packet.build_bytes_vec().unwrap(), &OsRand)
 }
 
-/// The records of an answer, in words.
+/// Returns a response's records as text, or its error code.
 fn records(outcome: &QueryOutcome) -> Result<BTreeSet<String>, RCODE> {
     let QueryOutcome::Reply(bytes) = outcome else { panic!("no reply: {outcome:?}") };
     let reply = Packet::parse(bytes).unwrap();
@@ -109,17 +109,17 @@ fn names_resolve_to_their_addresses() {
         ("web.3.x.front", TYPE::A, "10.1.0.13"),
         ("round", TYPE::A, "10.1.0.21 10.1.0.22"),
         ("shared", TYPE::A, "10.1.0.2 10.1.0.21 10.1.0.22"),
-        // There is such a name, and nothing of this kind behind it.
+        // The name exists, but has no records of this type.
         ("round", TYPE::AAAA, ""),
         ("web", TYPE::MX, ""),
         ("empty", TYPE::A, ""),
         // One of its containers runs, and is not healthy yet.
         ("starting", TYPE::A, "10.1.0.31"),
         ("tasks.starting", TYPE::A, "10.1.0.31"),
-        // Nobody would answer there.
+        // The container has not started yet.
         ("restarting", TYPE::A, ""),
         ("tasks.restarting", TYPE::A, ""),
-        // The asker's other network.
+        // Names on the client's other network.
         ("db", TYPE::A, "10.2.0.2"),
         ("db.back", TYPE::A, "10.2.0.2"),
         ("2.0.1.10.in-addr.arpa", TYPE::PTR, "Web.front"),
@@ -168,7 +168,7 @@ fn names_are_scoped_to_the_clients_networks() {
     for name in ["web", "example.com", "8.8.8.8.in-addr.arpa"] {
         assert_eq!(records(&lookup(&names, &hidden, "10.3.0.61", name)), Err(RCODE::NameError), "{name}");
     }
-    // Its engine has it on a network of its own, too, which leads out.
+    // The container is also on an engine network with external connectivity.
     desired.has_egress.insert((hidden.clone(), address("10.3.0.61")));
     names.update(Arc::new(desired.clone()));
     assert_eq!(lookup(&names, &hidden, "10.3.0.61", "example.com"), QueryOutcome::Forward);
@@ -176,7 +176,7 @@ fn names_are_scoped_to_the_clients_networks() {
     desired.has_egress.clear();
     names.update(Arc::new(desired.clone()));
     assert_eq!(records(&lookup(&names, &hidden, "10.3.0.61", "example.com")), Err(RCODE::NameError));
-    // With a foot on another network it is as free as anybody there.
+    // A container that is also on a non-internal network can resolve external names.
     put_container(&mut desired, &back, (6, 61), "vault.1.x", "10.2.0.61", true);
     names.update(Arc::new(desired));
     assert_eq!(lookup(&names, &hidden, "10.3.0.61", "example.com"), QueryOutcome::Forward);
@@ -231,7 +231,7 @@ fn unknown_type_is_forwarded_or_empty() {
         let QueryOutcome::Reply(reply) = respond_raw(&message) else { panic!("{kind}: no reply") };
         assert_eq!((reply[3] & 0xf, &reply[4..12]), (0, &[0, 1, 0, 0, 0, 0, 0, 0][..]), "{kind}: no error, no records");
         assert_eq!(reply[12..], message[12..], "{kind}: the question as it was");
-        // Two of them are too many.
+        // Two questions are a format error.
         let mut two = [&message[..], &message[12..]].concat();
         two[5] = 2;
         let QueryOutcome::Reply(reply) = respond_raw(&two) else { panic!("{kind}: no reply") };
@@ -337,7 +337,7 @@ proptest! {
 fn standalone_container_has_names() {
     let (mut desired, front) = sample_networks();
     let back = id(2);
-    // It has a place of another id on each network.
+    // A standalone container has a different task ID on each network.
     for (number, network, at) in [(71, &front, "10.1.0.71"), (72, &back, "10.2.0.72")] {
         put_container(&mut desired, network, (70, number), "tool", at, true);
         let record = desired.endpoints.get_mut(&(network.clone(), id(number))).unwrap();

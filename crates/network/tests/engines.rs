@@ -1,5 +1,5 @@
-//! Two machines with a Docker Engine each, whose containers reach each other through the driver. Needs root and `dockerd`;
-//! without them it fails and says so.
+//! Containers on two hosts with real Docker Engines reach each other through the driver. Requires root and `dockerd`,
+//! and fails without them.
 #![allow(clippy::disallowed_methods)] // real processes and files
 
 use crate::common::machines::{self, IMAGE, Lab, Machine, until};
@@ -12,9 +12,10 @@ use swarmlite_network::linux::LinuxFabric;
 use swarmlite_network::{DataPath, DesiredNetworks, driver, testing};
 use tokio::sync::watch;
 
-/// Set where this program is started as a machine's driver; the machine's directory.
+/// Holds the host's directory when this binary runs as a host's driver.
 const DRIVER: &str = "SWARMLITE_TEST_DRIVER";
-/// In that directory: the machine's address, and then a line for each container: its machine's address, and its own.
+/// A file in that directory. It has the host's address, and then a line for each container with its host's address and
+/// its own.
 const DESIRED_FILE: &str = "told";
 
 /// The containers' addresses.
@@ -22,7 +23,7 @@ const CONTAINERS: [[&str; 2]; 2] = [["10.77.1.5", "fd00:77::5"], ["10.77.1.6", "
 
 const SUBNETS: &str = "10.77.1.0/24 fd00:77::/64";
 
-/// Without containers the node wants no network.
+/// Parses the file. Without containers, the node has no networks.
 fn parse_desired(text: &str) -> Option<Arc<DesiredNetworks>> {
     let mut lines = text.lines();
     let data_path = testing::address(lines.next().unwrap());
@@ -34,7 +35,7 @@ fn parse_desired(text: &str) -> Option<Arc<DesiredNetworks>> {
     Some(Arc::new(DesiredNetworks { data_path, ..desired }))
 }
 
-/// What a node's daemon does with this crate.
+/// Runs the data path and the driver, as a node does.
 #[tokio::main(flavor = "current_thread")]
 async fn run_driver(dir: PathBuf) {
     let read = || std::fs::read_to_string(dir.join(DESIRED_FILE)).unwrap();
@@ -71,7 +72,7 @@ fn start_container(host: &Machine, [address, v6]: [&str; 2]) {
     machines::run(host.docker_command().args(docker.split(' ')).arg(page)).unwrap();
 }
 
-/// Each container reaches the other one by ICMP and by TCP.
+/// Checks that each container reaches the other over ICMP and TCP.
 fn assert_connectivity(lab: &Lab) {
     for (host, [other, v6]) in lab.machines.iter().zip(CONTAINERS.into_iter().rev()) {
         until("a container answers a ping", || host.docker(&format!("exec web ping -c 1 -W 1 {other}")));
@@ -115,7 +116,7 @@ fn containers_on_two_machines_reach_each_other() {
     assert!(error.contains("Address already in use"), "{error}");
     assert_connectivity(&lab);
 
-    // Our process: containers do not notice, and the engine waits for the next one.
+    // Kill the driver: containers keep their connectivity, and the engine waits for the next driver.
     lab.machines[0].kill_driver();
     assert_connectivity(&lab);
     std::thread::scope(|scope| {
@@ -133,7 +134,7 @@ fn containers_on_two_machines_reach_each_other() {
     });
     assert_connectivity(&lab);
 
-    // An engine, which ends its containers and starts them again; after a crash it does so without a word about the old ones.
+    // Restart an engine, which restarts its containers. After a crash, it does not remove the old endpoints.
     for signal in ["-TERM", "-KILL"] {
         lab.machines[1].end_engine(signal);
         lab.machines[1].start_engine();

@@ -1,5 +1,4 @@
-//! The kernel of this machine, in a network namespace that the test makes for itself. Needs root; without it the tests fail and
-//! say so.
+//! Tests against the real kernel, in a private network namespace. They require root, and fail without it.
 
 use crate::common::lab;
 use model::{Protocol, Vni};
@@ -10,9 +9,9 @@ use swarmlite_network::linux::LinuxFabric;
 use swarmlite_network::overlay::{Bridge, Overlay, OverlayChange, OverlayStep, Overlays, Tunnel, Veth, plan_steps};
 use swarmlite_network::{Fabric, Mac, Uplink, VethName};
 
-/// Runs a test in an empty network namespace, with a fabric that has names of its own.
+/// Runs a test in an empty network namespace, with a fabric that has a unique name prefix.
 fn in_new_namespace(name: &str, test: impl AsyncFnOnce(&LinuxFabric)) {
-    #[allow(deprecated)] // as in the fabric: the other call is unsafe because of tables of files
+    #[allow(deprecated)] // the replacement is unsafe because of file descriptor tables
     let unshared = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
     unshared.expect("this test makes network namespaces, which needs root");
     let name = format!("slwt{}{name}", std::process::id());
@@ -66,7 +65,7 @@ fn kernel_converges_to_desired_state() {
         converge(fabric, &desired).await;
         desired.get_mut(&Vni(4096)).unwrap().tunnel.as_mut().unwrap().port = 4790;
         converge(fabric, &desired).await;
-        // The same number again at once, while the kernel may still be at removing it.
+        // Reuse the VNI immediately, while the kernel may still be removing it.
         converge(fabric, &Overlays::new()).await;
         converge(fabric, &desired).await;
         converge(fabric, &Overlays::new()).await;
@@ -95,7 +94,7 @@ fn kernel_reports_uplink_mtu() {
             "addr add 2001:db8:1::1/64 dev u0 nodad",
             "addr add 2001:db8::1/128 dev lo",
             "route add 2001:db8::2/128 via 2001:db8:1::2",
-            // What is left of an address that the machine had.
+            // A stale address on the mesh interface.
             "link add slwmesh type veth peer name u2",
             "addr add 203.0.113.1/32 dev slwmesh",
         ] {
@@ -105,7 +104,7 @@ fn kernel_reports_uplink_mtu() {
         assert!(error.contains("no link of this machine has it"), "{error}");
         for (data_path, peer, mtu) in [
             ("198.51.100.1", None, 1400),
-            // Routers know where this one is.
+            // This address is on the loopback interface and announced to routers.
             ("192.0.2.1", Some("192.0.2.2"), 1400),
             ("2001:db8::1", Some("2001:db8::2"), 1400),
             ("192.0.2.1", None, 1500),
@@ -116,7 +115,7 @@ fn kernel_reports_uplink_mtu() {
             assert_eq!(fabric.uplink(ip(data_path), peer.map(ip)).await, Ok(uplink), "{data_path} to {peer:?}");
         }
 
-        // A router has the address, or the machine had it once.
+        // A NAT router has the address, or the host had it earlier.
         lab::ip("route add default via 198.51.100.3");
         let uplink = Uplink { local: ip("198.51.100.1"), mtu: 1400 };
         for peer in [None, Some("192.0.2.2"), Some("203.0.113.2")] {
@@ -149,14 +148,14 @@ fn kernel_detects_ports_in_use() {
             listen(Type::STREAM, "0.0.0.0:22", false),
             listen(Type::STREAM, "[::]:80", false),
             listen(Type::STREAM, "192.0.2.1:443", false),
-            // As this program does for containers.
+            // Like the IPv6 relay.
             listen(Type::STREAM, "[::]:8080", true),
             listen(Type::DGRAM, "0.0.0.0:123", false),
-            // Published ports leave systemd-resolved alone.
+            // Published ports do not shadow systemd-resolved.
             listen(Type::DGRAM, "127.0.0.53:53", false),
             listen(Type::STREAM, "0.0.0.0:50051", false),
         ];
-        // A connection that the machine has opened.
+        // An outgoing connection.
         let outgoing = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         for (step, at) in [(Socket::bind as fn(&_, &_) -> _, "192.0.2.1:40000"), (Socket::connect, "192.0.2.1:22")] {
             step(&outgoing, &at.parse::<SocketAddr>().unwrap().into()).unwrap();
@@ -187,7 +186,7 @@ fn kernel_adds_and_removes_veth_pairs() {
         let name = VethName::from_endpoint_id("0123456789abcdef").unwrap();
         let veth = Veth { name: name.clone(), mac: Mac::derive([ip("10.0.1.5")]).unwrap() };
         let veth = [OverlayStep { network: Vni(4096), change: OverlayChange::AddVeth(veth) }];
-        // Twice: the engine asks again after a failure.
+        // Apply it twice, because the engine retries after a failure.
         fabric.apply(&veth).await.unwrap();
         fabric.apply(&veth).await.unwrap();
         desired.get_mut(&Vni(4096)).unwrap().veths.insert(name);

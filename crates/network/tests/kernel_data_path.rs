@@ -1,6 +1,6 @@
-//! A node's data path on the real kernel, with what an engine does done by hand: containers are network namespaces that the test
-//! makes. Needs root, and the programs `ip` and `nft`.
-#![allow(clippy::disallowed_methods)] // processes and sockets inside namespaces are what this is about
+//! A node's data path on the real kernel, with network namespaces as containers and the test in the engine's role.
+//! Requires root, `ip` and `nft`.
+#![allow(clippy::disallowed_methods)] // the test uses real processes and sockets
 
 use crate::common::lab::{NetnsLab, ip, serve_example};
 use seams::{Env, MemoryDisk, Tasks};
@@ -21,12 +21,12 @@ const SUBNET: &str = "10.0.1.0/24";
 const WEB: &str = "10.0.1.5";
 const CLIENT: &str = "10.0.1.6";
 
-/// What the engine says to the driver.
+/// Sends a driver request, as the engine would.
 fn driver_request(runtime: &Runtime, data_path: &Arc<DataPath>, request: DriverRequest) {
     runtime.block_on(data_path.handle(request)).unwrap();
 }
 
-/// The engine's id of a container's end.
+/// Returns the engine's endpoint ID for a container address.
 fn endpoint(at: &str) -> String {
     at.replace('.', "").repeat(8)
 }
@@ -38,7 +38,7 @@ fn create(runtime: &Runtime, data_path: &Arc<DataPath>, at: &str, has_resolvers:
     driver_request(runtime, data_path, DriverRequest::CreateEndpoint(new));
 }
 
-/// Takes the container's end of its plug into its namespace, as the engine does after the driver's answer.
+/// Moves the container's end of its veth pair into its namespace, as the engine does after `Join`.
 fn move_in(lab: &NetnsLab, at: &str) {
     let (veth, container) = (VethName::from_endpoint_id(&endpoint(at)).unwrap().container_end(), lab.host(at));
     ip(&format!("link set {veth} netns {container}"));
@@ -47,7 +47,7 @@ fn move_in(lab: &NetnsLab, at: &str) {
     ip(&format!("-n {container} link set eth0 up"));
 }
 
-/// The first address behind a name, or why there is none.
+/// Returns the first address for a name, or the error code.
 fn resolve(lab: &NetnsLab, from: &str, name: &'static str) -> Result<Option<IpAddr>, RCODE> {
     let mut packet = Packet::new_query(77);
     packet.questions.push(Question::new(Name::new(name).unwrap(), QTYPE::TYPE(TYPE::A), CLASS::IN.into(), false));
@@ -67,7 +67,7 @@ fn resolve(lab: &NetnsLab, from: &str, name: &'static str) -> Result<Option<IpAd
 
 #[test]
 fn kernel_new_container_reaches_service_by_name() {
-    #[allow(deprecated)] // as in the fabric: the other call is unsafe because of tables of files
+    #[allow(deprecated)] // the replacement is unsafe because of file descriptor tables
     let unshared = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
     unshared.expect("this test makes network namespaces, which needs root");
     for command in [
@@ -91,7 +91,7 @@ fn kernel_new_container_reaches_service_by_name() {
     let data_path = runtime.block_on(async {
         let fabric = Arc::new(LinuxFabric::new(&lab.host("n"), tasks.clone()));
         fabric.check().await.unwrap();
-        // Without a `resolv.conf` the machine itself is asked.
+        // Without a `resolv.conf`, the upstream resolver is localhost.
         let env = Env { disk: Arc::new(MemoryDisk::default()), ..seams::real::env() };
         DataPath::open(fabric, env, "/driver".into(), "/none".into(), receiver, &tasks).await.unwrap()
     });
@@ -106,7 +106,7 @@ fn kernel_new_container_reaches_service_by_name() {
         DriverRequest::CreateNetwork("n".into(), DriverNetwork::from(&network(1, "front", SUBNET))),
     );
 
-    // A newer engine has the sandbox before it plugs the container in.
+    // A newer engine creates the sandbox before `Join`.
     lab.add(WEB);
     create(&runtime, &data_path, WEB, false);
     driver_request(&runtime, &data_path, DriverRequest::Join(endpoint(WEB), lab.path(WEB)));
@@ -114,7 +114,7 @@ fn kernel_new_container_reaches_service_by_name() {
     lab.serve(WEB);
     assert_eq!(lab.connect_with_greeting(WEB, "10.0.1.2:80").unwrap().1, WEB, "it reaches itself");
 
-    // An older one has it afterwards, and starts the container at once.
+    // An older engine creates it afterward, and starts the container immediately.
     create(&runtime, &data_path, CLIENT, true);
     driver_request(&runtime, &data_path, DriverRequest::Join(endpoint(CLIENT), lab.path(CLIENT)));
     lab.add(CLIENT);
@@ -134,11 +134,11 @@ fn kernel_new_container_reaches_service_by_name() {
     let is_accepted = || lab.inside(CLIENT, || std::fs::read_to_string(is_accepted).unwrap().trim() == "1");
     until("a packet out of turn ends no connection to a service", &is_accepted);
 
-    // Names from outside: the node's resolvers are asked, or the engine asks the container's own.
+    // External names go to the node's resolvers, or fail so that the engine tries the container's custom servers.
     assert_eq!(resolve(&lab, WEB, "example.com"), Ok(None));
     assert_eq!(resolve(&lab, CLIENT, "example.com"), Err(RCODE::ServerFailure));
 
-    // Another service, while it runs.
+    // Add a service while the container runs.
     put_service(&mut desired, &front, 3, "late", "10.0.1.3");
     put_container(&mut desired, &front, (3, 1), "web.1", WEB, true);
     sender.send_replace(Some(Arc::new(desired)));
@@ -149,7 +149,7 @@ fn kernel_new_container_reaches_service_by_name() {
     until("the new service has its virtual address", &|| rules(CLIENT).contains("10.0.1.3"));
     assert_eq!(lab.connect_with_greeting(CLIENT, "10.0.1.3:80").unwrap().1, WEB);
 
-    // It leaves the network and lives on; then nobody wants the network.
+    // The container leaves the network and keeps running. Then the network is removed.
     assert!(rules(CLIENT).contains(DRIVER));
     driver_request(&runtime, &data_path, DriverRequest::Leave(endpoint(CLIENT)));
     until("a container that left has no rules of ours", &|| rules(CLIENT).is_empty());

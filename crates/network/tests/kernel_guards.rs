@@ -1,5 +1,5 @@
-//! Who gets what into the swarm's networks, on the real kernel. Needs root, and the programs `ip`, `bridge` and `nft`.
-#![allow(clippy::disallowed_methods)] // sockets inside namespaces are what this is about
+//! Packet filtering for the swarm's networks, on the real kernel. Requires root, `ip`, `bridge` and `nft`.
+#![allow(clippy::disallowed_methods)] // the tests use real sockets
 
 use crate::common::lab::{NetnsLab, ip, run};
 use crate::common::node::TestNode;
@@ -17,7 +17,7 @@ use swarmlite_network::testing::{
 const NODES: [&str; 2] = ["10.1.0.21", "10.1.0.22"];
 const OUTSIDER: &str = "10.1.0.29";
 
-/// Removes a table of ours, to see that it was what kept somebody out.
+/// Deletes one of Swarmlite's tables, to prove that it was blocking the traffic.
 fn delete_table(host: &str, table: &str) {
     ip(&format!("netns exec {host} nft delete table {table}"));
 }
@@ -39,7 +39,7 @@ fn kernel_only_swarm_nodes_can_send_to_tunnels() {
     local.set_desired(&desired);
     local.start_container(&mut lab, DriverNetwork::from(&network(1, "ingress", "10.70.0.0/16")), CONTAINER);
 
-    // A machine that knows all but is no node of the swarm. It says that it is one.
+    // A host outside the swarm that knows the VNI and impersonates a node.
     let (outsider, mac) = (lab.host(OUTSIDER), "02:53:0a:01:00:15");
     ip(&format!("-n {outsider} link add vx type vxlan id {vni} dstport 4789 local {OUTSIDER} nolearning"));
     ip(&format!("-n {outsider} link set vx address 02:53:0a:01:00:16 up"));
@@ -54,7 +54,7 @@ fn kernel_only_swarm_nodes_can_send_to_tunnels() {
     };
     assert!(!reaches());
 
-    // A program on a node that is no part of the kernel's tunnel.
+    // A local process sends VXLAN packets directly.
     let send = |vni: Vni| {
         let socket = lab.inside(NODES[0], || UdpSocket::bind("0.0.0.0:0").unwrap());
         let mut frame = [0; 64];
@@ -109,7 +109,7 @@ fn kernel_outbound_mss_is_clamped_to_node_mtu() {
     for command in [
         format!("netns exec {node} sysctl -qw net.ipv4.ip_forward=1"),
         format!("-n {node} link set eth0 mtu 1400"),
-        // As engines do.
+        // The engine creates the same bridge.
         format!("-n {node} link add docker_gwbridge type bridge"),
         format!("-n {node} addr add 172.18.0.1/16 dev docker_gwbridge"),
         format!("-n {node} link set docker_gwbridge up"),

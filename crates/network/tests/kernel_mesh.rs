@@ -1,6 +1,6 @@
-//! Published ports on the real kernel: two nodes with a container each, one without, and a client outside. Needs root, and the programs `ip`,
-//! `nft` and `iptables`.
-#![allow(clippy::disallowed_methods)] // processes are what this is about
+//! Published ports on the real kernel, with two nodes that have a container each, one node without, and an external
+//! client. Requires root, `ip`, `nft` and `iptables`.
+#![allow(clippy::disallowed_methods)] // the tests run real processes
 
 mod addresses;
 mod isolation;
@@ -37,7 +37,7 @@ struct MeshFixture {
 // === impl MeshFixture ===
 
 impl MeshFixture {
-    /// Port 8080 is published, and each node has a container behind it.
+    /// Publishes port 8080, with a container on each of the first two nodes.
     fn new(name: &str) -> MeshFixture {
         let lab = NetnsLab::new(name, &[NODES[0], NODES[1], NODES[2], CLIENT]);
         let mut desired = no_networks();
@@ -47,7 +47,7 @@ impl MeshFixture {
         publish(&mut desired, &ingress, 1, 8080);
         let nodes = NODES.into_iter().map(|node| {
             let host = lab.host(node);
-            // As engines do.
+            // The engine normally enables forwarding.
             ip(&format!("netns exec {host} sysctl -qw net.ipv4.ip_forward=1"));
             ip(&format!("-n {host} route add default via 10.1.0.1"));
             TestNode::start(&lab, node)
@@ -76,7 +76,7 @@ impl MeshFixture {
         }
     }
 
-    /// Who answers somebody, and what they take the client's address for.
+    /// Connects 20 times, and returns each server that responded with the client address that it saw.
     fn responders(&self, from: &str, to: &str) -> BTreeSet<(String, String)> {
         let greeting = |_| match self.lab.connect_with_greeting(from, to) {
             Ok((_, at, client)) => (at, client),
@@ -85,14 +85,14 @@ impl MeshFixture {
         (0..20).map(greeting).collect()
     }
 
-    /// What a command says on a node.
+    /// Runs a shell command on a node and returns its output.
     fn shell(&self, node: &str, command: &str) -> String {
         let host = self.lab.host(node);
         let output = Command::new("ip").args(["netns", "exec", &host, "sh", "-c", command]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// What there is of ours on a node.
+    /// Returns Swarmlite's remaining interfaces, routes and rules on a node.
     fn leftovers(&self, node: &str) -> String {
         let output = ["ip -br link", "ip -4 route show table all", "ip rule", "nft list ruleset"];
         let output = output.map(|command| self.shell(node, command));
@@ -107,14 +107,14 @@ fn all_seeing(client: &str) -> BTreeSet<(String, String)> {
     CONTAINERS.map(|at| (at.to_owned(), client.to_owned())).into()
 }
 
-/// Packets of TCP that are far from where their connection is: wherever that is, one is ahead of it.
+/// Builds two TCP packets with opposite sequence numbers, so that one is always far ahead of the window.
 fn out_of_window_packets(from: SocketAddrV4, to: SocketAddrV4) -> [[u8; 20]; 2] {
     [0, 0x80].map(|sequence| {
         let mut packet = [0; 20];
         packet[..2].copy_from_slice(&from.port().to_be_bytes());
         packet[2..4].copy_from_slice(&to.port().to_be_bytes());
         packet[4] = sequence;
-        // The length of the header, and the flag that it acknowledges something.
+        // The header length and the ACK flag.
         (packet[12], packet[13]) = (5 << 4, 0x10);
         let parts = [&from.ip().octets()[..], &to.ip().octets(), &[0, 6, 0, 20], &packet].concat();
         let sum: u32 = parts.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum();
@@ -148,7 +148,7 @@ fn kernel_every_node_serves_port_with_client_ip() {
         "from a container through another node"
     );
 
-    // Somebody on the nodes' own network has a container's address, and keeps it.
+    // A host on the nodes' network has the same address as a container, and stays reachable.
     fixture.lab.serve(CLIENT);
     ip(&format!("-n {} addr add {}/32 dev eth0", fixture.lab.host(CLIENT), CONTAINERS[0]));
     for node in NODES {
@@ -186,7 +186,7 @@ fn kernel_host_mode_port_is_open_over_ipv6() {
         CLIENT,
         "over IPv4 it sees the client"
     );
-    // Another port takes its place; whoever is connected stays so.
+    // Replace the port. Established connections continue.
     publish(8444);
     until(false, 8443);
     until(true, 8444);
@@ -211,7 +211,7 @@ fn kernel_port_is_open_on_all_node_addresses() {
     }
     let to = format!("{}:8080", second(NODES[1]));
     assert_eq!(servers(fixture.responders(CONTAINERS[0], &to)), CONTAINERS, "from a container");
-    // More than fits into a packet, both ways.
+    // Send more than one packet in both directions.
     let mut stream = loop {
         let (stream, at) = fixture.lab.connect(NODES[0], &to).unwrap();
         if at == CONTAINERS[0] {
@@ -242,7 +242,7 @@ fn kernel_port_53_spares_systemd_resolved() {
         });
         assert_eq!(reply(at), "resolver", "{at}");
     }
-    // The second one is a node's where a swarm is on one machine.
+    // The second address belongs to a node if several share a host.
     for at in ["127.0.0.1:53", "127.0.0.2:53"] {
         assert!(CONTAINERS.contains(&reply(at).as_str()), "{at}");
     }
@@ -272,7 +272,7 @@ fn kernel_udp_flow_follows_moved_port() {
     publish(&mut fixture.desired, &fixture.ingress, 2, 8080);
     fixture.sync();
     assert_eq!(udp_responder(&socket).unwrap(), CONTAINERS[1]);
-    // Its containers stay, and the port is closed.
+    // Close the port while its containers keep running.
     fixture.desired.services.clear();
     fixture.sync();
     assert!(udp_responder(&socket).is_err());
@@ -283,7 +283,7 @@ fn kernel_ports_open_despite_overlapping_subnets() {
     let mut fixture = MeshFixture::new("mo");
     put_network(&mut fixture.desired, 2, "old", "10.9.1.0/24");
     fixture.sync();
-    // It was made anew with another subnet, while its tasks still stop.
+    // The network was recreated with another subnet while its old tasks are still stopping.
     let new = put_network(&mut fixture.desired, 3, "new", "10.9.0.0/16");
     publish(&mut fixture.desired, &fixture.ingress, 1, 8081);
     fixture.sync();
@@ -302,8 +302,8 @@ fn kernel_out_of_window_packet_causes_no_reset() {
         socket
     };
     let node: SocketAddrV4 = "10.1.0.21:8080".parse().unwrap();
-    // What the client gets after both sides have sent such packets, up to the answer to what it asks then: who sent it,
-    // and whether it ends the connection.
+    // Both sides send out-of-window packets. Returns the source and RST flag of each packet that the client receives up
+    // to the next echo.
     let received_after = |stream: &mut TcpStream, at: &str| {
         let SocketAddr::V4(client) = stream.local_addr().unwrap() else { unreachable!() };
         let (mut sniffer, container) = (raw(CLIENT), SocketAddrV4::new(at.parse().unwrap(), 80));
@@ -342,7 +342,7 @@ fn kernel_out_of_window_packet_causes_no_reset() {
 #[test]
 fn kernel_client_can_reuse_port_across_nodes() {
     let mut fixture = MeshFixture::new("z");
-    // Either node sends everybody to the same container.
+    // Every node forwards to the same container.
     fixture.put_task(1, false);
     fixture.sync();
     for port in 41000..41010 {
@@ -358,7 +358,7 @@ fn kernel_client_can_reuse_port_across_nodes() {
 #[test]
 fn kernel_connections_drain_then_reset_on_loss() {
     let mut fixture = MeshFixture::new("l");
-    // It keeps its connections until it is gone, and gets no new ones.
+    // A container that is not ready keeps its connections and gets no new ones.
     let to_second = || loop {
         let (stream, at) = fixture.lab.connect(CLIENT, "10.1.0.21:8080").unwrap();
         if at == CONTAINERS[1] {
@@ -370,7 +370,7 @@ fn kernel_connections_drain_then_reset_on_loss() {
     fixture.sync();
     assert_eq!(servers(fixture.responders(CLIENT, "10.1.0.21:8080")), [CONTAINERS[0]]);
     check_echo(&mut busy).unwrap();
-    // Its node is lost: nobody there says anything any more.
+    // The container's node is lost and sends nothing more.
     ip(&format!("-n {} link set eth0 down", fixture.lab.host(NODES[1])));
     fixture.desired.endpoints.remove(&(fixture.ingress.clone(), id(1)));
     let since = Instant::now();
@@ -408,7 +408,8 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
             );
         }
     }
-    // A firewall that is loaded again, and closes what it does not know. A node looks once more after the first time.
+    // Reload a firewall with a default-drop policy. It is done twice, because a node rechecks once after the first
+    // change.
     fixture.nodes.iter().for_each(TestNode::run);
     for reload in ["nft flush ruleset", "iptables -F", "iptables -F"] {
         for host in NODES.map(|node| fixture.lab.host(node)) {
@@ -438,7 +439,7 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
     }
 }
 
-/// That moment cannot be had at will: the first chains are emptied instead.
+/// The race cannot be triggered reliably, so the test flushes the first chains instead.
 #[test]
 fn kernel_connection_survives_rule_update() {
     let fixture = MeshFixture::new("ag");
@@ -455,7 +456,7 @@ fn kernel_interface_sysctls_are_restored() {
     let mut fixture = MeshFixture::new("y");
     let tunnels = |fixture: &MeshFixture| NODES.map(|node| fixture.shell(node, "cat /sys/class/net/slwmesh/ifindex"));
     let before = tunnels(&fixture);
-    // What systemd does a moment after a link was made, where the distribution wants strict filters.
+    // systemd does this after an interface is created, if the distribution enables strict filtering.
     let is_strict = "for link in /proc/sys/net/ipv4/conf/slwm*; do echo 1 > $link/rp_filter; done";
     let disturb = |fixture: &MeshFixture| NODES.iter().for_each(|node| drop(fixture.shell(node, is_strict)));
     disturb(&fixture);
@@ -463,7 +464,7 @@ fn kernel_interface_sysctls_are_restored() {
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "after a look");
 
     fixture.nodes.iter().for_each(TestNode::run);
-    // Twice somebody looks at them because the nodes have just begun to.
+    // The first two rounds may be repaired by the nodes' initial checks.
     for _ in 0..3 {
         disturb(&fixture);
         let since = Instant::now();
@@ -481,7 +482,7 @@ fn kernel_mesh_works_without_default_route() {
     let fixture = MeshFixture::new("mw");
     for node in NODES {
         let host = fixture.lab.host(node);
-        // The machines know no way to the containers' addresses but ours, and ask for one.
+        // The nodes have no other route to the containers, and reverse path filtering requires one.
         ip(&format!("-n {host} route add 10.1.0.16/28 dev eth0"));
         ip(&format!("-n {host} route del 10.1.0.0/24 dev eth0"));
         ip(&format!("-n {host} route del default"));

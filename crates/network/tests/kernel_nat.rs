@@ -1,6 +1,6 @@
-//! Nodes whose links do not have the addresses by which others know them, as in clouds: a router has those, and passes
-//! packets on. Needs root, and the programs `ip` and `nft`.
-#![allow(clippy::disallowed_methods)] // sockets inside namespaces are what this is about
+//! Nodes behind 1:1 NAT, as in clouds: a router has their data path addresses and forwards packets. Requires root, `ip`
+//! and `nft`.
+#![allow(clippy::disallowed_methods)] // the test uses real sockets
 
 use crate::common::lab::{NetnsLab, ip};
 use crate::common::node::TestNode;
@@ -14,7 +14,7 @@ use swarmlite_network::DesiredNetworks;
 use swarmlite_network::driver::DriverNetwork;
 use swarmlite_network::testing::{address, network, no_networks, put_container_on};
 
-/// Each node's own address, the one by which others know it, and its container's.
+/// Each node's private address, its public address, and its container's address.
 const NODES: [(&str, &str, &str); 2] =
     [("10.1.0.21", "203.0.113.21", "10.0.1.5"), ("10.1.0.22", "203.0.113.22", "10.0.1.6")];
 
@@ -39,7 +39,7 @@ fn behind_router(name: &str) -> NetnsLab {
     lab
 }
 
-/// A network with a container on each node, and what managers tell of it.
+/// Builds a network with a container on each node, and the desired state for it.
 fn desired_state(is_encrypted: bool) -> (Network, DesiredNetworks) {
     let (mut front, mut desired) = (network(1, "front", "10.0.1.0/24"), no_networks());
     if is_encrypted {
@@ -54,13 +54,13 @@ fn desired_state(is_encrypted: bool) -> (Network, DesiredNetworks) {
     (front, desired)
 }
 
-/// Whether a container answers an echo request. The checksums of TCP and UDP are left to the hardware, of which there
-/// is none here, and NAT spoils the tunnel's own where the one inside is still missing.
+/// Returns true if a container responds to a ping. TCP and UDP cannot be used: their checksums are offloaded to
+/// hardware that the lab lacks, and NAT then corrupts the tunnel's checksum.
 fn responds_to_ping(lab: &NetnsLab, from: &str, to: &str) -> bool {
     let mut socket = lab.inside(from, || Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4)).unwrap());
     socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     let to: SockAddr = SocketAddr::new(address(to), 0).into();
-    // A container's port passes frames a moment after it is up.
+    // A bridge port starts forwarding shortly after it is up.
     (0..10).any(|_| {
         socket.send_to(&[8, 0, 0xf7, 0xff, 0, 0, 0, 0], &to).unwrap();
         let mut reply = [0; 64];

@@ -1,7 +1,7 @@
-//! Probes on the data path's port, between two machines whose kernels have tunnels there. Needs root; without it the test fails and says
-//! so.
+//! Probes on the data path port, between two hosts whose VXLAN devices use that port. Requires root, and fails without
+//! it.
 
-#![allow(clippy::disallowed_methods)] // sockets inside namespaces are no part of a simulated world
+#![allow(clippy::disallowed_methods)] // the test uses real sockets
 
 use crate::common::lab::{NetnsLab, ip, run};
 use seams::Tasks;
@@ -22,9 +22,9 @@ struct ProbeHost {
 }
 
 impl ProbeHost {
-    /// The machine at an address of the lab's, with its data path at another one.
+    /// Opens probes on the lab host `at`, with the data path address `data_path`.
     fn start(lab: &NetnsLab, at: &str, data_path: &str) -> ProbeHost {
-        // All threads of the runtime are in the namespace then.
+        // A runtime that is built inside the namespace has all its threads there.
         let runtime = lab
             .inside(at, || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap());
         let data_path = SocketAddr::new(data_path.parse().unwrap(), PORT);
@@ -38,7 +38,7 @@ impl ProbeHost {
         self.runtime.block_on(self.probes.send(to, text.as_bytes(), bytes))
     }
 
-    /// The beginning of the next one that arrives, and how long it is.
+    /// Returns the payload and total size of the next probe.
     fn receive(&self) -> (String, u32) {
         let next = async { tokio::time::timeout(Duration::from_secs(5), self.probes.receive()).await };
         let (text, bytes) = self.runtime.block_on(next).expect("one arrives").unwrap();
@@ -62,7 +62,7 @@ fn kernel_probes_share_port_and_obey_firewall() {
     assert_eq!(b.receive(), ("long".into(), 1500));
     assert!(a.send(B, "longer than the link", 1501).is_err());
 
-    // It arrives whole or not at all.
+    // Probes are never fragmented.
     let host = lab.host(B);
     ip(&format!("-n {host} link set eth0 mtu 1400"));
     a.send(B, "too long", 1500).unwrap();

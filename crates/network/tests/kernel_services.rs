@@ -1,6 +1,5 @@
-//! Names and virtual addresses on the real kernel: containers are network namespaces that a test makes, joined by a bridge in one
-//! more. Needs root, and the programs `ip` and `nft`.
-#![allow(clippy::disallowed_methods)] // threads and sockets inside namespaces are what this is about
+//! DNS and VIPs on the real kernel, with network namespaces as containers. Requires root, `ip` and `nft`.
+#![allow(clippy::disallowed_methods)] // the tests use real threads and sockets
 
 use crate::common::lab::{NetnsLab, check_echo, ip, serve_example, udp_responder};
 use seams::real::{OsRand, TokioNet};
@@ -40,7 +39,7 @@ async fn kernel_vip_balances_and_drains_connections() {
     let counts = count();
     assert!(counts.len() == 2 && counts.values().all(|times| *times >= 5), "{counts:?}");
 
-    // Whoever is about to stop keeps its connections and gets no new ones.
+    // A stopping container keeps its connections and gets no new ones.
     let to_one = || loop {
         let (stream, at) = lab.connect(three, "10.1.0.2:80").unwrap();
         if at == one {
@@ -52,12 +51,12 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 0);
     assert_eq!(count().into_keys().collect::<Vec<_>>(), [two]);
     check_echo(&mut busy).unwrap();
-    // So do all when the rules are made anew by a daemon that has just started.
+    // Connections also survive when a restarted process reloads the rules.
     let mut manager = lab.rule_manager(three);
     assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 0);
     check_echo(&mut busy).unwrap();
 
-    // One that is gone: its connections end now, though it says nothing itself.
+    // Connections to a lost container are reset immediately, although it sends nothing.
     desired.endpoints.remove(&(front.clone(), id(1)));
     ip(&format!("-n {} link set eth0 down", lab.host(one)));
     let since = Instant::now();
@@ -68,7 +67,7 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert!(check_echo(&mut busy).is_err());
     assert!(since.elapsed() < Duration::from_secs(3), "{:?}", since.elapsed());
 
-    // Nobody is ready: refused at once. Then this container alone: it reaches itself.
+    // Without a ready backend, connections are refused. A container that is its own backend reaches itself.
     desired.endpoints.clear();
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     let refused = lab.connect(three, "10.1.0.2:80").unwrap_err();
@@ -79,7 +78,7 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert_eq!(at, three);
     check_echo(&mut itself).unwrap();
 
-    // As a connection finds it that begins in the moment of a change.
+    // Simulate a connection that starts during a rule update.
     ip(&format!("netns exec {} nft flush chain ip swarmlite balance", lab.host(three)));
     assert_eq!(lab.connect(three, "10.1.0.2:80").unwrap().1, three);
 }
@@ -130,7 +129,7 @@ async fn kernel_pending_connection_moves_to_new_backend() {
     put_container(&mut desired, &front, (1, 1), "web.1", lost, true);
     let mut manager = lab.rule_manager(client);
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
-    // Its address is known, and nobody answers there.
+    // Cache the container's MAC address, and then make it unresponsive.
     lab.connect(client, "10.1.0.2:80").unwrap();
     ip(&format!("netns exec {} nft add table ip lost", lab.host(lost)));
     let drop_all = "add chain ip lost in { type filter hook input priority 0 ; policy drop ; }";
@@ -161,14 +160,14 @@ async fn kernel_udp_flow_moves_to_ready_backend() {
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     let socket = lab.udp_socket(three, "10.1.0.2:80");
     assert_eq!(udp_responder(&socket).unwrap(), one);
-    // The same socket, which would stay with a container that is about to stop.
+    // The same socket must move away from the stopping container.
     put_container(&mut desired, &front, (1, 1), "dns.1", one, false);
     put_container(&mut desired, &front, (1, 2), "dns.2", two, true);
     assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 1);
     assert_eq!(udp_responder(&socket).unwrap(), two);
     desired.endpoints.clear();
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
-    // What the kernel says to whoever sends a datagram that a rule refuses.
+    // The kernel's error for a datagram that a rule rejects.
     assert_eq!(udp_responder(&socket).unwrap_err().kind(), ErrorKind::PermissionDenied);
 }
 
@@ -183,7 +182,7 @@ async fn kernel_removed_rules_are_restored() {
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     ip(&format!("netns exec {} nft flush ruleset", lab.host("10.1.0.11")));
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
-    // With the numbers that the kernel gives to what is made.
+    // Include the handles, which change if a rule is recreated.
     let list = || {
         let args = ["netns", "exec", &lab.host("10.1.0.11"), "nft", "-a", "list", "ruleset"];
         String::from_utf8(Command::new("ip").args(args).output().unwrap().stdout).unwrap()
@@ -224,7 +223,7 @@ fn kernel_names_resolve_over_udp_and_tcp() {
 
     let upstream = lab.inside("node", || UdpSocket::bind("127.0.0.1:53").unwrap());
     std::thread::spawn(move || serve_example(&upstream));
-    // The daemon's threads are in the node's namespace, its name server's sockets in the network's.
+    // The daemon's threads are in the node's namespace, and the DNS sockets in the network's.
     let runtime = lab.inside("node", || tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap());
     let gateway: SocketAddr = "10.1.0.1:53".parse().unwrap();
     let sockets = lab.inside("br", || {

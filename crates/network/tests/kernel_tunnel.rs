@@ -1,6 +1,6 @@
-//! Encrypted tunnels on the real kernel: two nodes with a container each, and somebody who reads all that is between them. Needs root,
-//! and the program `ip`.
-#![allow(clippy::disallowed_methods)] // processes and sockets inside namespaces are what this is about
+//! Encrypted tunnels on the real kernel, with two nodes that have a container each and an eavesdropper between them.
+//! Requires root and `ip`.
+#![allow(clippy::disallowed_methods)] // the tests use real processes and sockets
 
 use crate::common::lab::{NetnsLab, ip};
 use model::{SharedKey, Vni};
@@ -32,7 +32,7 @@ fn address(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// A container's other address.
+/// Returns a container's IPv6 address.
 fn v6(at: &str) -> String {
     at.replace("10.0.1.", "fd00:1::")
 }
@@ -41,7 +41,7 @@ fn mac(at: &str) -> Mac {
     Mac::derive([address(at)]).unwrap()
 }
 
-/// What a node should have, whose container reaches the other one.
+/// Returns the desired state of a node whose container reaches the other node's.
 fn desired_overlays(index: usize, is_encrypted: bool, keys: &[u32]) -> Overlays {
     let ((node, _), (other, container)) = (NODES[index], NODES[1 - index]);
     let (port, mtu) = if is_encrypted { (4790, 1408) } else { (4789, 1450) };
@@ -67,7 +67,7 @@ impl TunnelNode {
         })
     }
 
-    /// Makes what is wanted, and sees that it is there.
+    /// Converges to the desired state, and checks the result.
     fn converge(&self, lab: &NetnsLab, index: usize, desired: &Overlays) {
         lab.inside(NODES[index].0, || {
             self.runtime.block_on(async {
@@ -83,7 +83,7 @@ impl TunnelNode {
         });
     }
 
-    /// Plugs the node's container in, as the engine has it done.
+    /// Attaches the node's container, as the engine would.
     fn attach_container(&self, lab: &mut NetnsLab, index: usize) -> Result<(), FabricError> {
         let (node, at) = NODES[index];
         let name = VethName::from_endpoint_id(&format!("{index}123456789abcdef")).unwrap();
@@ -100,7 +100,7 @@ impl TunnelNode {
     }
 }
 
-/// Reads all that passes between the nodes: how many bytes, and whether the secret was among them.
+/// Captures the traffic between the nodes, counting bytes and looking for the secret.
 #[derive(Default)]
 struct Eavesdropper {
     bytes: AtomicUsize,
@@ -128,7 +128,7 @@ impl Eavesdropper {
     }
 }
 
-/// Sends so much from one container to an address of the other one, which has to get exactly that.
+/// Sends `bytes` from one container to an address of the other, and checks that they arrive unchanged.
 fn transfer(lab: &NetnsLab, (from, to): (&str, &str), at: &str, bytes: usize) {
     let secret = SECRET.repeat(bytes.div_ceil(SECRET.len()));
     let listener = lab.inside(to, || TcpListener::bind("[::]:0").unwrap());
@@ -172,7 +172,7 @@ fn kernel_eavesdropper_sees_no_plaintext() {
         transfer(&lab, (one, two), two, if is_encrypted { BYTES } else { 1 << 20 });
         transfer(&lab, (two, one), &v6(one), 1 << 20);
         let since = Instant::now();
-        // An ear that is too slow misses much of it.
+        // A slow capture misses many packets.
         let has_captured = || eavesdropper.bytes.load(Ordering::Relaxed) > 1 << 17;
         while !has_captured() || !is_encrypted && !eavesdropper.saw_secret.load(Ordering::Relaxed) {
             assert!(since.elapsed() < Duration::from_secs(20), "all passes by here, and in plain text it can be read");
@@ -202,7 +202,7 @@ fn kernel_keys_rotate_during_a_transfer() {
             }
         });
         for (n, keys) in [&[1, 2][..], &[2, 1], &[2], &[2, 3], &[3, 2], &[3]].into_iter().enumerate() {
-            // One node after the other, as they hear of it.
+            // The nodes receive the new keys one after the other.
             for (index, node) in nodes.iter().enumerate() {
                 node.converge(&lab, index, &desired_overlays(index, true, keys));
             }
@@ -215,7 +215,7 @@ fn kernel_keys_rotate_during_a_transfer() {
     nodes.iter().enumerate().for_each(|(index, node)| node.converge(&lab, index, &Overlays::new()));
 }
 
-/// A datagram as another node's VXLAN device sends it: for one container, in the name of the other one.
+/// Builds a VXLAN datagram to one container that claims to come from the other.
 fn forged(text: &[u8]) -> Vec<u8> {
     let [(_, from), (_, to)] = NODES;
     let [vni0, vni1, vni2, vni3] = (NETWORK.0 << 8).to_be_bytes();
@@ -247,7 +247,7 @@ fn kernel_encrypted_network_rejects_plaintext() {
             node.attach_container(&mut lab, index).unwrap();
         }
         let [(sender, container), (receiver, at)] = NODES;
-        // A container's port passes frames a moment after it is up, and nobody sends a datagram again.
+        // A bridge port starts forwarding shortly after it is up, and datagrams are not retransmitted.
         transfer(&lab, (container, at), at, 1);
         let inbox = lab.inside(at, || UdpSocket::bind("0.0.0.0:80").unwrap());
         inbox.set_read_timeout(Some(Duration::from_secs(20))).unwrap();

@@ -1,4 +1,4 @@
-//! A container speaks with its own addresses alone: nobody on a network can take another's, or answer for it.
+//! Anti-spoofing rules: a container can send only from its own addresses, and cannot answer ARP or NDP for another's.
 
 use super::script::NftScript;
 use super::{Flow, Rules};
@@ -7,15 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-/// The addresses that links give themselves: `fe80::/10`.
+/// The link-local range, `fe80::/10`.
 const LINK_LOCAL: u128 = 0xfe80 << 112;
 const LINK_LOCAL_LAST: u128 = LINK_LOCAL | u128::MAX >> 10;
 
-/// The addresses of this node's containers on a network, by their plugs.
+/// The addresses that this node's containers may use on one network, by veth pair.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AntiSpoofRules(BTreeMap<VethName, ContainerAddresses>);
 
-/// A container's addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ContainerAddresses {
     mac: Mac,
@@ -87,7 +86,7 @@ delete chain bridge swarmlite {link}
     }
 }
 
-/// A chain for the container's link, which has its name.
+/// Writes the chain for a container, which is named after its interface.
 fn write_container_chain(text: &mut String, veth: &VethName, container: &ContainerAddresses) {
     let (link, mac) = (veth.bridge_end(), container.mac);
     let _ = writeln!(text, "add chain bridge swarmlite {link}");
@@ -99,13 +98,13 @@ fn write_container_chain(text: &mut String, veth: &VethName, container: &Contain
     match v4 {
         Some(v4) => {
             rule(format!("ip saddr != {v4} drop"));
-            // Nearly all are of these, and need not pass what follows.
+            // Most packets are IPv4 and can skip the remaining rules.
             rule("ether type ip return".into());
             rule(format!("arp saddr ip != {v4} drop"));
         }
         None => rule("ether type { ip, arp } drop".into()),
     }
-    // Its link has an address of its own, beside the network's.
+    // The interface also has a link-local address.
     let v6 =
         container.addresses.iter().filter_map(|address| if let IpAddr::V6(v6) = address { Some(v6) } else { None });
     let (mut sources, mut targets) = ("fe80::/10".to_owned(), format!("{LINK_LOCAL:#x}-{LINK_LOCAL_LAST:#x}"));

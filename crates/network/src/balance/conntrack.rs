@@ -1,4 +1,4 @@
-//! The connections that the kernel follows in this thread's network namespace, and their end.
+//! Lists and deletes the conntrack entries of the current thread's network namespace.
 
 use super::conn_reset::provoke_reset;
 use super::netlink::{NESTED, NFGENMSG_BYTES, NetlinkSocket, attribute, find_attribute};
@@ -10,28 +10,28 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 const GET_FLOWS: u16 = 0x101;
 const DELETE_FLOW: u16 = 0x102;
-/// How many there are here.
+/// Requests the number of entries in this namespace.
 const GET_COUNT: u16 = 0x105;
 const DESTROY_SOCKET: u16 = 21;
-/// The bit of a flow's state that says that an answer has come.
+/// The status bit that is set once a reply has been seen.
 const SEEN_REPLY: u32 = 2;
 
-/// A connection, or what stands for one in UDP.
+/// A conntrack entry: a connection, or a UDP flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flow {
-    /// The protocol's number.
+    /// The IP protocol number.
     pub protocol: u8,
-    /// Who began it.
+    /// The address that opened the flow.
     pub source: SocketAddr,
-    /// Where it was to go.
+    /// The original destination.
     pub destination: SocketAddr,
-    /// Whose answers it gets: where it really went.
+    /// The destination after DNAT, which is the source of replies.
     pub backend: SocketAddr,
-    /// An answer has come.
+    /// Whether a reply has been seen.
     pub has_reply: bool,
 }
 
-/// A protocol's number in packets.
+/// Returns the IP protocol number.
 pub(crate) fn protocol_number(protocol: Protocol) -> u8 {
     match protocol {
         Protocol::Tcp => 6,
@@ -40,10 +40,10 @@ pub(crate) fn protocol_number(protocol: Protocol) -> u8 {
     }
 }
 
-/// Ends the flows that are chosen, and says how many those were.
+/// Deletes the matching flows, and returns their number.
 pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let table = NetlinkSocket::open(netlink::NETFILTER)?;
-    // Whoever wants a list has the kernel go through those of the whole machine.
+    // A dump makes the kernel scan the table of the whole host, so skip it if possible.
     if table.request_u32(GET_COUNT)? == 0 {
         return Ok(0);
     }
@@ -56,10 +56,10 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
     }
     let sockets = NetlinkSocket::open(netlink::SOCK_DIAG)?;
     for (flow, key) in &chosen {
-        // Who has no answer yet asks again, and then is sent to somebody else.
+        // A client without a reply retransmits its SYN, which then goes to another backend.
         if flow.protocol == protocol_number(Protocol::Tcp) && flow.has_reply {
-            // Whoever waits for an answer hears at once that none will come. Without it, as in kernels that cannot do that, a
-            // sender is told with its next packet. The socket may also be closed already.
+            // Destroying the socket fails a blocked read immediately. If the kernel cannot do that, the client gets a
+            // reset on its next packet. The socket may also be closed already.
             let _ = sockets.request(DESTROY_SOCKET, &flow.sock_diag_request());
         }
         let family = if flow.destination.is_ipv4() { 2 } else { 10 };
@@ -71,7 +71,8 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
         if flow.protocol == protocol_number(Protocol::Tcp)
             && let (SocketAddr::V4(client), SocketAddr::V4(server)) = (flow.source, flow.destination)
         {
-            // A client elsewhere that waits for an answer. One that this does not reach is told with its next packet, too.
+            // Reset a remote client that is waiting for data. If this packet is lost, the client gets a reset on its
+            // next packet.
             let _ = provoke_reset(client, server);
         }
     }
@@ -81,7 +82,7 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
 // === impl Flow ===
 
 impl Flow {
-    /// A flow, and the kernel's own words for it.
+    /// Parses an entry. Also returns its raw tuple, which identifies it for deletion.
     fn parse(attributes: &[u8]) -> Option<(Flow, Vec<u8>)> {
         let key = find_attribute(attributes, 1)?;
         let (from, to, protocol) = parse_tuple(key)?;
@@ -94,12 +95,12 @@ impl Flow {
         ))
     }
 
-    /// Whether its ends know each other, so that it cannot go on with somebody else.
+    /// Returns true for an established TCP or SCTP connection, which cannot move to another backend.
     pub fn is_established(&self) -> bool {
         [Protocol::Tcp, Protocol::Sctp].map(protocol_number).contains(&self.protocol) && self.has_reply
     }
 
-    /// What the kernel calls the socket that began it.
+    /// Encodes the `sock_diag` request that identifies the client's socket.
     fn sock_diag_request(&self) -> Vec<u8> {
         let octets = |address: IpAddr| match address {
             IpAddr::V4(v4) => Ipv6Addr::from_bits(u128::from(v4.to_bits()) << 96).octets(),
@@ -112,14 +113,14 @@ impl Flow {
         bytes.extend(self.destination.port().to_be_bytes());
         bytes.extend(octets(self.source.ip()));
         bytes.extend(octets(self.destination.ip()));
-        // On any interface, and whichever socket that is.
+        // Any interface and any socket cookie.
         bytes.extend([0; 4]);
         bytes.extend([0xff; 8]);
         bytes
     }
 }
 
-/// The two ends and the protocol in a direction of a flow. Protocols without ports have port 0.
+/// Parses the source, destination and protocol of one direction of a flow. Protocols without ports have port 0.
 fn parse_tuple(tuple: &[u8]) -> Option<(SocketAddr, SocketAddr, u8)> {
     let (addresses, rest) = (find_attribute(tuple, 1)?, find_attribute(tuple, 2)?);
     let address = |v4: u16, v6: u16| match find_attribute(addresses, v4) {

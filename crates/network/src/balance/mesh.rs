@@ -1,7 +1,9 @@
-//! The routing mesh: a published port is open on every node, and leads to a container on any, which sees the client's own address.
+//! The routing mesh: a published port is open on every node and reaches a container on any node, preserving the
+//! client's address.
 //!
-//! The node that a client speaks to puts a container's address in the place of its own, and sends the packet through the mesh's
-//! tunnel. The container's node remembers with the connection which node that was, and sends the answers back there.
+//! The node that receives a connection translates the destination to a container's address (DNAT) and sends the packet
+//! through the mesh's tunnel. The container's node records that node in the connection mark, and routes replies back to
+//! it.
 
 use super::ports::{Backends, PortTable, Upstream};
 use super::script::{NftScript, elements, nat_chains};
@@ -15,54 +17,55 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
-/// The link that leads to the other nodes of the mesh. It has the prefix of the containers' links, so that rules can mean both.
+/// The tunnel interface to the other nodes. It shares the prefix of the containers' interfaces, so that one rule can
+/// match both.
 pub const MESH_LINK: &str = "slwmesh";
-/// The name of the table of published ports.
+/// The name of the nftables table for published ports.
 pub const MESH_TABLE: &str = "swarmlite_mesh";
-/// The bit in the mark of a connection whose client speaks to a container, by a port that is published here.
+/// The connection mark bit for connections to a container through a port that this node publishes.
 const FOR_CONTAINER: u32 = 0x10_0000;
-/// The bit in the mark of a connection that a container here began.
+/// The connection mark bit for connections that a local container opened.
 const BY_CONTAINER: u32 = 0x20_0000;
-/// Where answers seem to go while a route is chosen, when their client has one of this node's own addresses: otherwise
-/// they would stay here. Nobody has this one.
+/// A dummy destination for routing replies whose client has one of this node's addresses. They would otherwise be
+/// delivered locally.
 const REPLY_PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
-/// Where a node's own programs ask systemd-resolved for names. The nodes of a swarm on one machine have others of
-/// 127.0.0.0/8.
+/// The addresses of systemd-resolved. Nodes that share a host use other addresses in 127.0.0.0/8.
 const SYSTEMD_RESOLVED: &str = "{ 127.0.0.53, 127.0.0.54 }";
-/// The mark of packets that go into the tunnel. They keep it on their way out of it, and no route is chosen by it.
+/// The mark of packets that enter the tunnel. It stays on the encapsulated packet, and no routing rule matches it.
 pub(super) const TUNNELED: u32 = 0x5500_0000;
 
-/// What tells a node from the others in the mesh.
+/// A node's identifiers in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MeshPeer {
-    /// Its link-layer address in the mesh, the same everywhere.
+    /// The node's MAC address in the mesh. All nodes derive the same one.
     pub mac: [u8; 6],
-    /// Its address in the mesh, the same everywhere: that of its data path, if that is an IPv4 address.
+    /// The node's address in the mesh, which is its data path address if that is IPv4. All nodes derive the same one.
     pub address: Ipv4Addr,
-    /// The mark of connections that came through it, and of packets back there.
+    /// The mark of connections that arrived through this node, and of their replies.
     pub mark: u32,
 }
 
-/// A node's part in the mesh. Its rules are for IPv4; a relay serves IPv6 clients.
+/// A node's routing mesh rules. They cover IPv4; a relay serves IPv6 clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mesh {
-    /// Whether the node has a part in it.
+    /// Whether this node takes part in the mesh.
     is_used: bool,
-    /// Who shares the connections to a port. A port without anybody is as closed as one that is not published.
+    /// The backends of each port. A port without backends is closed, like one that is not published.
     ports: PortTable,
-    /// All published containers, and whether they are ready.
+    /// All containers on the ingress network, and whether each is ready.
     containers: BTreeMap<Ipv4Addr, bool>,
-    /// Who must not see which client's address, as its answers would never come back here: a container's own, and its
-    /// node's. Of a node's other addresses only the node itself knows.
+    /// Client and container pairs that need masquerading, because replies would not return through this node: the
+    /// client has the container's own address or that of its node. Only that node knows its other addresses.
     masqueraded: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
-    /// The subnets of other networks: a container on one sends its answers there, and not back here.
+    /// The subnets of other swarm networks. Clients from them need masquerading, because a container would reply
+    /// through that network.
     networks: BTreeSet<Ipv4Net>,
-    /// The other nodes' marks, by their link-layer addresses.
+    /// The other nodes' marks, by MAC address.
     peers: BTreeMap<[u8; 6], u32>,
 }
 
-/// The nodes on the ingress network, this one among them, by where they take packets from others. A node keeps its mark, whoever comes
-/// and goes, unless there are two that differ in the first byte of their address alone.
+/// Returns all nodes on the ingress network, including this one, by data path address. A node's mark is stable when
+/// others join or leave, unless two addresses differ only in their first byte.
 pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<IpAddr, MeshPeer> {
     let nodes = desired.nodes.values().filter(|node| node.network == *ingress).map(|node| node.data_path);
     let nodes: BTreeSet<IpAddr> = nodes.chain([desired.data_path]).collect();
@@ -70,7 +73,7 @@ pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<
     let peer = |node: IpAddr| {
         let number = match node {
             IpAddr::V4(v4) => v4.to_bits(),
-            // FNV-1a: even over addresses that differ in their last bits.
+            // FNV-1a spreads well even if addresses differ only in their last bits.
             IpAddr::V6(v6) => {
                 v6.octets().iter().fold(0x811c_9dc5, |hash, octet| (hash ^ u32::from(*octet)).wrapping_mul(0x0100_0193))
             }
@@ -82,7 +85,7 @@ pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<
         }
         let address = match node {
             IpAddr::V4(v4) => v4,
-            // Of those that nobody has.
+            // Use the reserved range 240.0.0.0/4.
             IpAddr::V6(_) => Ipv4Addr::from(0xf000_0000 | number >> 4),
         };
         (node, MeshPeer { mac: [0x02, 0x53, a, b, c, d], address, mark })
@@ -90,7 +93,7 @@ pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<
     nodes.into_iter().map(peer).collect()
 }
 
-/// What the mesh needs on this node. `own_ports` are published on it alone, by container address.
+/// Computes this node's mesh rules. `own_ports` are the host-mode ports, by container address.
 pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item = (Ipv4Addr, Vec<PortConfig>)>) -> Mesh {
     let v4 = |address: &IpAddr| if let IpAddr::V4(v4) = address { Some(*v4) } else { None };
     let mut rules = Mesh::default();
@@ -110,7 +113,7 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
             }
         }
     }
-    // They come first, so that they take precedence.
+    // Host-mode ports are added first, so that they take precedence.
     for (address, ports) in own_ports {
         rules.ports.add(&ports, Backends { active: [address].into(), standby: Vec::new() });
     }
@@ -136,11 +139,11 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
     rules
 }
 
-/// Leaves out subnets within others, as a network and its successor may have them for a while: `nft` takes no set with
-/// both.
+/// Removes subnets that others contain, because `nft` rejects overlapping intervals. A removed network and its
+/// replacement may overlap briefly.
 fn outermost(subnets: impl Iterator<Item = Ipv4Net>) -> BTreeSet<Ipv4Net> {
     let mut outer = BTreeSet::<Ipv4Net>::new();
-    // The wider one comes first.
+    // The wider subnet sorts first.
     for subnet in subnets.collect::<BTreeSet<_>>() {
         if outer.last().is_none_or(|last| !last.contains(&subnet)) {
             outer.insert(subnet);
@@ -152,7 +155,7 @@ fn outermost(subnets: impl Iterator<Item = Ipv4Net>) -> BTreeSet<Ipv4Net> {
 // === impl MeshPeer ===
 
 impl MeshPeer {
-    /// An address that nobody has, for a node whose links do not have the one by which others know it.
+    /// Returns an address from a reserved range, for a node whose data path address is on none of its interfaces.
     pub(crate) fn alias(&self) -> Ipv4Addr {
         let [.., a, b, c, d] = self.mac;
         Ipv4Addr::new(0xf0 | a, b, c, d)
@@ -162,12 +165,12 @@ impl MeshPeer {
 // === impl Mesh ===
 
 impl Mesh {
-    /// Whether the node has a part in the mesh.
+    /// Returns true if this node takes part in the mesh.
     pub fn is_used(&self) -> bool {
         self.is_used
     }
 
-    /// The published ports that lead to somebody.
+    /// Returns the published ports that have a backend.
     pub fn ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
         self.ports.ports()
     }
@@ -182,7 +185,7 @@ impl Mesh {
         })
     }
 
-    /// Who shares the connections to a port: containers' addresses and their own ports.
+    /// Returns the container addresses and ports behind a published port.
     pub fn backends(&self, protocol: Protocol, port: u16) -> impl Iterator<Item = (IpAddr, u16)> {
         let backends = |to: Upstream| (0..to.addresses.len()).map(move |at| (to.addresses[at].into(), to.port));
         self.ports.upstream((protocol, port)).into_iter().flat_map(backends)
@@ -216,16 +219,18 @@ impl Rules for Mesh {
   oifname != \"{links}*\" {is_by} masquerade"
         );
         let sources = nat_chains("sources", "postrouting", 95, &sources);
-        // A client may use one port of its own for two nodes, and both may send it to the same container: that has to tell them apart.
-        // The kernel does, and changes one port, where the connections are of different zones: here the last half of the address of the
-        // node that they came through.
-        // `slwm*` are the tunnel and the containers' links. What comes from a container has to have the address that leads there, and
-        // does not get at what the machine offers to itself alone.
-        // A packet that comes out of turn is nobody's to the kernel: it would stay as it is, and whoever gets it then,
-        // this machine or the client, would end the connection. It is dropped, and sent again if it was needed.
-        // A client on this node may ask another one, by any address of either, and be sent back to a container here.
-        // That sees its gateway for the client, and its answers go back through the other node.
-        // Through the tunnel nobody gets at what the machine itself offers.
+        // Notes on the rules below:
+        // - A client may use one source port for connections to two nodes, which may both choose the same container.
+        //   The kernel keeps them apart, and rewrites one port, if they are in different conntrack zones. The zone is
+        //   the last two bytes of the forwarding node's address.
+        // - `slwm*` matches the tunnel and the containers' interfaces. A container must send from its own address, and
+        //   cannot reach the host's loopback addresses.
+        // - An out-of-window packet is invalid for conntrack and would not be translated, so the host or the client
+        //   would reset the connection. It is dropped, and retransmitted if needed.
+        // - A client on this node may connect to another node, with any address of either, and be forwarded back to a
+        //   local container. The container then sees its gateway as the client, and replies go back through the other
+        //   node.
+        // - Packets from the tunnel cannot reach the host's own services.
         let _ = write!(
             text,
             "{TABLE} {{
@@ -336,8 +341,8 @@ impl Rules for Mesh {
         (!text.is_empty()).then(|| NftScript::new(text))
     }
 
-    /// Who has spoken to a port before it was open goes on to speak to nobody, unless he is forgotten. Who has spoken
-    /// to one that leads elsewhere now goes on with whoever had it.
+    /// A UDP flow that started before its port opened, or whose port now has other backends, keeps its old translation
+    /// until its entry is deleted.
     fn forbids_more_than(&self, previous: &Mesh) -> bool {
         if self.ports.invalidates_udp_flows(&previous.ports) {
             return true;
@@ -348,8 +353,8 @@ impl Rules for Mesh {
             .any(|(address, was_ready)| self.containers.get(address).is_none_or(|now| now < was_ready))
     }
 
-    /// A connection that was sent to a container may go on while there is one. What needs none goes where its port
-    /// leads.
+    /// An established connection may continue while its container exists. Other flows must match the port's current
+    /// backends.
     fn allows(&self, before: Option<&Mesh>, flow: &Flow) -> bool {
         let (SocketAddr::V4(to), SocketAddr::V4(at)) = (flow.destination, flow.backend) else { return true };
         let protocol =
@@ -364,7 +369,8 @@ impl Rules for Mesh {
             (true, _) if flow.is_established() => true,
             (true, _) => protocol.is_some_and(|protocol| self.ports.forwards(protocol, to, at)),
             (false, Some(before)) => !before.containers.contains_key(at.ip()),
-            // A daemon that has just started does not know who was there; but nobody else has the published ports.
+            // A process that has just started does not know the earlier containers, but only its own rules translate
+            // published ports.
             (false, None) => !is_published,
         }
     }
@@ -383,7 +389,7 @@ fn marking() -> String {
     format!("{} meta mark set {TO_CONTAINERS:#x}", set_mark_bit(FOR_CONTAINER))
 }
 
-/// Marks a connection as one of ours, with a bit more than it has.
+/// Returns the statement that marks a connection as Swarmlite's and adds `bit`.
 fn set_mark_bit(bit: u32) -> String {
     format!("ct mark set ct mark and {:#x} or {:#x}", !TO_NODES_MASK, TO_CONTAINERS | bit)
 }

@@ -1,7 +1,7 @@
-//! Virtual addresses: each container's own kernel spreads its new connections over a service's containers that are ready.
+//! nftables rules for VIP load balancing, published ports and packet filtering.
 //!
-//! No interface has a virtual address. A rule in the namespace of whoever connects puts a container's address in its place, so that
-//! packets need no way through a balancer.
+//! No interface has a VIP. A DNAT rule in the client's own network namespace translates it to a ready container's
+//! address, so packets do not pass through a load balancer.
 
 mod anti_spoof;
 mod conn_reset;
@@ -32,42 +32,43 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Rules that are made in one step, and changed in one.
+/// A set of nftables rules that is created and updated atomically.
 pub trait Rules: Clone + Send + 'static {
-    /// Puts exactly these in the place of whatever there is.
+    /// Returns a script that replaces the existing rules with these.
     fn full_script(&self) -> NftScript;
-    /// Turns those that were made before into these; `None` when nothing is to be done.
+    /// Returns a script that turns the previous rules into these, or `None` if nothing changes.
     fn changes_from(&self, previous: &Self) -> Option<NftScript>;
-    /// Whether there can be connections that were allowed before and are not now.
+    /// Returns true if some flows that the previous rules allowed may now be forbidden.
     fn forbids_more_than(&self, previous: &Self) -> bool;
-    /// Whether a connection may go on. `before` are the rules until now, where they are known.
+    /// Returns true if a flow may continue. `before` holds the previous rules, if they are known.
     fn allows(&self, before: Option<&Self>, flow: &Flow) -> bool;
 }
 
-/// The rules of the machine's own network namespace: for published ports, and for the swarm's tunnels.
+/// The rules of the host's network namespace, for published ports and tunnel packets.
 pub type HostRules = (Mesh, TunnelFilter);
 
-/// Within this time a container that is there answers to a new connection.
+/// The time within which a live container responds to a new connection.
 const REPLY_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
-/// Keeps the rules of one namespace.
+/// Maintains the rules of one network namespace.
 #[derive(Debug)]
 pub struct RuleManager<R> {
     namespace: Namespace,
     applied: Option<AppliedRules<R>>,
 }
 
-/// What the kernel was given last.
+/// The rules that were last loaded into the kernel.
 #[derive(Debug)]
 struct AppliedRules<R> {
     rules: R,
-    /// The change that it came with; `None` when somebody else's came between.
+    /// The nftables generation after loading them. `None` if another process made a change at the same time.
     generation: Option<u32>,
-    /// Somebody else had changed rules before that.
+    /// Whether another process had changed the rules before they were loaded.
     was_modified: bool,
 }
 
-/// Rules of two kinds in one namespace, which change together: each would take the other's changes for somebody else's.
+/// Two rule sets in one namespace. They are updated together, because each would mistake the other's updates for
+/// external changes.
 impl<A: Rules, B: Rules> Rules for (A, B) {
     fn full_script(&self) -> NftScript {
         self.0.full_script().and(self.1.full_script())
@@ -92,32 +93,33 @@ impl<A: Rules, B: Rules> Rules for (A, B) {
 // === impl RuleManager ===
 
 impl<R: Rules> RuleManager<R> {
-    /// For a namespace of which nothing is known.
+    /// Creates a manager that knows nothing about the namespace's current rules.
     pub fn new(namespace: Namespace) -> RuleManager<R> {
         RuleManager { namespace, applied: None }
     }
 
-    /// The rules that were made last, if any were.
+    /// Returns the rules that were applied last.
     pub fn applied(&self) -> Option<&R> {
         self.applied.as_ref().map(|previous| &previous.rules)
     }
 
-    /// Whether somebody else has changed rules in the namespace since ours were made, or just before: a firewall that is loaded again goes
-    /// on with it, and what was looked at meanwhile is to be looked at once more.
+    /// Returns true if another process changed the namespace's rules after the last update or just before it. A
+    /// firewall reload takes several steps, so a check during one must be repeated.
     pub async fn is_modified_externally(&self) -> bool {
         let Some(previous) = &self.applied else { return false };
         self.namespace.generation().await.is_ok_and(|now| previous.was_modified || previous.generation != Some(now))
     }
 
-    /// Whether somebody else has removed a table that was made.
+    /// Returns true if another process has removed a table that the applied rules contain.
     pub async fn is_table_missing(&self, table: &'static str, is_expected: impl Fn(&R) -> bool) -> bool {
         self.applied().is_some_and(is_expected)
             && self.namespace.has_table(Family::Ip, table).await.is_ok_and(|is_there| !is_there)
     }
 
-    /// Makes new connections follow these rules, and ends those to containers that are gone. Says how many that were. Costs next
-    /// to nothing when all is as it was, and makes everything anew when somebody else touched the kernel's rules: so it is for
-    /// changes, and for a look now and then.
+    /// Applies the rules, deletes the flows to containers that are gone, and returns the number of deleted flows.
+    ///
+    /// The call is cheap if nothing has changed, and reloads all rules after an external change, so it also serves for
+    /// periodic checks.
     pub async fn apply(&mut self, rules: R) -> Result<usize, NamespaceError> {
         let previous = self.applied.take();
         let before = self.namespace.generation().await?;
@@ -142,7 +144,7 @@ impl<R: Rules> RuleManager<R> {
         Ok(deleted)
     }
 
-    /// Ends the connections that these rules do not allow, and says how many those were. `before` are the rules until now.
+    /// Deletes the flows that `rules` forbid, and returns their number. `before` holds the previous rules.
     async fn delete_forbidden_flows(&self, rules: &R, before: Option<&R>) -> Result<usize, NamespaceError> {
         let allows = || {
             let (rules, before) = (rules.clone(), before.cloned());
@@ -151,7 +153,7 @@ impl<R: Rules> RuleManager<R> {
         let (is_allowed, has_pending) = (allows(), Arc::new(AtomicBool::new(false)));
         let waiting = Arc::clone(&has_pending);
         let first = self.namespace.delete_flows(move |flow| {
-            // The container that it was sent to may be about to answer, and may finish what was begun.
+            // The container may be about to reply, and an established connection is allowed to finish.
             let is_pending = !is_allowed(flow) && !flow.has_reply && is_allowed(&Flow { has_reply: true, ..*flow });
             waiting.fetch_or(is_pending, Ordering::Relaxed);
             is_pending || is_allowed(flow)

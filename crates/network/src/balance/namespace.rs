@@ -1,4 +1,4 @@
-//! Work inside a container's network namespace: `nft` with text on its standard input, and the kernel's list of connections.
+//! Runs `nft` and conntrack operations inside a network namespace.
 
 use super::{Family, Flow, NftScript, conntrack, netlink};
 use crate::namespace::{enter, on_thread, open};
@@ -10,55 +10,55 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// For a program, or a question to the kernel. Ten thousand services take a second on an idle machine.
+/// The timeout for `nft` or a netlink request. Loading 10,000 services takes a second on an idle host.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether packets belong to a connection whatever their place in it.
+/// The sysctl that makes conntrack accept out-of-window TCP packets.
 const TCP_BE_LIBERAL: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
 
-/// A network namespace, by the path that an engine or `ip netns` gives it.
+/// A network namespace, identified by the path that the engine or `ip netns` gives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Namespace(PathBuf);
 
-/// Why a namespace's rules are not what they should be.
+/// An error from changing a namespace's rules.
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
-    /// There is none, yet or any more.
+    /// The namespace does not exist yet, or no longer exists.
     #[error("there is no network namespace at {0}")]
     NotFound(PathBuf),
-    /// This process may not enter it.
+    /// This process cannot enter the namespace.
     #[error("cannot enter the network namespace {path}: {source}")]
     Enter {
-        /// Its path.
+        /// The namespace's path.
         path: PathBuf,
-        /// The kernel's word.
+        /// The kernel's error.
         source: io::Error,
     },
-    /// There is no such program.
+    /// `nft` is not installed.
     #[error("the program `nft` is not on this node: install the package `nftables`, then restart the daemon")]
     NftMissing,
-    /// The kernel was built without it, or does not find the module.
+    /// The kernel lacks nf_tables or cannot load the module.
     #[error("this node's kernel has no nf_tables, without which services have no virtual addresses: {0}")]
     NftablesUnsupported(String),
-    /// The rules were not taken; nothing has changed.
+    /// `nft` rejected the rules, and nothing has changed.
     #[error("`nft` refuses the rules for {path}: {reason}")]
     RulesRejected {
         /// The namespace's path.
         path: PathBuf,
-        /// The first lines of what `nft` says.
+        /// The first lines of its error output.
         reason: String,
     },
-    /// Something took too long.
+    /// An operation timed out.
     #[error("{0} did not finish within {OPERATION_TIMEOUT:?}")]
     TimedOut(&'static str),
-    /// Anything else.
+    /// Another operation failed.
     #[error("cannot {what} in {path}: {source}")]
     Failed {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
         /// The namespace's path.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -66,23 +66,23 @@ pub enum NamespaceError {
 // === impl Namespace ===
 
 impl Namespace {
-    /// The one at a path, such as an engine's `SandboxKey`.
+    /// Refers to the namespace at `path`, such as an engine's `SandboxKey`.
     pub fn at(path: impl Into<PathBuf>) -> Namespace {
         Namespace(path.into())
     }
 
-    /// Its path.
+    /// Returns the namespace's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Whether there can be rules here, without making any.
+    /// Checks that nftables works in the namespace, without changing any rules.
     pub async fn check(&self) -> Result<(), NamespaceError> {
         self.generation().await?;
         self.nft(&NftScript::new(String::new())).await
     }
 
-    /// Runs a script: all of it, or none.
+    /// Runs a script as one transaction.
     pub async fn nft(&self, script: &NftScript) -> Result<(), NamespaceError> {
         let start = || {
             let mut nft = Command::new("nft");
@@ -95,7 +95,7 @@ impl Namespace {
         })?;
         let stdin = nft.stdin.take();
         let write = async {
-            // Whoever closes its input early has a reason, which it says below.
+            // If `nft` closes its input early, its exit status and stderr give the reason.
             if let Some(mut stdin) = stdin {
                 let _ = stdin.write_all(script.as_str().as_bytes()).await;
             }
@@ -114,28 +114,27 @@ impl Namespace {
         Err(NamespaceError::RulesRejected { path: self.0.clone(), reason })
     }
 
-    /// The number of the last change to the rules here, whoever made it.
+    /// Returns the nftables generation, which increases with every change by any process.
     pub(super) async fn generation(&self) -> Result<u32, NamespaceError> {
         let found = self.inside(netlink::generation).await?;
         found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
     }
 
-    /// Whether there is a table of this name.
+    /// Returns true if a table with this name exists.
     pub async fn has_table(&self, family: Family, name: &'static str) -> Result<bool, NamespaceError> {
         let found = self.inside(move || netlink::has_table(family, name)).await?;
         found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
     }
 
-    /// Has packets that come out of turn belong to their connection. Otherwise they keep the address of the container
-    /// that sent them instead of the virtual one, the kernel knows no such connection, and ends it at the other side.
-    /// Before Linux 6.1 a copy that comes late is enough.
-    #[allow(clippy::disallowed_methods)] // the kernel's own file, in the namespace that the thread is in
+    /// Makes conntrack accept out-of-window packets. Otherwise they keep the container's source address instead of the
+    /// VIP, and the client's kernel resets the connection. Before Linux 6.1, a late duplicate is enough to cause this.
+    #[allow(clippy::disallowed_methods)] // a kernel file in this thread's namespace
     pub(crate) async fn accept_out_of_window(&self) -> Result<(), NamespaceError> {
         let written = self.inside(|| std::fs::write(TCP_BE_LIBERAL, "1")).await?;
         written.map_err(|source| self.failed("have packets accepted that come out of turn", source))
     }
 
-    /// Ends the connections that are not allowed, and says how many.
+    /// Deletes the flows that are not allowed, and returns their number.
     pub(super) async fn delete_flows(
         &self,
         is_allowed: impl Fn(&Flow) -> bool + Send + 'static,
@@ -144,7 +143,7 @@ impl Namespace {
         result.map_err(|source| self.failed("end connections to containers that are gone", source))
     }
 
-    /// Does something in it.
+    /// Runs `work` on a thread inside the namespace.
     async fn inside<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, NamespaceError> {
         let path = self.0.clone();
         let on_thread = on_thread(move || {

@@ -1,5 +1,7 @@
-//! The kernel's messages: lengths and kinds in the machine's byte order, addresses and ports in the network's. Of the programs that
-//! could speak for us, `conntrack` is missing on most nodes, and `ss` on many.
+//! A minimal netlink client for nftables and conntrack. The `conntrack` tool is missing on most nodes, and `ss` on
+//! many.
+//!
+//! Lengths and types are in host byte order; addresses and ports are in network byte order.
 
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
@@ -12,9 +14,9 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 
 const HEADER_BYTES: usize = 16;
-/// What follows the header of messages about tables and connections: family, version, two unused bytes.
+/// The size of `nfgenmsg`, which follows the header of netfilter messages: family, version and two unused bytes.
 pub(super) const NFGENMSG_BYTES: usize = 4;
-/// A bit of the kinds of attributes that hold others.
+/// The flag in the type of a nested attribute.
 pub(super) const NESTED: u16 = 0x8000;
 const REQUEST: u16 = 1;
 const ACKNOWLEDGE: u16 = 4;
@@ -23,26 +25,27 @@ const ERROR: u16 = 2;
 const DONE: u16 = 3;
 const GET_GENERATION: u16 = 0xa10;
 const GET_TABLE: u16 = 0xa01;
-/// The group that hears of changes to tables, as a bit: it is the seventh.
+/// The bit of multicast group 7, which reports nftables changes.
 const NFTABLES_GROUP: u32 = 1 << 6;
-/// The group that hears of changes to links' settings for IPv4: it is the 24th.
+/// The bit of multicast group 24, which reports changes to IPv4 interface settings.
 const IPV4_NETCONF_GROUP: u32 = 1 << 23;
 
-/// The number of the last change to nftables in this thread's network namespace, whoever made it.
+/// Returns the nftables generation of this thread's network namespace, which increases with every change by any
+/// process.
 pub(super) fn generation() -> io::Result<u32> {
     NetlinkSocket::open(netlink::NETFILTER)?.request_u32(GET_GENERATION)
 }
 
-/// Which packets a table of nftables is for.
+/// The address family of an nftables table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Family {
-    /// Those of IPv4 and of IPv6.
+    /// IPv4 and IPv6.
     Inet = 1,
-    /// Those of IPv4.
+    /// IPv4 only.
     Ip = 2,
 }
 
-/// Whether there is an nftables table of this name in this thread's network namespace.
+/// Returns true if this thread's network namespace has an nftables table with this name.
 pub(super) fn has_table(family: Family, name: &str) -> io::Result<bool> {
     let body = [&[family as u8, 0, 0, 0][..], &attribute(1, &[name.as_bytes(), &[0]].concat())].concat();
     match NetlinkSocket::open(netlink::NETFILTER)?.request(GET_TABLE, &body) {
@@ -51,18 +54,18 @@ pub(super) fn has_table(family: Family, name: &str) -> io::Result<bool> {
     }
 }
 
-/// Hears of changes, whoever makes them. To the runtime each socket of datagrams is as good as one of UDP.
+/// Receives the kernel's change notifications. tokio's `UdpSocket` works for any datagram socket.
 pub(crate) struct ChangeListener(UdpSocket);
 
 impl ChangeListener {
-    /// Of those to nftables in this thread's network namespace, from now on.
+    /// Subscribes to nftables changes in this thread's network namespace.
     pub(crate) fn nftables() -> io::Result<ChangeListener> {
         ChangeListener::open(Some(netlink::NETFILTER), NFTABLES_GROUP)
     }
 
-    /// Of those to links' settings there. Not all are told.
+    /// Subscribes to changes of IPv4 interface settings. The kernel does not report all of them.
     pub(crate) fn ipv4_settings() -> io::Result<ChangeListener> {
-        // Links belong to the part without a number.
+        // `NETLINK_ROUTE` is protocol 0.
         ChangeListener::open(None, IPV4_NETCONF_GROUP)
     }
 
@@ -73,18 +76,18 @@ impl ChangeListener {
         Ok(ChangeListener(UdpSocket::from_std(socket.into())?))
     }
 
-    /// Waits for some.
+    /// Waits for at least one notification.
     pub(crate) async fn next(&self) -> io::Result<()> {
         self.0.readable().await?;
         let mut buffer = [0; 4096];
         let is_drained = |read: io::Result<usize>| read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
-        // What they are does not matter, nor that the kernel had no room for all of them.
+        // The content does not matter, and neither does a buffer overrun.
         while !is_drained(self.0.try_recv(&mut buffer)) {}
         Ok(())
     }
 }
 
-/// A kind and a value, padded to four bytes.
+/// Encodes an attribute, padded to four bytes.
 pub(super) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
     let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
@@ -92,7 +95,7 @@ pub(super) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The value of the first attribute of a kind.
+/// Returns the value of the first attribute of this type.
 pub(super) fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
@@ -105,7 +108,7 @@ pub(super) fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> 
     }
 }
 
-/// A socket to a part of the kernel.
+/// A blocking netlink socket.
 pub(super) struct NetlinkSocket(OwnedFd);
 
 // === impl NetlinkSocket ===
@@ -117,12 +120,12 @@ impl NetlinkSocket {
         Ok(NetlinkSocket(socket))
     }
 
-    /// Asks for something to be done, and waits until it is.
+    /// Sends a request and waits for its acknowledgment.
     pub(super) fn request(&self, kind: u16, body: &[u8]) -> io::Result<()> {
         self.exchange(kind, REQUEST | ACKNOWLEDGE, body, |_| {})
     }
 
-    /// Asks for a number: the first attribute of the answer.
+    /// Sends a request and returns attribute 1 of the response.
     pub(super) fn request_u32(&self, kind: u16) -> io::Result<u32> {
         let mut found = None;
         self.exchange(kind, REQUEST | ACKNOWLEDGE, &[0; NFGENMSG_BYTES], |body| {
@@ -132,7 +135,7 @@ impl NetlinkSocket {
         found.ok_or_else(|| io::Error::other("the kernel does not say"))
     }
 
-    /// Hands over all messages of a list.
+    /// Sends a dump request and calls `each` for every message.
     pub(super) fn dump(&self, kind: u16, body: &[u8], each: impl FnMut(&[u8])) -> io::Result<()> {
         self.exchange(kind, REQUEST | DUMP, body, each)
     }
@@ -163,7 +166,7 @@ impl NetlinkSocket {
     }
 }
 
-/// The kind and the body of the first message, and what follows it.
+/// Returns the type and body of the first message, and the remaining bytes.
 fn split_message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
     let length = usize::try_from(u32::from_ne_bytes(*bytes.first_chunk()?)).ok()?;
     let kind = u16::from_ne_bytes(*bytes.get(4..)?.first_chunk()?);

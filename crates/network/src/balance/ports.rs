@@ -147,7 +147,8 @@ impl PortTable {
         })
     }
 
-    /// Writes the commands that turn `made` into this table. `marking` holds the statements that precede each translation.
+    /// Writes the commands that turn `previous` into this table. `marking` holds the statements that precede each
+    /// translation.
     pub(super) fn write_changes(&self, previous: &PortTable, marking: &str, text: &mut String) {
         let (before, now) = (previous.elements(), self.elements());
         write_elements(text, "delete", before.difference(&now));

@@ -1,13 +1,13 @@
-//! Text for `nft`, which only this folder writes, and only from addresses, ports and numbers: nothing that a user wrote can be a part
-//! of a rule.
+//! Scripts for `nft`. Only the `balance` module builds them, and only from addresses, ports and numbers, so user input
+//! cannot inject rules.
 
 use std::fmt::{Display, Write as _};
 
-/// Commands for `nft` that are carried out all or not at all.
+/// Commands that `nft` runs as one transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NftScript(String);
 
-/// Adds elements to a set or a map of the mesh's table, or deletes them.
+/// Writes a command that adds or deletes elements of a set or map in the mesh's table.
 pub(super) fn elements(text: &mut String, verb: &str, set: &str, elements: impl IntoIterator<Item = String>) {
     let elements: Vec<String> = elements.into_iter().collect();
     if !elements.is_empty() {
@@ -15,7 +15,7 @@ pub(super) fn elements(text: &mut String, verb: &str, set: &str, elements: impl 
     }
 }
 
-/// One of the targets for each new connection, by chance.
+/// Writes an expression that picks a random target for each new connection.
 pub(super) fn write_random_choice(text: &mut String, targets: &[impl Display]) {
     let _ = write!(text, "numgen random mod {} map {{ ", targets.len());
     for (number, target) in targets.iter().enumerate() {
@@ -24,9 +24,11 @@ pub(super) fn write_random_choice(text: &mut String, targets: &[impl Display]) {
     text.push_str(" }");
 }
 
-/// A chain that translates addresses, and the same again behind it as `NAME_again`. The kernel changes rules in one step, but a packet
-/// that is among them in that moment may find the old rule and not its map, or neither the old table nor the new one. Its connection
-/// would be refused. The second chain sees only what the first has not translated, and all as it is after the step.
+/// Returns a NAT chain and a copy, `NAME_again`, with the next priority.
+///
+/// Rule updates are atomic, but a packet in transit may see the old rule without its map, or neither the old table nor
+/// the new one. Its connection would be refused. The second chain sees only untranslated packets, and sees the rules
+/// after the update.
 pub(super) fn nat_chains(name: &str, hook: &str, priority: i32, rules: &str) -> String {
     let chain = |name: &str, priority| {
         format!(" chain {name} {{\n  type nat hook {hook} priority {priority}; policy accept;\n  {rules}\n }}\n")
@@ -41,13 +43,13 @@ impl NftScript {
         NftScript(text)
     }
 
-    /// Both, all or none.
+    /// Appends another script to the same transaction.
     pub(super) fn and(mut self, other: NftScript) -> NftScript {
         self.0.push_str(&other.0);
         self
     }
 
-    /// The text.
+    /// Returns the script's text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

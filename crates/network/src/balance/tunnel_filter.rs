@@ -1,5 +1,5 @@
-//! Packets of the swarm's networks come from its nodes alone, to the address of this node's data path: nobody else, no container and
-//! no user's process, gets anything into a network.
+//! Accepts VXLAN packets of the swarm's networks only from its nodes, and only at this node's data path address. No
+//! other host, container or user process can inject packets into a network.
 
 use super::mesh::TUNNELED;
 use super::script::NftScript;
@@ -10,22 +10,22 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-/// The engine's bridge, by which containers get out of the swarm's networks. Its packets may be too long outside.
+/// The engine's bridge for outbound traffic from containers. Its MTU may exceed that of the external path.
 const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
-/// Who may send packets to this node's tunnels.
+/// The rules that restrict which senders can reach this node's tunnels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TunnelFilter {
-    /// Where they take them: this machine's own address on the way to the other nodes, and the UDP port.
+    /// The local address and UDP port of the tunnels.
     local: Option<(IpAddr, u16)>,
-    /// The networks. Others' tunnels may have the same port.
+    /// The swarm's VNIs. Unrelated tunnels may use the same port.
     networks: BTreeSet<Vni>,
     /// The other nodes.
     nodes: BTreeSet<IpAddr>,
 }
 
-/// The other nodes of the swarm, as far as this one is told of them. Their packets arrive at `local`. `networks` are
-/// what the kernel may have, told of or not.
+/// Computes the filter that admits the known nodes at `local`. `networks` adds VNIs that the kernel may still have,
+/// even if they are not in the desired state.
 pub fn tunnel_filter(
     desired: &DesiredNetworks,
     local: IpAddr,
@@ -41,16 +41,17 @@ pub fn tunnel_filter(
 // === impl TunnelFilter ===
 
 impl TunnelFilter {
-    /// The words for addresses of the data path's kind.
+    /// Returns the nftables keywords for the data path's address family.
     fn family(&self) -> (&'static str, &'static str) {
         if self.local.is_some_and(|(at, _)| at.is_ipv6()) { ("ip6", "ipv6_addr") } else { ("ip", "ipv4_addr") }
     }
 
-    /// The rules that pick out packets of our networks, by the number in their VXLAN header.
+    /// Returns the rules that select the swarm's packets by the VNI in their VXLAN header.
     fn match_rules(&self, port: u16) -> String {
         let networks: Vec<String> = self.networks.iter().map(|vni| format!("{:#x}", vni.0)).collect();
         let ours = format!("udp dport {port} @th,96,24 {{ {} }}", networks.join(", "));
-        // Who has a user is a program's socket of this machine's, and not the kernel's tunnel, unless the program speaks through that.
+        // A packet with a socket owner comes from a local process and not from the kernel's tunnel, unless it carries
+        // the tunnel's mark.
         format!(
             "add rule inet swarmlite_tunnels arriving {ours} jump judge
 add rule inet swarmlite_tunnels leaving meta skuid >= 0 meta mark != {TUNNELED:#x} {ours} drop

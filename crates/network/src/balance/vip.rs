@@ -1,4 +1,4 @@
-//! What virtual addresses stand for, and the rules that say so.
+//! The rules in a container's namespace: VIP load balancing and DNS redirection.
 
 use super::script::{NftScript, nat_chains, write_random_choice};
 use super::{Flow, Rules, protocol_number};
@@ -9,33 +9,33 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// The virtual addresses that a container can connect to, and who shares the connections to each; and whom it asks for names.
+/// The VIPs that a container can connect to with their backends, and the redirection of its DNS queries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VipRules {
     services: BTreeMap<IpAddr, Arc<Backends>>,
     dns: Option<DnsRedirect>,
 }
 
-/// Where a container's questions for names go before its engine answers them: to these ports of a server of ours in the container.
-/// Tasks' engines are told of the network's name server; whoever starts a container by hand knows nothing of it.
+/// The ports of Swarmlite's DNS server inside a container, which receives queries in place of the engine's resolver.
+/// This also covers standalone containers, which are not configured with the network's DNS server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DnsRedirect {
-    /// For datagrams.
+    /// The UDP port.
     pub udp: u16,
-    /// For connections.
+    /// The TCP port.
     pub tcp: u16,
 }
 
-/// The containers behind a virtual address, by their addresses of its family, sorted.
+/// The containers behind a VIP, as sorted addresses of the VIP's family.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Backends {
-    /// Those that new connections go to. When there is none they are refused.
+    /// The containers that receive new connections. If there are none, connections are refused.
     ready: Vec<IpAddr>,
-    /// Those that keep the connections that they have.
+    /// The containers that only keep their existing connections.
     draining: Vec<IpAddr>,
 }
 
-/// An address family's words.
+/// The nftables keywords of an address family.
 #[derive(Debug, Clone, Copy)]
 struct Family {
     table: &'static str,
@@ -48,7 +48,7 @@ const FAMILIES: [Family; 2] = [
     Family { table: "ip6", address: "ipv6_addr", contains: IpAddr::is_ipv6 },
 ];
 
-/// The rules for whoever is on these networks.
+/// Computes the rules for a container on these networks.
 pub fn vip_rules<'a>(desired: &DesiredNetworks, networks: impl IntoIterator<Item = &'a NetworkId>) -> VipRules {
     let mut found = VipRules::default();
     for network in networks {
@@ -77,16 +77,16 @@ impl VipRules {
         self.services.extend(other.services.iter().map(|(address, backends)| (*address, backends.clone())));
     }
 
-    /// Has the container ask this server for names, or its engine again.
+    /// Redirects the container's DNS queries to these ports. `None` leaves them to the engine.
     pub fn set_dns_redirect(&mut self, dns: Option<DnsRedirect>) {
         self.dns = dns;
     }
 }
 
 impl DnsRedirect {
-    /// Where engines answer in containers.
+    /// The address of the engine's resolver in every container.
     pub const ENGINE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-    /// Questions from here are for the engine.
+    /// Queries from this source address bypass the redirection and reach the engine.
     pub const ENGINE_QUERY_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
 
     /// Returns true for a UDP flow that an earlier server answered. A resolver that reuses its socket would stay on that closed port.
@@ -115,14 +115,14 @@ impl Rules for VipRules {
         self.dns.iter().for_each(|dns| dns.write(&mut text));
         for family in FAMILIES {
             let Family { table, address, .. } = family;
-            // To delete what is not there would be an error.
+            // Declare the table first, because deleting a missing table is an error.
             let _ = writeln!(text, "table {table} swarmlite\ndelete table {table} swarmlite");
             if !self.services.keys().any(family.contains) {
                 continue;
             }
             let rule = format!("{table} daddr vmap @services");
             let balance = nat_chains("balance", "output", -105, &rule);
-            // What passes through is a VPN's, say, or of containers within this one.
+            // Forwarded traffic comes from a VPN, for example, or from nested containers.
             let passing = nat_chains("balance_passing", "prerouting", -105, &rule);
             let _ = write!(
                 text,
@@ -209,8 +209,8 @@ delete chain {table} swarmlite {chain}
         })
     }
 
-    /// A connection may go on while its container is behind the virtual address. What needs none, such as questions over UDP, goes
-    /// to whoever is ready. All that is not to a virtual address is no business of ours.
+    /// An established connection may continue while its container is behind the VIP. Other flows, such as UDP, must go
+    /// to a ready container. Flows to other addresses are always allowed.
     fn allows(&self, before: Option<&VipRules>, flow: &Flow) -> bool {
         if self.dns.is_some_and(|dns| dns.supersedes(flow)) {
             return false;
@@ -223,7 +223,7 @@ delete chain {table} swarmlite {chain}
     }
 }
 
-/// A virtual address that was not there.
+/// Writes the chain and set elements for a new VIP.
 fn write_vip(text: &mut String, family: Family, address: IpAddr, backends: &Backends) {
     let (table, chain) = (family.table, chain_name(address));
     let _ = writeln!(text, "add chain {table} swarmlite {chain}");
@@ -232,7 +232,7 @@ fn write_vip(text: &mut String, family: Family, address: IpAddr, backends: &Back
     let _ = writeln!(text, "add element {table} swarmlite services {{ {address} : goto {chain} }}");
 }
 
-/// The rule in an address's chain. Without one, packets keep the virtual address and are refused.
+/// Writes the rule in a VIP's chain. Without one, packets keep the VIP as their destination and are rejected.
 fn write_dnat_rule(text: &mut String, family: Family, address: IpAddr, backends: &Backends) {
     if backends.ready.is_empty() {
         return;
@@ -242,7 +242,7 @@ fn write_dnat_rule(text: &mut String, family: Family, address: IpAddr, backends:
     text.push('\n');
 }
 
-/// The chain of a virtual address: `to_` and the address in hexadecimal digits.
+/// Returns the name of a VIP's chain: `to_` and the address in hexadecimal.
 fn chain_name(address: IpAddr) -> String {
     match address {
         IpAddr::V4(v4) => format!("to_{:08x}", v4.to_bits()),

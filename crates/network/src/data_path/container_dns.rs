@@ -1,6 +1,8 @@
-//! Name servers inside containers. An engine has one there, too, which asks others for what it does not know: three times the way, and
-//! newer engines go it from outside the container, where nobody knows who wants to know. So ours answers in its place. It asks the engine
-//! where that knows something of its own: of containers that are no tasks, and of those with name servers of their own.
+//! DNS servers inside containers, which respond in place of the engine's embedded resolver.
+//!
+//! Going through the engine triples the path of a query, and newer engines forward it from outside the container, which
+//! hides the client. The engine is queried only where it knows more: for standalone containers, and for containers with
+//! custom DNS servers.
 
 use crate::DesiredNetworks;
 use crate::balance::DnsRedirect;
@@ -17,22 +19,23 @@ use tokio::sync::Mutex;
 
 pub(super) struct ContainerDns {
     dns: Arc<DnsState>,
-    /// Who knows the names that are not the swarm's.
+    /// The resolvers for external names.
     resolvers: Arc<Resolvers>,
     env: Env,
     tasks: Tasks,
-    /// Which ends of containers are tasks', by the engine's id of each. It is looked for once: a network may have many.
+    /// Whether each endpoint belongs to a task, by endpoint ID. It is cached because a network may have many members.
     is_task_cache: parking_lot::Mutex<BTreeMap<String, bool>>,
     /// By sandbox.
     running: Mutex<BTreeMap<String, RunningServer>>,
 }
 
-/// Whose questions are answered.
+/// The container whose queries a server handles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct DnsClient {
-    /// One of its networks, and its address there: in the container it has none.
+    /// One of the container's networks and its address there. Queries inside the container come from a loopback
+    /// address.
     endpoint: (NetworkId, IpAddr),
-    /// The engine knows more than the node's resolvers.
+    /// Whether unknown names go to the engine instead of the node's resolvers.
     forwards_to_engine: bool,
 }
 
@@ -52,8 +55,8 @@ impl ContainerDns {
         ContainerDns { dns, resolvers, env, tasks, is_task_cache: Default::default(), running: Mutex::default() }
     }
 
-    /// Where the questions of the container in a sandbox are to go, if anywhere; `None` when the container is not there (yet). One that
-    /// cannot have a server of ours runs without.
+    /// Starts the container's DNS server if needed, and returns the redirection to it. Returns `None` if the sandbox
+    /// does not exist, and `Some(None)` if the container runs without a server.
     pub(super) async fn redirect(
         &self,
         fabric: &dyn Fabric,
@@ -116,7 +119,7 @@ impl ContainerDns {
         DnsServer::start_in_container(client.endpoint.clone(), dns, resolvers, rand, sockets, tasks);
     }
 
-    /// The container in a sandbox; `None` when it is on no network where it reaches others.
+    /// Identifies the container in a sandbox. Returns `None` if it is on no overlay network other than ingress.
     fn client_of(&self, sandbox: &str, desired: &DesiredNetworks, state: &DriverState) -> Option<DnsClient> {
         let mut is_task_cache = self.is_task_cache.lock();
         is_task_cache.retain(|id, _| state.endpoints.contains_key(id));
@@ -130,7 +133,7 @@ impl ContainerDns {
                 || desired.endpoints_on(&network.id).any(|e| !e.is_standalone && e.addresses.iter().any(has));
             *is_task_cache.entry((*id).clone()).or_insert_with(is_match)
         });
-        // By an address that managers know, the container's other networks are found, too.
+        // Prefer an address that the managers know, because it also identifies the container's other networks.
         let (_, endpoint, network) = task_endpoint.or(endpoints.first())?;
         let at = (network.id.clone(), endpoint.addresses.first()?.addr());
         Some(DnsClient { endpoint: at, forwards_to_engine: task_endpoint.is_none() || endpoint.has_resolvers })

@@ -1,4 +1,4 @@
-//! The name servers of this node's networks.
+//! The DNS servers of this node's networks.
 
 use crate::dns::{DnsServer, DnsState, Resolvers};
 use crate::fabric::{Fabric, FabricError};
@@ -10,10 +10,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For a server's end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One server for each network, at all its gateways.
+/// One DNS server for each network, listening on all its gateway addresses.
 pub(super) struct NetworkDnsServers {
     dns: Arc<DnsState>,
     resolvers: Arc<Resolvers>,
@@ -40,7 +39,7 @@ impl NetworkDnsServers {
         NetworkDnsServers { dns, resolvers, rand, tasks, running: BTreeMap::new() }
     }
 
-    /// Ends the servers of networks that these steps remove, or whose namespace may be another one after them.
+    /// Stops the servers of networks whose namespace these steps remove or may replace.
     pub(super) async fn stop_affected(&mut self, steps: &[OverlayStep]) {
         let replaces_namespace =
             |step: &&OverlayStep| matches!(step.change, OverlayChange::Remove | OverlayChange::ConfigureBridge(_));
@@ -49,7 +48,7 @@ impl NetworkDnsServers {
         }
     }
 
-    /// Has a server on each network that has a bridge, and whose id is known.
+    /// Runs a server on each network that has a bridge and a known ID.
     pub(super) async fn serve(
         &mut self,
         fabric: &dyn Fabric,

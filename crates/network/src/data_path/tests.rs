@@ -22,7 +22,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// A node that wants a network with a container elsewhere.
+    /// Creates a node whose desired state has one network with a remote container.
     fn new() -> Fixture {
         let mut desired = front(SUBNET, [("10.0.1.6", "192.0.2.2")]);
         put_service(&mut desired, &id(1), 1, "web", "10.0.1.2");
@@ -48,7 +48,7 @@ impl Fixture {
         DataPath::open(fabric, env, "/state/driver".into(), "/resolv".into(), desired, &self.tasks).await.unwrap()
     }
 
-    /// Waits until the fabric is so; what the data path has begun goes on meanwhile.
+    /// Waits until the fabric satisfies the condition, while background work continues.
     async fn until(&self, condition: impl Fn(&MemoryFabric) -> bool) {
         while !condition(&self.fabric) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -122,7 +122,7 @@ async fn kernel_is_unchanged_without_desired_state() {
     let restarted = fixture.open().await;
     restarted.reconcile().await.unwrap();
     assert_eq!(*fixture.fabric.overlays(), before);
-    // A container that is started again meanwhile finds its network.
+    // A container that restarts in the meantime can still join its network.
     restarted.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     restarted.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap();
     assert_eq!(veth_count(&fixture.fabric), 1);
@@ -137,7 +137,7 @@ async fn endpoint_without_veth_is_pruned() {
     restarted.reconcile().await.unwrap();
     let mut state = restarted.state();
     assert_eq!((state.borrow().attached(vni()).count(), state.borrow().endpoints.len()), (0, 1));
-    // Nor will the engine say again that it has removed the end.
+    // The engine does not repeat a missed `DeleteEndpoint`.
     fixture.tasks.spawn("data path", async move { restarted.run().await });
     state.wait_for(|state| state.endpoints.is_empty()).await.unwrap();
 }
@@ -184,7 +184,7 @@ async fn used_host_port_is_rejected_unless_owned() {
     assert_eq!(rejection.to_string(), "Bind for 0.0.0.0:22 failed: port is already allocated");
     assert_eq!(data_path.state().borrow().host_ports().count(), 0);
     data_path.handle(publish(2222)).await.unwrap();
-    // Somebody listens there from now on, to whom nobody gets.
+    // Another process starts to listen on the port, and is shadowed by the rules.
     fixture.fabric.used_ports().insert((Protocol::Tcp, 2222));
     let restarted = fixture.open().await;
     restarted.reconcile().await.unwrap();
@@ -209,7 +209,7 @@ async fn vip_rules_follow_network_membership() {
     fixture.set_desired(changed);
     data_path.reconcile().await.unwrap();
     assert_eq!(applied(), desired());
-    // It may have other networks, and live on.
+    // The container may keep running on other networks.
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     fixture.until(|_| applied() == Some(VipRules::default())).await;
 }
@@ -225,7 +225,7 @@ async fn dns_queries_wait_for_vip_rules() {
     fixture.fabric.sandboxes().insert(SANDBOX.into(), VipRules::default());
     fixture.until(|_| !is_held()).await;
     assert_ne!(fixture.fabric.sandboxes()[SANDBOX], VipRules::default());
-    // One that never started.
+    // A container that joins but never starts.
     fixture.fabric.sandboxes().clear();
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     data_path.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap();
@@ -247,7 +247,7 @@ async fn ingress_is_set_up_and_torn_down() {
     let data_path = fixture.open().await;
     data_path.reconcile().await.unwrap();
     assert!(fixture.fabric.overlays().is_empty() && fixture.fabric.published().0 != Mesh::default());
-    // One look, one lock: a second one in the same statement would wait for the first for ever.
+    // Clone under one lock, because locking twice in one statement would deadlock.
     let there = fixture.fabric.ingress().clone();
     assert_eq!((there.peers.len(), there.routes.len()), (1, 1));
 
@@ -257,7 +257,7 @@ async fn ingress_is_set_up_and_torn_down() {
     let response = data_path.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap();
     assert_eq!(response["Gateway"], "169.254.83.83", "the same on all nodes, whatever subnet the network has");
     assert_eq!(fixture.fabric.ingress().containers.len(), 1);
-    // It answers clients that came through the other node.
+    // The container needs a return route for clients that came through the other node.
     data_path.reconcile().await.unwrap();
     assert_eq!(fixture.fabric.ingress().routes.len(), 2);
 
@@ -271,7 +271,7 @@ async fn ingress_is_set_up_and_torn_down() {
 #[tokio::test(start_paused = true)]
 async fn missing_address_means_nat_unless_it_was_local() {
     let fixture = Fixture::new();
-    // Each time after a start of the machine.
+    // Each call simulates a reboot.
     let with = async |other: Option<&str>| {
         *fixture.fabric.other_address() = other.map(address);
         fixture.open().await.reconcile().await
@@ -285,7 +285,7 @@ async fn missing_address_means_nat_unless_it_was_local() {
     assert_eq!(with(Some("10.9.0.1")).await, Ok(()), "nobody sends to a node that is alone");
 }
 
-/// A kernel that does nothing while it is told to.
+/// A fabric whose changes hang while the flag is set.
 #[derive(Default)]
 struct HangingFabric(MemoryFabric, AtomicBool);
 
@@ -354,7 +354,7 @@ async fn hanging_kernel_times_out_and_recovers() {
     hanging.1.store(true, Ordering::Relaxed);
     let rejection = data_path.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap_err();
     assert_eq!(rejection.to_string(), "cannot change network 4097: it takes too long");
-    // Ending a container never waits for the kernel's success.
+    // Stopping a container succeeds even if the kernel change fails.
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     hanging.1.store(false, Ordering::Relaxed);
     data_path.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap();
@@ -392,7 +392,7 @@ async fn queued_joins_are_not_pruned() {
     }
 }
 
-/// Gives each container the first address of its network, and says which that was.
+/// Returns a fixed address, and records the network of the request.
 struct RecordingAllocator(watch::Sender<Option<NetworkId>>);
 
 #[async_trait]
@@ -409,7 +409,7 @@ async fn address_comes_from_the_pools_network() {
     let data_path = fixture.open().await;
     let requested = watch::Sender::new(None);
     data_path.set_allocator(Arc::new(RecordingAllocator(requested.clone())));
-    // The engine has those that were removed for a moment longer, and the node does while it stops their containers.
+    // Removed networks linger in the engine, and on the node while it stops their containers.
     for (engines, number) in [("a", 2), ("b", 1), ("c", 3)] {
         let known = DriverNetwork::from(&network(number, "front", SUBNET));
         data_path.handle(DriverRequest::CreateNetwork(engines.into(), known)).await.unwrap();

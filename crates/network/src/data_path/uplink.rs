@@ -1,4 +1,5 @@
-//! The way to the other nodes. An address that no link has is a router's, unless a link has had it: then it is lost.
+//! The uplink to the other nodes. A data path address that is on no interface is assumed to belong to a NAT router,
+//! unless an interface had it earlier. In that case it is lost.
 
 use super::DataPath;
 use crate::DesiredNetworks;
@@ -8,8 +9,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 impl DataPath {
-    /// Fails where other nodes send to an address that is lost, as while a VPN is down: containers would start cut off, and with links
-    /// that are made for another way's longest packet.
+    /// Finds the uplink. Fails if other nodes send to a lost address, for example while a VPN is down: containers would
+    /// start without connectivity, and with the MTU of another path.
     pub(super) async fn uplink(self: &Arc<Self>, desired: &DesiredNetworks) -> Result<Uplink, FabricError> {
         let (data_path, peer) = (desired.data_path, desired.peer_addresses().next());
         let uplink = self.fabric.uplink(data_path, peer).await?;
@@ -21,7 +22,7 @@ impl DataPath {
                  another one, or join again with an address that it has (`--data-path-addr`)",
             ));
         }
-        // Nodes that share a machine take turns with the addresses of its loopback link, which it never loses.
+        // Nodes that share a host use varying loopback addresses, which are never lost.
         if uplink.local == data_path && !was_own && !data_path.is_loopback() {
             self.record_own_address(data_path).await;
         }
@@ -37,7 +38,7 @@ impl DataPath {
         }
     }
 
-    /// Remembers at which address packets from other nodes arrive, and says so where they do not know it.
+    /// Records the local address at which tunnel packets arrive, and warns if it is not the data path address.
     fn set_local_address(&self, data_path: IpAddr, local: IpAddr) {
         let local = (local != data_path).then_some(local);
         let before = std::mem::replace(&mut *self.local.lock(), local);

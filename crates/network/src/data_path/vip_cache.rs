@@ -1,4 +1,4 @@
-//! The virtual addresses that each container can connect to.
+//! The VIP rules of each container.
 
 use crate::DesiredNetworks;
 use crate::balance::{VipRules, vip_rules};
@@ -8,17 +8,17 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The rules of each network, found once for all containers on it.
+/// Caches the rules of each network for all containers on it.
 #[derive(Default)]
 pub(super) struct VipRuleCache(Mutex<Option<CachedRules>>);
 
-/// What the rules were found from, and they.
+/// The desired state, and the rules that were computed from it.
 type CachedRules = (Arc<DesiredNetworks>, BTreeMap<NetworkId, VipRules>);
 
 // === impl VipRuleCache ===
 
 impl VipRuleCache {
-    /// The rules of the container in a sandbox.
+    /// Returns the rules for the container in a sandbox.
     pub(super) fn rules_for(&self, sandbox: &str, desired: &Arc<DesiredNetworks>, state: &DriverState) -> VipRules {
         let mut cached = self.0.lock();
         let (_, by_network) = match &mut *cached {

@@ -1,4 +1,4 @@
-//! Containers whose questions wait: what they learn here is of no use before their virtual addresses lead somewhere.
+//! Delays a new container's DNS queries until its VIP rules exist, because the responses are useless before that.
 
 use super::DnsState;
 use model::NetworkId;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// Whoever asked has given up after twice as long.
+/// About half of a client's timeout.
 const MAX_HOLD_TIME: Duration = Duration::from_secs(2);
 
-/// Who has to wait, as networks with addresses on them.
+/// The network and address of each client whose queries are held.
 pub(super) type HeldClients = watch::Sender<BTreeSet<(NetworkId, IpAddr)>>;
 
-/// Has containers wait for answers until it is dropped.
+/// Holds the queries of its clients until dropped.
 pub(crate) struct HoldGuard {
     dns: Arc<DnsState>,
     clients: Vec<(NetworkId, IpAddr)>,
@@ -24,23 +24,23 @@ pub(crate) struct HoldGuard {
 // === impl DnsState ===
 
 impl DnsState {
-    /// Answers these containers only after the result is dropped.
+    /// Holds the queries of these clients until the guard is dropped.
     pub(crate) fn hold(self: &Arc<DnsState>, clients: Vec<(NetworkId, IpAddr)>) -> HoldGuard {
         self.held.send_modify(|held| held.extend(clients.iter().cloned()));
         HoldGuard { dns: Arc::clone(self), clients }
     }
 
-    /// Whether a container has to wait.
+    /// Returns true if the client's queries are held.
     pub(crate) fn is_held(&self, network: &NetworkId, from: IpAddr) -> bool {
         let held = self.held.borrow();
         !held.is_empty() && held.contains(&(network.clone(), from))
     }
 
-    /// Waits as long as a container has to.
+    /// Waits until the client is released or the hold times out.
     pub(super) async fn wait_for_release(&self, network: &NetworkId, from: IpAddr) {
         let mut changes = self.held.subscribe();
         let client = (network.clone(), from);
-        // An answer that may be too early is better than none.
+        // An early response is better than none.
         let _ = timeout(MAX_HOLD_TIME, changes.wait_for(|held| !held.contains(&client))).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The name server of the swarm's networks: who answers to which name, the messages, and the loops over sockets.
+//! The DNS server for service discovery on the swarm's networks.
 
 mod hold;
 mod raw;
@@ -21,20 +21,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use zones::ZoneChanges;
 
-/// The names that all name servers of a node answer from.
+/// The data that all DNS servers of a node share.
 #[derive(Debug, Default)]
 pub struct DnsState {
     desired: Mutex<Option<Arc<DesiredNetworks>>>,
     zones: RwLock<Zones>,
     held: hold::HeldClients,
-    /// Who has name servers that are asked where these fail.
+    /// The clients with custom DNS servers, which the engine queries if this server fails.
     custom_dns_clients: RwLock<BTreeSet<(NetworkId, IpAddr)>>,
 }
 
 // === impl DnsState ===
 
 impl DnsState {
-    /// Answers follow from this from now on. What differs from the last time is found without holding up questions.
+    /// Updates the zones. The difference is computed without blocking queries.
     pub fn update(&self, desired: Arc<DesiredNetworks>) {
         let mut current = self.desired.lock();
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, &desired)) {
@@ -45,7 +45,8 @@ impl DnsState {
         *current = Some(desired);
     }
 
-    /// Whether a service among these has virtual addresses that are new. At first none are: there may be containers that use them.
+    /// Returns true if `desired` adds a VIP. Returns false before the first update, because running containers may
+    /// already need the names.
     pub(crate) fn has_new_vips(&self, desired: &DesiredNetworks) -> bool {
         let Some(current) = self.desired.lock().clone() else { return false };
         differences(Some(&current.services), &desired.services).iter().any(|service| {
@@ -54,7 +55,7 @@ impl DnsState {
         })
     }
 
-    /// Leaves names from outside to the name servers that these containers have of their own, and to no others.
+    /// Sets the clients whose external names only their custom DNS servers may resolve.
     pub(crate) fn set_custom_dns_clients(&self, containers: BTreeSet<(NetworkId, IpAddr)>) {
         *self.custom_dns_clients.write() = containers;
     }
@@ -64,7 +65,7 @@ impl DnsState {
         !custom_dns_clients.is_empty() && custom_dns_clients.contains(&(network.clone(), from))
     }
 
-    /// The names as they are now. Nothing changes while they are held.
+    /// Locks the zones for reading. Updates wait until the guard is dropped.
     pub fn zones(&self) -> RwLockReadGuard<'_, Zones> {
         self.zones.read()
     }

@@ -1,24 +1,24 @@
-//! Parts of messages as they are, also of those that cannot be read to their end.
+//! Operations on raw DNS messages, including those that cannot be fully parsed.
 
-/// The bytes of a message before its first question.
+/// The size of a message header.
 pub(super) const HEADER_BYTES: usize = 12;
-/// A record's type, class, time to live and length, between its name and its data.
+/// The size of a record's type, class, TTL and length, between its name and its data.
 const RECORD_FIELDS_BYTES: usize = 10;
-/// The type of the record that has a message's options (RFC 6891).
+/// The type of the EDNS OPT record (RFC 6891).
 const OPT: [u8; 2] = [0, 41];
-/// The option by which a client and its server know each other again (RFC 7873).
+/// The code of the DNS cookie option (RFC 7873).
 const COOKIE: [u8; 2] = [0, 10];
 
-/// The bytes of the first question: its name, type and class.
+/// Returns the bytes of the first question: its name, type and class.
 pub(super) fn first_question(message: &[u8]) -> Option<&[u8]> {
-    // A message may have none, and other records in that place.
+    // A message without questions has other records at that position.
     if message.get(4..6)? == [0, 0] {
         return None;
     }
     message.get(HEADER_BYTES..end_of_name(message, HEADER_BYTES)? + 4)
 }
 
-/// The message with another type in its first question; `None` where that is not of the `old` one.
+/// Returns a copy with the first question's type changed to `new`, or `None` if that type is not `old`.
 pub(super) fn with_type(message: &[u8], old: u16, new: u16) -> Option<Vec<u8>> {
     let end = HEADER_BYTES + first_question(message)?.len();
     let mut message = message.to_vec();
@@ -27,7 +27,7 @@ pub(super) fn with_type(message: &[u8], old: u16, new: u16) -> Option<Vec<u8>> {
     Some(message)
 }
 
-/// The message without its client's cookie; `None` where it has none.
+/// Returns a copy without the cookie option, or `None` if the message has none.
 pub(super) fn without_cookie(message: &[u8]) -> Option<Vec<u8>> {
     let mut at = HEADER_BYTES + first_question(message)?.len();
     loop {
@@ -53,13 +53,13 @@ pub(super) fn without_cookie(message: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Where the name ends that begins there.
+/// Returns the offset after the name that starts at `at`.
 fn end_of_name(message: &[u8], mut at: usize) -> Option<usize> {
     loop {
         match *message.get(at)? {
             0 => return Some(at + 1),
             length @ 1..=63 => at += usize::from(length) + 1,
-            // The rest of it stands elsewhere.
+            // A compression pointer ends the name.
             192.. => return Some(at + 2),
             _ => return None,
         }

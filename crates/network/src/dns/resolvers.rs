@@ -1,4 +1,4 @@
-//! The node's own resolvers, which know the names that are not the swarm's.
+//! Forwards queries for external names to upstream resolvers.
 
 use super::Transport;
 use super::raw::{first_question, without_cookie};
@@ -12,44 +12,46 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 
-/// As many as the C library asks.
+/// The same limit as in the C library.
 const MAX_RESOLVERS: usize = 3;
-/// For all of them together: they answer, or fail, before an engine in front of us has given up (4 s).
+/// The total time for all resolvers. It is shorter than the 4 s timeout of an engine that forwards to this server.
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(3600);
-/// For an engine, which waits 4 s for a name server before it asks the next. The C library waits 5 s for us.
+/// The timeout for the engine's resolver, which waits 4 s for a server before it tries the next. The C library waits 5
+/// s for this server.
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(4800);
-/// How old the list of resolvers may be: it changes with leases and with VPNs.
+/// How long the resolver list is cached. DHCP leases and VPNs change it.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// Asks the name servers of the node's `resolv.conf`, on the node's own network.
+/// Forwards queries to the servers in the node's `resolv.conf`, from the node's own network.
 pub struct Resolvers {
     env: Env,
     file: PathBuf,
     cached: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
-    /// The only one, where there is no file.
+    /// A fixed resolver that replaces the file.
     only: Option<SocketAddr>,
-    /// Shared among them.
+    /// Divided evenly among the resolvers.
     total_timeout: Duration,
 }
 
 // === impl Resolvers ===
 
 impl Resolvers {
-    /// Those in a file, which is `/etc/resolv.conf` on a real node.
+    /// Uses the resolvers in `file`, which is `/etc/resolv.conf` on a real node.
     pub fn new(env: Env, file: PathBuf) -> Resolvers {
         Resolvers { env, file, cached: Mutex::new(None), only: None, total_timeout: TOTAL_TIMEOUT }
     }
 
-    /// This one alone, a container's engine.
+    /// Uses only this resolver, the engine's in a container.
     pub(crate) fn single(env: Env, resolver: SocketAddr) -> Resolvers {
         let time_limit = ENGINE_TIMEOUT;
         Resolvers { only: Some(resolver), total_timeout: time_limit, ..Resolvers::new(env, PathBuf::new()) }
     }
 
-    /// The answer of the first that has one; `None` when none has.
+    /// Returns the first useful response, or else the first error response. Returns `None` if no resolver responds.
     pub(super) async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let mut failed = None;
-        // A client that once got a server's cookie takes no more answers without one, and ours have none.
+        // A client that has received a server cookie rejects later responses without one, and this server's own
+        // responses have none.
         let plain = without_cookie(query);
         let query = plain.as_deref().unwrap_or(query);
         let list = self.list().await;
@@ -93,7 +95,7 @@ impl Resolvers {
         list
     }
 
-    /// Where a name server is. An address that is one link's alone has that link for a zone, by its name or its number.
+    /// Returns a resolver's socket address. The zone of a link-local address is an interface name or index.
     async fn resolve_zone(&self, address: IpAddr, zone: Option<&str>) -> SocketAddr {
         let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
         if let Some(zone) = zone.filter(|_| is_link_local) {
@@ -105,7 +107,7 @@ impl Resolvers {
         SocketAddr::new(address, DNS_PORT)
     }
 
-    /// From a port and with a number that nobody can guess, so that only the resolver's answer is taken for one.
+    /// Forwards a query with a random source port and ID, to prevent spoofed responses.
     async fn forward_udp(&self, query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
         let any: IpAddr = if resolver.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = self.env.net.bind_udp(SocketAddr::new(any, 0)).await?;
@@ -134,7 +136,7 @@ impl Resolvers {
     }
 }
 
-/// The name servers in a `resolv.conf`, with their zones; the node itself when it has none, as its manual page says.
+/// Returns the servers in a `resolv.conf` with their zones. The default is localhost, as resolv.conf(5) specifies.
 fn parse_resolv_conf(text: &str) -> Vec<(IpAddr, Option<&str>)> {
     fn server(line: &str) -> Option<(IpAddr, Option<&str>)> {
         let mut words = line.split_whitespace();
@@ -151,34 +153,34 @@ fn parse_resolv_conf(text: &str) -> Vec<(IpAddr, Option<&str>)> {
     list
 }
 
-/// A message under another number.
+/// Returns a copy of the message with another ID.
 fn with_id(message: &[u8], id: [u8; 2]) -> Vec<u8> {
     id.into_iter().chain(message.iter().skip(2).copied()).collect()
 }
 
-/// Whether a message is an answer to a question: it has its number, and repeats it.
+/// Returns true if the message is a response with the query's ID and question.
 fn is_response_to(response: &[u8], query: &[u8]) -> bool {
     let Some(sent_question) = first_question(query) else { return false };
     let is_response = response.len() >= 12 && response[2] & 0x80 != 0 && response[..2] == query[..2];
-    // An answer that only says that it failed may leave the question out.
+    // An error response may omit the question.
     is_response
         && (first_question(response).is_some_and(|repeated| repeated.eq_ignore_ascii_case(sent_question))
             || response.len() == 12)
 }
 
-/// Whether another resolver may know better: the server failed, or refuses to answer this node.
+/// Returns true for SERVFAIL and REFUSED, after which another resolver may succeed.
 fn is_failure(response: &[u8]) -> bool {
     matches!(response.get(3).map(|flags| flags & 0xf), Some(2 | 5))
 }
 
-/// Reads a message with its length before it.
+/// Reads a length-prefixed message.
 pub(super) async fn read_message(stream: &mut BoxStream) -> io::Result<Vec<u8>> {
     let mut message = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut message).await?;
     Ok(message)
 }
 
-/// Writes a message with its length before it, in one piece.
+/// Writes a length-prefixed message in a single write.
 pub(super) async fn write_message(stream: &mut BoxStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_| io::Error::other("a message of more than 65,535 bytes"))?;
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await

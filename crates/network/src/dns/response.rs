@@ -1,4 +1,4 @@
-//! From a question's bytes to an answer's (RFC 1035, 2181, 6891), without I/O.
+//! Computes the response to a DNS query (RFC 1035, 2181, 6891), without I/O.
 
 use super::Zones;
 use super::raw::{HEADER_BYTES, first_question, with_type};
@@ -11,37 +11,37 @@ use simple_dns::{
 };
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Seconds for which an answer may be kept: what a name stands for changes with each update of a service.
+/// The TTL of records, in seconds. It is short because addresses change with every service update.
 const TTL: u32 = 5;
-/// The longest UDP answer that a client without EDNS takes.
+/// The maximum size of a UDP response without EDNS.
 const MAX_PLAIN_UDP_BYTES: u16 = 512;
-/// The longest UDP answer at all: it crosses any network in one piece.
+/// The maximum size of any UDP response, which avoids fragmentation on every network.
 const MAX_UDP_BYTES: u16 = 1232;
-/// An address's record without the address: a pointer to the name, type, class, time to live and length.
+/// The size of a record without its data: name pointer, type, class, TTL and length.
 const RECORD_HEADER_BYTES: usize = 12;
 const OPT_RECORD_BYTES: usize = 11;
 
-/// What a question came over.
+/// The transport over which a query arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// A datagram.
+    /// UDP.
     Udp,
-    /// A connection.
+    /// TCP.
     Tcp,
 }
 
-/// What becomes of a message.
+/// The action to take for a message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum QueryOutcome {
-    /// These bytes go back.
+    /// Send this response.
     Reply(Vec<u8>),
-    /// The node's resolvers are asked.
+    /// Forward the query to the upstream resolvers.
     Forward,
-    /// It was no question: whoever answers those starts quarrels between servers.
+    /// Ignore the message. Responding to a response could create a loop between servers.
     Ignore,
 }
 
-/// The answer to a message that came from an address on a network.
+/// Handles a message from the address `from` on a network.
 pub fn respond(
     zones: &Zones,
     network: &NetworkId,
@@ -57,7 +57,7 @@ pub fn respond(
     }
     let query = match Packet::parse(message) {
         Ok(query) => query,
-        // One that the parser does not know (TLSA, SSHFP). There is as much of it here as of this one: nothing.
+        // The parser does not know this type (TLSA, SSHFP). Treat it like TXT, for which there are no records either.
         Err(SimpleDnsError::InvalidQType(kind)) => {
             let other = u16::from(TYPE::TXT);
             let Some(known) = with_type(message, kind, other) else {
@@ -75,7 +75,7 @@ pub fn respond(
     if query.opcode() != OPCODE::StandardQuery {
         return error_response(message, RCODE::NotImplemented);
     }
-    // One question is all that a message can have (RFC 9619), and one OPT record.
+    // A query has exactly one question (RFC 9619) and at most one OPT record.
     let [question] = query.questions.as_slice() else { return error_response(message, RCODE::FormatError) };
     if query.additional_records.iter().any(|record| record.rdata.type_code() == TYPE::OPT) {
         return error_response(message, RCODE::FormatError);
@@ -103,8 +103,8 @@ pub fn respond(
     }
 }
 
-/// An answer that only says why there is none, for a message of which no more than the header need be sound. It repeats the question
-/// where there is one: clients take no answer without it, and wait for another.
+/// Builds an error response, which needs only a valid header in `message`. It repeats the question if possible, because
+/// clients ignore responses without it.
 pub(super) fn error_response(message: &[u8], code: RCODE) -> QueryOutcome {
     let [first, second, flags, ..] = message else { return QueryOutcome::Ignore };
     let mut reply = Packet::new_reply(u16::from_be_bytes([*first, *second]));
@@ -118,7 +118,7 @@ pub(super) fn error_response(message: &[u8], code: RCODE) -> QueryOutcome {
     QueryOutcome::Reply(bytes)
 }
 
-/// A name in lower case and with dots; `None` for one that no name of ours can be.
+/// Converts a name to lowercase dotted text. Returns `None` if no swarm name could match it.
 fn name_to_string(name: &Name<'_>) -> Option<String> {
     let mut text = String::new();
     for label in name.as_bytes() {
@@ -134,7 +134,7 @@ fn name_to_string(name: &Name<'_>) -> Option<String> {
     Some(text)
 }
 
-/// The address that a reverse name stands for.
+/// Parses an `in-addr.arpa` or `ip6.arpa` name.
 fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     if let Some(digits) = name.strip_suffix(".in-addr.arpa") {
         let mut octets = digits.splitn(4, '.').map(|octet| octet.parse::<u8>().ok());
@@ -153,7 +153,7 @@ fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     Some(Ipv6Addr::from(address).into())
 }
 
-/// What an answer takes from its question.
+/// Builds the response to a query.
 struct ResponseBuilder<'a> {
     query: &'a Packet<'a>,
     question: &'a Question<'a>,
@@ -172,8 +172,8 @@ impl ResponseBuilder<'_> {
         self.encode(RCODE::NoError, name.map(|name| self.record(RData::PTR(PTR(name)))).into_iter().collect(), false)
     }
 
-    /// The addresses of the kind that was asked for, in random order. Of more than fit a random part is sent, and a datagram
-    /// says that a connection has room for more.
+    /// Responds with the addresses of the requested type, in random order. If they do not fit, it sends a random
+    /// subset, and sets the truncation flag over UDP.
     fn with_addresses(&self, addresses: &[&[IpAddr]], rng: &dyn Rand) -> QueryOutcome {
         let (v4, v6) = (self.requests(TYPE::A), self.requests(TYPE::AAAA));
         let is_requested = |address: &&IpAddr| if address.is_ipv4() { v4 } else { v6 };
@@ -205,7 +205,7 @@ impl ResponseBuilder<'_> {
         ResourceRecord::new(self.question.qname.clone(), CLASS::IN, TTL, data)
     }
 
-    /// The bytes that are left for records.
+    /// Returns the number of bytes that are available for records.
     fn available_bytes(&self) -> usize {
         let max_bytes = match (self.transport, self.query.opt()) {
             (Transport::Tcp, _) => u16::MAX,
@@ -218,7 +218,7 @@ impl ResponseBuilder<'_> {
 
     fn encode(&self, code: RCODE, records: Vec<ResourceRecord<'_>>, is_truncated: bool) -> QueryOutcome {
         let mut reply = Packet::new_reply(self.query.id());
-        // Whoever finds no recursion here might not ask for other names at all.
+        // Without the recursion flag, some clients would not send queries for external names.
         reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::RECURSION_AVAILABLE);
         if self.query.has_flags(PacketFlag::RECURSION_DESIRED) {
             reply.set_flags(PacketFlag::RECURSION_DESIRED);
@@ -243,7 +243,7 @@ impl ResponseBuilder<'_> {
     }
 }
 
-/// The next number below a bound, by SplitMix64: one throw of the dice orders a whole answer.
+/// Returns the next SplitMix64 number below `bound`, so that one random seed shuffles a whole response.
 fn random_below(state: &mut u64, bound: usize) -> usize {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;

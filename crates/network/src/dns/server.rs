@@ -1,4 +1,4 @@
-//! A network's name server: loops over sockets that somebody bound on its gateway's address.
+//! The UDP and TCP loops of a DNS server, on sockets that the caller has bound.
 
 use super::resolvers::{read_message, write_message};
 use super::response::error_response;
@@ -13,21 +13,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The longest question over UDP. A name has 255 bytes at most.
+/// The maximum size of a UDP query. A name has at most 255 bytes.
 const MAX_QUERY_BYTES: usize = 4096;
-/// Questions over UDP that wait, for the node's resolvers as a rule; in all and from one container.
+/// UDP queries that are forwarded or held, in total and from one container.
 const MAX_PENDING_QUERIES: (usize, usize) = (1024, 256);
-/// Open connections, in all and from one container.
+/// Open TCP connections, in total and from one container.
 const MAX_CONNECTIONS: (usize, usize) = (256, 32);
-/// How long a connection may be idle, or take for a message.
+/// The timeout for reading or writing a message on a TCP connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const ERROR_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(1) };
 
-/// Answers the containers of one network.
+/// Serves the containers of one network.
 #[derive(Clone)]
 pub struct DnsServer {
     network: NetworkId,
-    /// The only one who asks, where that does not show.
+    /// The fixed client of a server inside a container, where the source address does not identify it.
     client: Option<IpAddr>,
     dns: Arc<DnsState>,
     resolvers: Arc<Resolvers>,
@@ -39,7 +39,7 @@ pub struct DnsServer {
 // === impl DnsServer ===
 
 impl DnsServer {
-    /// Starts to answer on sockets that were bound in the network's namespace, until `tasks` stop.
+    /// Starts serving on sockets in the network's namespace, until `tasks` stop.
     pub fn start(
         network: NetworkId,
         dns: Arc<DnsState>,
@@ -53,7 +53,7 @@ impl DnsServer {
         server.serve(sockets, tasks);
     }
 
-    /// Starts to answer the container with this address on sockets that were bound inside it.
+    /// Starts serving one container on sockets inside it.
     pub(crate) fn start_in_container(
         (network, client): (NetworkId, IpAddr),
         dns: Arc<DnsState>,
@@ -92,7 +92,7 @@ impl DnsServer {
             let outcome =
                 if is_held { QueryOutcome::Forward } else { self.respond_locally(from.ip(), Transport::Udp, message) };
             match outcome {
-                // Whoever does not get an answer asks again.
+                // The client retries if the response is lost.
                 QueryOutcome::Reply(bytes) => drop(socket.send_to(&bytes, from).await),
                 QueryOutcome::Ignore => {}
                 QueryOutcome::Forward => {
@@ -121,7 +121,7 @@ impl DnsServer {
             match listener.accept().await {
                 Ok((stream, from)) => {
                     failures = 0;
-                    // One connection too many is closed at once, and its question asked again.
+                    // A connection beyond the limit is closed, and the client retries.
                     let Some(slot) = slots.try_acquire(from.ip()) else { continue };
                     let server = self.clone();
                     self.tasks.spawn("names over a connection", async move {
@@ -152,12 +152,13 @@ impl DnsServer {
         respond(&self.dns.zones(), &self.network, from, transport, message, &*self.rand)
     }
 
-    /// What goes back, however long it takes; `None` when nothing does.
+    /// Returns the response, after any hold and forwarding. Returns `None` if the message is ignored.
     async fn resolve(&self, from: IpAddr, transport: Transport, message: &[u8]) -> Option<Vec<u8>> {
         let from = self.client.unwrap_or(from);
         self.dns.wait_for_release(&self.network, from).await;
         let outcome = match self.respond_locally(from, transport, message) {
-            // The engine goes on with the next one then, unless it is asked itself.
+            // SERVFAIL makes the engine try the container's custom DNS servers. A server inside the container forwards
+            // to the engine instead.
             QueryOutcome::Forward if self.client.is_none() && self.dns.has_custom_dns(&self.network, from) => {
                 error_response(message, RCODE::ServerFailure)
             }

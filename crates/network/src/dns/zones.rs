@@ -1,4 +1,4 @@
-//! Who answers to which name on each network: an index that costs what has changed, not what there is.
+//! The DNS names of each network. The cost of an update depends on the change, not on the size of the network.
 
 use crate::DesiredNetworks;
 use crate::desired::{Difference, differences};
@@ -14,30 +14,30 @@ use std::sync::Arc;
 #[derive(Debug, Default, PartialEq)]
 pub struct Zones {
     zones: BTreeMap<NetworkId, Zone>,
-    /// Who is on networks that are not the swarm's, and lead out.
+    /// Clients that are also on an engine network with external connectivity.
     has_egress: BTreeSet<(NetworkId, IpAddr)>,
 }
 
-/// The names on one network, all in lower case, as DNS tells no other apart.
+/// The names on one network, in lowercase because DNS is case-insensitive.
 #[derive(Debug, PartialEq)]
 struct Zone {
     network: Arc<Network>,
-    /// The network's name, which may stand behind each of the others.
+    /// A dot and the network's name, which may follow any other name.
     suffix: String,
     services: BTreeMap<ServiceId, Service>,
-    /// Whose name or alias it is. Several services may share an alias, and then share its callers.
+    /// The services by name and alias. Services that share an alias share its clients.
     by_name: BTreeMap<String, BTreeSet<ServiceId>>,
-    /// By name and alias; mostly one each.
+    /// The containers by name and alias, usually one for each.
     containers: BTreeMap<String, Vec<Arc<EndpointRecord>>>,
     by_address: BTreeMap<IpAddr, Owner>,
 }
 
-/// A service on a network, or containers that came before word of their service.
+/// A service on a network. `record` is `None` if its containers arrived before the service.
 #[derive(Debug, Default, PartialEq)]
 struct Service {
     record: Option<Arc<ServiceRecord>>,
     endpoints: BTreeMap<TaskId, Arc<EndpointRecord>>,
-    /// The addresses of those that whoever asks for them may connect to.
+    /// The container addresses that lookups return.
     task_addresses: Vec<IpAddr>,
 }
 
@@ -47,7 +47,7 @@ enum Owner {
     Container(Arc<EndpointRecord>),
 }
 
-/// What differs between what was told last and what is told now.
+/// The difference between two desired states.
 #[derive(Debug)]
 pub(super) struct ZoneChanges {
     networks: Vec<Change<Network>>,
@@ -61,8 +61,8 @@ struct Change<T> {
     new: Option<Arc<T>>,
 }
 
-/// Who wants to know. A container sees the names on all networks that it is on, whichever it asks through: the engine asks
-/// only the first of several name servers.
+/// The container that sent a query. It sees the names on all its networks through any of their servers, because the
+/// engine queries only the first one.
 #[derive(Debug)]
 pub(super) struct DnsClient<'a> {
     /// Its networks, in lookup order. The ingress network has no names and is not among them.
@@ -71,7 +71,7 @@ pub(super) struct DnsClient<'a> {
     ingress: Option<&'a Zone>,
     /// The stack of its service.
     stack: Option<&'a str>,
-    /// It is on a network that leads out.
+    /// Whether the container is on a network with external connectivity.
     has_egress: bool,
 }
 
@@ -82,14 +82,14 @@ enum Target<'a> {
     Container(&'a Arc<EndpointRecord>),
 }
 
-/// What there is for a name or an address.
+/// The result of a lookup.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LookupResult<T> {
-    /// This.
+    /// The name or address exists.
     Known(T),
-    /// Nothing, and nobody else is to be asked.
+    /// It does not exist, and the query must not be forwarded.
     NotFound,
-    /// Nothing on the asker's networks: the node's resolvers may know.
+    /// It is not on the client's networks, so the query goes to the upstream resolvers.
     External,
 }
 
@@ -113,7 +113,7 @@ fn changes<K: Ord, T: Eq>(old: Option<&BTreeMap<K, Arc<T>>>, new: &BTreeMap<K, A
 // === impl Zones ===
 
 impl Zones {
-    /// Makes the names match what is told now. `changes` are those since the last time.
+    /// Applies the changes since the previous update. `now` is the new desired state.
     pub(super) fn apply(&mut self, changes: &ZoneChanges, now: &DesiredNetworks) {
         self.has_egress.clone_from(&now.has_egress);
         for Change { old, new } in &changes.networks {
@@ -153,7 +153,7 @@ impl Zones {
         }
     }
 
-    /// A network that is new may have been talked about before.
+    /// Adds or updates a network. Its services and endpoints may have arrived earlier.
     fn put_network(&mut self, network: &Arc<Network>, now: &DesiredNetworks) {
         if let Some(zone) = self.zones.get_mut(&network.id) {
             zone.network = network.clone();
@@ -174,7 +174,7 @@ impl Zones {
         self.zones.insert(network.id.clone(), zone);
     }
 
-    /// The container that asks from an address, through a network's name server; `None` when this node has no such network.
+    /// Identifies the client with this address on a network. Returns `None` if this node does not have the network.
     pub(super) fn client(&self, network: &NetworkId, from: IpAddr) -> Option<DnsClient<'_>> {
         let queried = self.zones.get(network)?;
         let mut zones = vec![queried];
@@ -184,7 +184,7 @@ impl Zones {
                 self.zones.iter().filter(|(id, zone)| *id != network && zone.has(client)).map(|(_, zone)| zone),
             );
             if client.is_standalone {
-                // It has no spec that orders its networks.
+                // A standalone container has no spec that orders its networks.
                 zones.sort_by_key(|zone| zone.network.spec.name.as_str());
             } else {
                 // Managers of earlier releases send no order. The stable sort then keeps the queried network first.
@@ -202,7 +202,7 @@ impl Zones {
 // === impl Change ===
 
 impl<T> Change<T> {
-    /// What is to be taken out, then what is to be put in.
+    /// Yields the old record to remove, and then the new one to add.
     fn each(&self) -> impl Iterator<Item = (&Arc<T>, bool)> {
         self.old.iter().map(|old| (old, false)).chain(self.new.iter().map(|new| (new, true)))
     }
@@ -264,7 +264,7 @@ impl Zone {
         }
     }
 
-    /// Forgets whose the addresses were, unless they are somebody else's by now.
+    /// Releases the addresses, unless they already have a new owner.
     fn free(&mut self, addresses: &[IpAddr], is_owner: impl Fn(&Owner) -> bool) {
         for address in addresses {
             if self.by_address.get(address).is_some_and(&is_owner) {
@@ -273,7 +273,7 @@ impl Zone {
         }
     }
 
-    /// After changes to a service or its containers.
+    /// Recomputes a service's addresses after a change, or removes it if it is empty.
     fn refresh_service(&mut self, id: &ServiceId) {
         let Some(service) = self.services.get_mut(id) else { return };
         if service.record.is_none() && service.endpoints.is_empty() {
@@ -284,7 +284,7 @@ impl Zone {
     }
 
     fn has(&self, container: &EndpointRecord) -> bool {
-        // A container that is no task has a place of another id on each network.
+        // A standalone container has a different task ID on each network.
         let is_match = |service: &Service| container.is_standalone || service.endpoints.contains_key(&container.task);
         self.services.get(&container.service).is_some_and(is_match)
     }
@@ -299,7 +299,7 @@ impl Zone {
         self.services.get(service)?.stack()
     }
 
-    /// The full name of whoever has an address.
+    /// Returns the fully qualified name for an address.
     fn name_of(&self, address: IpAddr) -> Option<String> {
         let name = match self.by_address.get(&address)? {
             Owner::Service(record) => record.name.as_str(),
@@ -338,7 +338,7 @@ impl Service {
         self.record.as_ref()?.stack.as_deref()
     }
 
-    /// What its name resolves to.
+    /// Returns the addresses that the service's name resolves to.
     fn addresses(&self) -> &[IpAddr] {
         match &self.record {
             Some(record) if record.mode == EndpointMode::Vip && !record.addresses.is_empty() => &record.addresses,
@@ -367,7 +367,7 @@ impl<'a> DnsClient<'a> {
         LookupResult::Known(addresses)
     }
 
-    /// The full name of whoever has an address.
+    /// Returns the fully qualified name for an address.
     pub(super) fn name_of(&self, address: IpAddr) -> LookupResult<String> {
         let zones = || self.zones.iter().chain(&self.ingress);
         if let Some(name) = zones().find_map(|zone| zone.name_of(address)) {
@@ -377,14 +377,15 @@ impl<'a> DnsClient<'a> {
         if zones().any(is_ours) { LookupResult::NotFound } else { self.not_in_swarm() }
     }
 
-    /// Whoever is on internal networks alone hears nothing from outside, and cannot speak to it by asking for names.
+    /// Returns the result for a name outside the swarm. Clients on internal networks only get no forwarding, so they
+    /// cannot use DNS to reach the outside.
     fn not_in_swarm<T>(&self) -> LookupResult<T> {
         if self.has_egress { LookupResult::External } else { LookupResult::NotFound }
     }
 }
 
-/// The addresses of those that take new connections. When none does, of those that run: members of a cluster have to
-/// find each other before they are healthy.
+/// Returns the addresses of the ready containers, or of the running ones if none is ready. Members of a cluster must
+/// find each other before they become healthy.
 fn resolvable_addresses<'a>(
     containers: impl Iterator<Item = &'a Arc<EndpointRecord>> + Clone,
 ) -> impl Iterator<Item = &'a [IpAddr]> {

@@ -1,15 +1,15 @@
-//! Who gives addresses to containers of which the engine does not say any: those that somebody starts by hand.
+//! Address allocation for standalone containers, for which the engine requests no specific address.
 
 use async_trait::async_trait;
 use ipnet::IpNet;
 use model::AddressRequest;
 
-/// The node's way to whoever gives addresses on the swarm's networks.
+/// Allocates addresses on the swarm's networks.
 #[async_trait]
 pub trait AddressAllocator: Send + Sync + 'static {
-    /// An address for a container that is being started. The engine waits for half a minute.
+    /// Allocates an address for a starting container. The engine waits up to 30 seconds.
     ///
     /// # Errors
-    /// Why there is none, for whoever started the container.
+    /// Returns a message for the user who started the container.
     async fn allocate(&self, address_request: AddressRequest) -> Result<IpNet, String>;
 }

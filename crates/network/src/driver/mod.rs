@@ -1,8 +1,9 @@
-//! What the engine asks of a network driver, and what it is answered.
+//! The engine's remote network and IPAM driver.
 //!
-//! The engine asks over HTTP on a unix socket: for addresses, and for networks and the ends of containers on them. The answers
-//! follow from a small [`DriverState`] that is kept on disk, as the engine says each thing once and not again after a restart. No
-//! answer may wait for the engine's own API: the engine asks while it holds the locks that its API needs.
+//! The engine sends HTTP requests over a Unix socket, for addresses, networks and endpoints. The responses depend on a
+//! small [`DriverState`] that is stored on disk, because the engine does not repeat its requests after the driver
+//! restarts. A response must never wait for the engine's API: the engine calls the driver while it holds locks that the
+//! API needs.
 
 mod allocator;
 mod pool;
@@ -22,23 +23,25 @@ pub use state::{DriverNetwork, DriverState, DriverSubnet, Endpoint};
 use model::Network;
 use std::collections::BTreeMap;
 
-/// The driver's name: of the socket where the engine looks for it, and in requests to create a network (for addresses, too).
+/// The driver's name, for its plugin socket and as the network and IPAM driver in create requests.
 pub const DRIVER: &str = "swarmlite";
-/// The option that says which network of the swarm it is.
+/// The option with the swarm's network ID.
 const NETWORK: &str = "swarmlite.network";
-/// The option that says what tells its packets from those of others.
+/// The option with the network's VNI.
 const VNI: &str = "swarmlite.vni";
-/// The option that says that published ports are reached through it.
+/// The option that marks the ingress network.
 const INGRESS: &str = "swarmlite.ingress";
-/// The option of a container's end that says that the container has name servers of its own, which the engine asks where ours fails.
+/// The endpoint option that marks a container with custom DNS servers, which the engine queries if Swarmlite's server
+/// fails.
 pub const CUSTOM_DNS_OPTION: &str = "swarmlite.own-resolvers";
-/// Docker's option for the longest packet.
+/// Docker's MTU option.
 pub(crate) const MTU: &str = "com.docker.network.driver.mtu";
 
-/// Why a container cannot start while the engine is up and the daemon is not. The daemon makes good for it.
+/// The error for a container that starts while the daemon is down. The daemon recognizes this exact text later and
+/// recovers the container, so it must not change.
 pub const NO_DAEMON: &str = "the swarm's daemon gives the addresses on its networks, and is not running on this node";
 
-/// The driver's options for the engine's `POST /networks/create`, for addresses, too.
+/// Returns the network and IPAM driver options for the engine's `POST /networks/create`.
 pub fn options(network: &Network) -> BTreeMap<String, String> {
     let mut options = network.spec.options.clone();
     options.insert(NETWORK.into(), network.id.to_string());

@@ -1,20 +1,21 @@
-//! A subnet as the engine names it when it asks for an address.
+//! The pool IDs that the engine uses to request addresses.
 
 use ipnet::IpNet;
 use model::NetworkId;
 use std::fmt;
 use std::str::FromStr;
 
-/// A subnet, and whose it is: the engine has a network that was removed for a moment longer, when the next one may have its subnet.
+/// A subnet and its network. The subnet alone is ambiguous, because a removed network can linger in the engine while a
+/// new one reuses its subnet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pool {
-    /// All of its addresses.
+    /// The subnet.
     pub subnet: IpNet,
-    /// Not known of networks that the engine has from an earlier release.
+    /// The swarm network. `None` for pools that an earlier release created.
     pub network: Option<NetworkId>,
 }
 
-/// Text that is no pool of ours.
+/// An error from parsing a [`Pool`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("neither a subnet nor one with a network")]
 pub struct InvalidPool;

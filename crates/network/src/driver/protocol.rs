@@ -1,4 +1,4 @@
-//! The engine's requests, typed. Only what the answers depend on is read.
+//! The engine's driver requests. Only the fields that affect the response are parsed.
 
 use super::{CUSTOM_DNS_OPTION, DriverNetwork, DriverSubnet, INGRESS, MTU, NETWORK, Pool, VNI};
 use crate::{Mac, balance};
@@ -10,80 +10,80 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Shorter packets are no longer Ethernet's business; IPv6 wants 1280 and says so itself.
+/// The minimum MTU for IPv4. IPv6 needs 1280, which the kernel enforces.
 const MIN_MTU: u32 = 576;
 
-/// What the engine asks.
+/// A request from the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DriverRequest {
-    /// What the plugin is.
+    /// Asks which interfaces the plugin implements.
     Activate,
-    /// How far its networks reach.
+    /// Asks for the scope of the driver's networks.
     DriverCapabilities,
-    /// What it wants to be told of addresses.
+    /// Asks for the IPAM driver's requirements.
     IpamCapabilities,
-    /// What its address spaces are called.
+    /// Asks for the names of the default address spaces.
     AddressSpaces,
-    /// A subnet for a network.
+    /// Requests a subnet for a network.
     RequestPool(Pool),
-    /// An address in a subnet.
+    /// Requests an address in a subnet.
     RequestAddress(Pool, RequestedAddress),
-    /// A subnet or an address is no longer needed. Nobody counts them here.
+    /// Releases a subnet or an address. The driver does not track either.
     Release,
-    /// A network is made; its id.
+    /// Creates the network with this engine ID.
     CreateNetwork(String, DriverNetwork),
-    /// A network is removed.
+    /// Removes a network.
     DeleteNetwork(String),
-    /// A container gets an end on a network.
+    /// Creates an endpoint.
     CreateEndpoint(NewEndpoint),
-    /// An end is removed.
+    /// Removes an endpoint.
     DeleteEndpoint(String),
-    /// What there is to say of an end beside its addresses.
+    /// Asks for an endpoint's operational data.
     EndpointInfo(String),
-    /// A container is plugged in: the endpoint, and where the container's network namespace is.
+    /// Attaches a container: the endpoint ID and the path of the container's network namespace.
     Join(String, String),
-    /// A container is unplugged.
+    /// Detaches a container.
     Leave(String),
-    /// Ports of the machine are to lead to a container whose way out is the endpoint, or no longer are.
+    /// Sets the host ports of the container whose gateway is this endpoint. An empty list removes them.
     HostPorts(String, Vec<HostPort>),
-    /// Something happened to other nodes of a swarm of the engine's own.
+    /// A node discovery event from the engine's own swarm mode.
     Discovered,
 }
 
-/// Which address is asked for.
+/// The address that the engine requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestedAddress {
-    /// This one.
+    /// This address.
     Specific(IpAddr),
-    /// Any for the gateway.
+    /// Any address for the gateway.
     Gateway,
-    /// Any for a container.
+    /// Any address for a container.
     Any,
 }
 
-/// An end that a container gets.
+/// The parameters of a new endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewEndpoint {
     /// The engine's id of the network.
     pub network: String,
     /// The engine's id of the endpoint.
     pub id: String,
-    /// Its addresses.
+    /// The endpoint's addresses.
     pub addresses: Vec<IpNet>,
-    /// Its link-layer address, where somebody said one.
+    /// The MAC address, if the request specifies one.
     pub mac: Option<Mac>,
-    /// The container has name servers of its own.
+    /// Whether the container has custom DNS servers.
     pub has_custom_dns: bool,
 }
 
-/// A port of the machine that leads to a container.
+/// A host port that is forwarded to a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HostPort {
-    /// Its protocol.
+    /// The transport protocol.
     pub protocol: Protocol,
     /// The container's port.
     pub target: u16,
-    /// The machine's port; 0 for any.
+    /// The host's port; 0 for any.
     pub published: u16,
     /// The host address that the port is bound to; `None` for all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -102,22 +102,22 @@ struct PortBody {
     host_ip: Option<String>,
 }
 
-/// A request that cannot be answered as it stands.
+/// An error from parsing a driver request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
-    /// The engine takes that for "this driver has no use for it".
+    /// The method is not implemented. The engine treats it as optional.
     #[error("Swarmlite's network driver has no method `{0}`")]
     UnknownMethod(String),
-    /// Not the protocol's JSON.
+    /// The body is not valid for the method.
     #[error("cannot read `{0}`: {1}")]
     Malformed(String, String),
-    /// Somebody else made the network.
+    /// The swarm did not create the network.
     #[error(
         "networks with the driver `swarmlite` are made by the swarm: `swarmlite network create -d overlay` on a manager makes one \
          on every node that needs it"
     )]
     NotSwarmNetwork,
-    /// An option that means nothing.
+    /// An option has an invalid value.
     #[error("option `{0}` of the network cannot be `{1}`")]
     Option(&'static str, String),
 }
@@ -187,7 +187,7 @@ struct InterfaceBody {
 // === impl DriverRequest ===
 
 impl DriverRequest {
-    /// Whether it changes what the driver remembers, or the answer follows from that.
+    /// Returns true if the request reads or changes the driver's state.
     pub fn uses_state(&self) -> bool {
         use DriverRequest::{CreateEndpoint, CreateNetwork, DeleteEndpoint, DeleteNetwork, HostPorts, Join, Leave};
         match self {
@@ -202,7 +202,7 @@ impl DriverRequest {
         }
     }
 
-    /// Reads a request: the path that it came on, and its body.
+    /// Parses a request from its URL path and body.
     pub fn parse(path: &str, body: &[u8]) -> Result<DriverRequest, InvalidRequest> {
         let method = path.trim_start_matches('/');
         let endpoint = || read::<EndpointBody>(method, body);
@@ -291,7 +291,7 @@ impl NetworkBody {
     }
 }
 
-/// The longest packet, as Docker's option says it.
+/// Parses the value of Docker's MTU option.
 pub(crate) fn parse_mtu(text: &str) -> Option<u32> {
     text.parse().ok().filter(|mtu| (MIN_MTU..=u32::from(u16::MAX)).contains(mtu))
 }

@@ -1,4 +1,4 @@
-//! What the engine is answered: a function of what the driver remembers and of the request, without I/O.
+//! Computes the driver's responses as a pure function of its state and the request.
 
 use super::protocol::{NewEndpoint, RequestedAddress};
 use super::{DRIVER, DriverRequest, DriverState, Endpoint};
@@ -10,83 +10,83 @@ use model::{NetworkId, Vni};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 
-/// The protocol's word for a route without a next hop.
+/// The protocol's route type for a route without a next hop.
 const CONNECTED: u8 = 1;
 
-/// What the engine is told: the protocol's JSON, or why not.
+/// The JSON response for the engine, or an error.
 pub type DriverResponse = Result<Value, DriverError>;
 
-/// A container's end that has to be there before the engine may have its answer: there is no plug without a container, so it does not
-/// follow from what is remembered.
+/// An attachment that must be made before the engine gets its response. Veth pairs are created only on request, so
+/// reconciliation cannot derive them from the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Join {
-    /// To the bridge of a network.
+    /// Attaches a container to a network's bridge.
     Network(Vni, Veth),
-    /// To the machine itself, for published ports.
+    /// Attaches a container to the host, for published ports.
     Ingress(VethName, IngressContainer),
 }
 
-/// Why the engine is refused something.
+/// An error response to the engine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DriverError {
-    /// The engine has a network that the driver was not told of.
+    /// The driver does not know the engine's network.
     #[error(
         "the engine's network {0} is not known here: remove it with `docker network rm`, and the swarm makes it again when a task \
          needs it"
     )]
     UnknownNetwork(String),
-    /// This machine cannot have networks.
+    /// This host does not support overlay networks.
     #[error("containers on this node cannot be on networks of the swarm: {0}")]
     Unavailable(String),
-    /// Another node of this machine was quicker.
+    /// Another node on this host has already created the network.
     #[error("this machine's engine has the network {0} already")]
     DuplicateNetwork(NetworkId),
-    /// The engine has an endpoint that the driver was not told of.
+    /// The driver does not know the engine's endpoint.
     #[error("the engine's endpoint {0} is not known here: start the container again")]
     UnknownEndpoint(String),
-    /// Addresses are the managers' to give.
+    /// Only managers allocate addresses.
     #[error("the swarm gives the addresses on its networks, and this node is in none: say one with `--ip`")]
     NoAddress,
-    /// They did not give any.
+    /// The address allocation failed.
     #[error("{0}")]
     AllocationFailed(String),
-    /// Other nodes know a container's link-layer address from its address.
+    /// A custom MAC address cannot work, because other nodes derive it from the IP address.
     #[error(
         "a container with the address {0} has the MAC address {1} on networks of the swarm: leave out `--mac-address`"
     )]
     MacMismatch(IpAddr, Mac),
-    /// Two would answer for it.
+    /// Another local container has the address.
     #[error("Address already in use: another container on this node has {0}; leave out `--ip`, or say another one")]
     AddressInUse(IpAddr),
-    /// An address of another subnet.
+    /// The address is outside the subnet.
     #[error("{0} is not in {1}")]
     OutOfPool(IpAddr, IpNet),
-    /// The kernel did not do it.
+    /// A kernel change failed.
     #[error(transparent)]
     Fabric(#[from] FabricError),
-    /// Nobody would learn which port it is.
+    /// The driver cannot report a port that it chose back to the engine.
     #[error(
         "port {0} of the container is to be published on this node by a number that the engine chooses, which it cannot beside ports \
          that are published on every node: give it a number"
     )]
     EphemeralPort(u16),
-    /// Something on the machine would not be reached any more. In the engine's own words.
+    /// Another process on the host uses the port. The message matches the engine's.
     #[error("Bind for 0.0.0.0:{0} failed: port is already allocated")]
     PortInUse(u16),
-    /// What has to be remembered cannot be.
+    /// The state cannot be saved.
     #[error("cannot write {0}: {1}")]
     Disk(String, String),
 }
 
-/// The answer, what is remembered then, and who has to be plugged in before the engine may have the answer.
+/// Returns the new state, the response, and the attachment to make before responding.
 pub fn handle_request(mut state: DriverState, request: DriverRequest) -> (DriverState, DriverResponse, Option<Join>) {
     let mut joins = None;
     let response = match request {
         DriverRequest::Activate => Ok(json!({ "Implements": ["NetworkDriver", "IpamDriver"] })),
-        // A driver whose scope is wider is for the engine's own swarm mode alone.
+        // The engine allows drivers with global scope only in its own swarm mode.
         DriverRequest::DriverCapabilities => Ok(json!({ "Scope": "local", "ConnectivityScope": "global" })),
         DriverRequest::IpamCapabilities => Ok(json!({ "RequiresMACAddress": false, "RequiresRequestReplay": false })),
-        // A space of our own, so that no subnet is refused because the engine's own networks have it.
+        // A separate address space avoids conflicts with the subnets of the engine's own networks.
         DriverRequest::AddressSpaces => {
             Ok(json!({ "LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER }))
         }
@@ -108,7 +108,7 @@ pub fn handle_request(mut state: DriverState, request: DriverRequest) -> (Driver
             joins = Some(attachment);
             body
         }),
-        // Both are asked again after a failure, and for what was lost with a crash: what is not there is gone.
+        // `Leave` and `DeleteEndpoint` are idempotent, because the engine repeats them after a failure or crash.
         DriverRequest::Leave(id) => {
             if let Some(endpoint) = state.endpoints.get_mut(&id) {
                 (endpoint.sandbox, endpoint.host_ports) = (None, Vec::new());
@@ -132,8 +132,8 @@ pub fn handle_request(mut state: DriverState, request: DriverRequest) -> (Driver
     (state, response, joins)
 }
 
-/// Whoever asks for a certain address has it from a manager. It is never refused here for being taken: a release that was missed
-/// would keep a container from starting again.
+/// Grants an address. A specific address was allocated by a manager and is never rejected as in use here, because a
+/// missed release would prevent a container from restarting.
 fn request_address(pool: IpNet, address_request: RequestedAddress) -> DriverResponse {
     let address = match address_request {
         RequestedAddress::Specific(address) if !pool.contains(&address) => {
@@ -158,7 +158,7 @@ fn create_endpoint(state: &mut DriverState, new: NewEndpoint) -> DriverResponse 
     if VethName::from_endpoint_id(&new.id).is_none() {
         return Err(DriverError::UnknownEndpoint(new.id));
     }
-    // The engine refuses an answer that says again what it said itself.
+    // The engine rejects a response that repeats a MAC address from its request.
     let interface = if new.mac.is_some() { json!({}) } else { json!({ "MacAddress": mac }) };
     let NewEndpoint { network, id, addresses, has_custom_dns: has_resolvers, .. } = new;
     state
@@ -175,7 +175,7 @@ fn join(state: &mut DriverState, id: &str, sandbox: String) -> Result<(Value, Jo
         state.networks.get(&endpoint.network).ok_or_else(|| DriverError::UnknownNetwork(endpoint.network.clone()))?;
     let interface = json!({ "SrcName": name.container_end(), "DstPrefix": "eth" });
     if network.ingress {
-        // With the way out through the same link, answers leave the way that questions came.
+        // The default route uses this interface, so that replies take the same path as requests.
         let container = endpoint.ingress_container().ok_or(DriverError::NoAddress)?;
         let route = json!({ "Destination": format!("{GATEWAY}/32"), "RouteType": CONNECTED });
         let body = json!({ "InterfaceName": interface, "Gateway": GATEWAY, "StaticRoutes": [route] });
@@ -183,8 +183,8 @@ fn join(state: &mut DriverState, id: &str, sandbox: String) -> Result<(Value, Jo
         return Ok((body, Join::Ingress(name, container)));
     }
     endpoint.sandbox = Some(sandbox);
-    // Without a gateway in the answer the engine gives the container a second link, to a bridge of its own: the way out, and the
-    // way in for published ports. An internal network has neither.
+    // Without a gateway in the response, the engine adds a second interface on its own bridge, for outbound traffic and
+    // published ports. An internal network has neither.
     let body = json!({ "InterfaceName": interface, "DisableGatewayService": network.internal });
     Ok((body, Join::Network(network.vni, Veth { name, mac: endpoint.mac })))
 }

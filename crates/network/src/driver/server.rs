@@ -1,4 +1,4 @@
-//! The engine's way to the driver: HTTP on a unix socket.
+//! The driver's HTTP server on a Unix socket.
 
 use super::protocol::InvalidRequest;
 use super::{DriverError, DriverRequest, DriverResponse, DriverState, handle_request};
@@ -20,16 +20,17 @@ use tokio::sync::Semaphore;
 
 /// The longest request lists a container's host-mode ports, at about 130 bytes each.
 const MAX_BODY_BYTES: usize = 16 << 20;
-/// The engine has a few connections; more than this wait.
+/// The engine opens only a few connections. Further ones wait.
 const MAX_CONNECTIONS: usize = 64;
-/// For a request's head and for its body.
+/// The timeout for reading a request body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who answers the engine: a data path, or why there is none. An engine that is refused goes on at once, and one that nobody answers tries
-/// again for half a minute each time.
+/// The data path that handles requests, or the reason why there is none. An error lets the engine continue immediately,
+/// whereas it retries an unreachable driver for 30 seconds per request.
 pub type DriverBackend = Result<Arc<DataPath>, String>;
 
-/// Answers the engine for as long as it is polled. What it has asked is answered when `tasks` stop: it would ask again without saying what.
+/// Serves the engine until it is canceled. Requests in flight finish when `tasks` stop, because the engine would retry
+/// them without their body.
 pub async fn serve(listener: UnixListener, backend: DriverBackend, tasks: Tasks) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
@@ -70,7 +71,7 @@ async fn respond(backend: &DriverBackend, request: http::Request<Incoming>) -> R
         Err(_) => return json_response(StatusCode::REQUEST_TIMEOUT, &error_body(&path, &"its body did not come")),
     };
     match DriverRequest::parse(&path, &body) {
-        // The engine does without a method that is not found.
+        // The engine treats a 404 as an optional method that is not implemented.
         Err(error @ InvalidRequest::UnknownMethod(_)) => {
             json_response(StatusCode::NOT_FOUND, &error_body(&path, &error))
         }
@@ -85,7 +86,8 @@ async fn respond(backend: &DriverBackend, request: http::Request<Incoming>) -> R
     }
 }
 
-/// What the engine remembers of a driver for as long as it runs is as always.
+/// Responds normally to the handshake requests, whose results the engine caches until it restarts, and fails the
+/// others.
 fn without_data_path(request: DriverRequest, reason: &str) -> DriverResponse {
     use DriverRequest::{Activate, AddressSpaces, DriverCapabilities, IpamCapabilities, Release};
     match request {
@@ -96,7 +98,7 @@ fn without_data_path(request: DriverRequest, reason: &str) -> DriverResponse {
     }
 }
 
-/// Drivers of networks say errors in one field and those of addresses in another.
+/// Builds an error body. Network drivers report errors in `Err`, and IPAM drivers in `Error`.
 fn error_body(path: &str, error: &dyn std::fmt::Display) -> serde_json::Value {
     let text = error.to_string();
     tracing::warn!(method = path, error = text, "the engine was refused by the network driver");

@@ -1,4 +1,4 @@
-//! What the driver remembers.
+//! The driver's persistent state.
 
 use super::HostPort;
 use crate::ingress::IngressContainer;
@@ -9,39 +9,39 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The engine's networks of our driver and the ends of containers on them, by the engine's own ids.
+/// The engine's networks and endpoints that use this driver, by their engine IDs.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DriverState {
-    /// Its networks.
+    /// The networks.
     #[serde(default)]
     pub networks: BTreeMap<String, DriverNetwork>,
-    /// Its endpoints.
+    /// The endpoints.
     #[serde(default)]
     pub endpoints: BTreeMap<String, Endpoint>,
-    /// The data path's address, once a link of the machine has had it: it is no router's then.
+    /// The data path address, once an interface of this host has had it. It then cannot belong to a NAT router.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_address: Option<IpAddr>,
 }
 
-/// A network that the engine has.
+/// A network in the engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverNetwork {
-    /// Which network of the swarm it is.
+    /// The swarm's network ID.
     pub id: NetworkId,
-    /// What tells its packets from those of others.
+    /// The VXLAN network identifier.
     pub vni: Vni,
-    /// Its subnets.
+    /// The subnets.
     pub subnets: Vec<DriverSubnet>,
-    /// No way leads out of it.
+    /// Whether the network has no external connectivity.
     #[serde(default)]
     pub internal: bool,
-    /// The longest packet, where somebody said one.
+    /// The MTU, if an option sets it.
     #[serde(default)]
     pub mtu: Option<u32>,
-    /// It is the one that published ports are reached through.
+    /// Whether this is the ingress network.
     #[serde(default)]
     pub ingress: bool,
-    /// Nobody between the nodes can read its packets.
+    /// Whether traffic between nodes is encrypted.
     #[serde(default)]
     pub is_encrypted: bool,
 }
@@ -49,29 +49,29 @@ pub struct DriverNetwork {
 /// A subnet of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverSubnet {
-    /// All of its addresses.
+    /// The address range.
     pub subnet: IpNet,
     /// The gateway's address.
     pub gateway: Option<IpAddr>,
 }
 
-/// A container's end on a network.
+/// A container's attachment point on a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     /// The engine's id of the network.
     pub network: String,
-    /// Its addresses.
+    /// The IP addresses.
     pub addresses: Vec<IpNet>,
-    /// Its link-layer address.
+    /// The MAC address.
     pub mac: Mac,
-    /// The container's network namespace, as the engine names it; `None` while the container is not plugged in. With an older
-    /// engine nothing is at that path yet when the container is.
+    /// The path of the container's network namespace, or `None` while no container is attached. Older engines create
+    /// the namespace only after `Join`.
     #[serde(default)]
     pub sandbox: Option<String>,
-    /// The container has name servers of its own.
+    /// Whether the container has custom DNS servers.
     #[serde(default)]
     pub has_resolvers: bool,
-    /// The machine's ports that lead to it, beside those that are published on every node.
+    /// The container's host-mode ports.
     #[serde(default)]
     pub host_ports: Vec<HostPort>,
 }
@@ -79,7 +79,7 @@ pub struct Endpoint {
 // === impl Endpoint ===
 
 impl Endpoint {
-    /// The container, as the ingress network needs it; `None` without IPv4.
+    /// Returns the container's addresses for the ingress network, or `None` if it has no IPv4 address.
     pub(crate) fn ingress_container(&self) -> Option<IngressContainer> {
         let v4 = |address: &IpNet| if let IpNet::V4(v4) = address { Some(v4.addr()) } else { None };
         Some(IngressContainer { address: self.addresses.iter().find_map(v4)?, mac: self.mac })
@@ -106,7 +106,7 @@ impl Endpoint {
 // === impl DriverState ===
 
 impl DriverState {
-    /// The containers that are plugged into a network of the swarm.
+    /// Returns the containers that are attached to a network.
     pub fn attached(&self, network: Vni) -> impl Iterator<Item = (VethName, &Endpoint)> {
         let on = move |endpoint: &Endpoint| self.networks.get(&endpoint.network).is_some_and(|n| n.vni == network);
         let endpoints = self
@@ -116,7 +116,8 @@ impl DriverState {
         endpoints.filter_map(|(id, endpoint_state)| Some((VethName::from_endpoint_id(id)?, endpoint_state)))
     }
 
-    /// The addresses of an end that other containers have on its network, each with the other one's namespace.
+    /// Returns the endpoint's addresses that other containers on its network also have, each with the other container's
+    /// sandbox.
     pub(crate) fn address_conflicts(&self, endpoint: &str, sandbox: &str) -> Vec<(NetworkId, IpAddr, String)> {
         let mut found = Vec::new();
         let Some(endpoint_state) = self.endpoints.get(endpoint) else { return found };
@@ -129,7 +130,7 @@ impl DriverState {
         found
     }
 
-    /// Where containers are that have name servers of their own.
+    /// Returns the addresses of containers with custom DNS servers.
     pub(crate) fn custom_dns_clients(&self) -> BTreeSet<(NetworkId, IpAddr)> {
         let mut found = BTreeSet::new();
         for endpoint in self.endpoints.values().filter(|endpoint| endpoint.has_resolvers) {
@@ -140,7 +141,7 @@ impl DriverState {
         found
     }
 
-    /// The containers' namespaces, each with the networks that the container reaches services on.
+    /// Returns each container's sandbox with its networks, excluding the ingress network.
     pub fn sandboxes(&self) -> BTreeMap<&str, BTreeSet<&NetworkId>> {
         let mut found = BTreeMap::<_, BTreeSet<_>>::new();
         for endpoint in self.endpoints.values() {
@@ -153,7 +154,7 @@ impl DriverState {
         found
     }
 
-    /// Where the machine's own ports lead, which are published on this node alone.
+    /// Returns the host-mode ports by container address.
     pub(crate) fn host_ports(&self) -> impl Iterator<Item = (Ipv4Addr, Vec<PortConfig>)> {
         let publishing = self
             .endpoints
@@ -162,7 +163,7 @@ impl DriverState {
         publishing.filter_map(|endpoint| Some((endpoint.ingress_container()?.address, endpoint.port_configs())))
     }
 
-    /// Whether any container is plugged in.
+    /// Returns true if any container is attached.
     pub fn is_used(&self) -> bool {
         self.endpoints.values().any(|endpoint| endpoint.sandbox.is_some())
     }

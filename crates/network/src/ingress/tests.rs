@@ -8,7 +8,7 @@ fn veth_name(id: &str) -> VethName {
     VethName::from_endpoint_id(id).unwrap()
 }
 
-/// A node with a container, another node with one, and the way back to clients there.
+/// A node with one local container, and a peer with one container and a return route.
 fn sample() -> Ingress {
     let (state, mark) = (ip("192.0.2.2"), 0x5300_0202);
     let container = IngressContainer { address: ip("10.0.0.5"), mac: Mac([2, 0x42, 10, 0, 0, 5]) };

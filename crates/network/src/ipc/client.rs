@@ -1,4 +1,4 @@
-//! A daemon's way to its data path.
+//! The daemon's side of the connection to the data path process.
 
 use super::build_id;
 use super::update::DesiredUpdate;
@@ -18,46 +18,46 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-/// For a data path that is there to say who it is.
+/// The timeout for a running data path to send its welcome message.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
-/// For a data path to be started and to answer.
+/// The timeout for a data path to start and respond.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
-/// For a service manager to start it again, before the daemon does.
+/// How long the service manager gets to restart the data path before the daemon starts it.
 const SUPERVISOR_GRACE_PERIOD: Duration = Duration::from_millis(500);
-/// Between two starts, of which one has found another there that was about to end.
+/// The delay between two starts. A new process exits if the previous one is still running.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
-/// Between two tries to reach it.
+/// The interval between connection attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// For a data path to end that nobody needs.
+/// The timeout for a retired data path to exit.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the daemon to duplicate the DNS sockets of a data path that it replaces.
 const STAND_IN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Answers that wait to be written.
+/// Address replies that wait to be written.
 const MAX_QUEUED_REPLIES: usize = 64;
 
 /// Starts to answer DNS queries for the data path with this process id.
 pub type StandIn = Box<dyn Fn(i32) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
-/// Where the data path is, and how it is started.
+/// The location of the data path process, and how to start it.
 pub struct DataPathLauncher {
-    /// Its socket.
+    /// The path of its Unix socket.
     pub socket: PathBuf,
-    /// Starts it. One that finds another there ends.
+    /// Starts the process, which exits if another one is already running.
     pub start: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
     /// Runs before a data path of another build is asked to exit.
     pub stand_in: StandIn,
 }
 
-/// What the data path says to a daemon, for as long as the daemon's tasks run.
+/// The updates that a daemon receives from the data path while its tasks run.
 #[derive(Debug)]
 pub struct DataPathConnection {
-    /// What the engine has.
+    /// The engine's networks and endpoints.
     pub state: watch::Receiver<Arc<DriverState>>,
-    /// Why the kernel is not as it should be; `None` while it is.
+    /// The error of the last reconciliation, or `None` after a success.
     pub last_error: watch::Receiver<Option<FabricError>>,
 }
 
-/// A connection, and who is at its other end.
+/// A connection and the data path's welcome message.
 type Handshake = (UnixStream, Welcome);
 
 struct DataPathClient {
@@ -73,12 +73,14 @@ struct DataPathClient {
 // === impl DataPathLauncher ===
 
 impl DataPathLauncher {
-    /// Connects to the data path, which is started where it is not there. From then on it is told what is `wanted`, and asks for
-    /// `addresses`. One that was told already goes on with that until managers are `heard`, as a daemon that is started again remembers
-    /// what was a moment before its end. Then it is started again, too, if it is another program's.
+    /// Connects to the data path, starting it if needed. The connection then sends it `desired` and serves its address
+    /// requests with `allocator`.
+    ///
+    /// A data path that already has a state keeps it until `is_synced` reports contact with a manager, because a
+    /// restarted daemon's stored state may be stale. At that point, a data path of another build is replaced.
     ///
     /// # Errors
-    /// Why this machine has none.
+    /// Returns the reason why this host has no working data path.
     pub async fn connect(
         self,
         desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
@@ -110,7 +112,7 @@ impl DataPathLauncher {
         }
     }
 
-    /// A connection. Where others may start it, they come first.
+    /// Connects to the data path, and starts it if needed. A service manager gets the first chance to start it.
     async fn connect_or_start(&self, is_supervised: bool) -> Result<Handshake, String> {
         let since = Instant::now();
         let (mut start_at, mut is_started) = (since + SUPERVISOR_GRACE_PERIOD, false);
@@ -143,12 +145,12 @@ async fn read_welcome(socket: &Path) -> io::Result<Handshake> {
     }
 }
 
-/// Has a data path that no daemon uses forget all that managers have told. It takes that back and ends, unless containers are still on
-/// its networks; `false` then.
+/// Sends an empty desired state to a data path that no daemon uses, so that it removes its networks and exits. Returns
+/// `false` if it keeps running, because containers are still attached.
 pub async fn retire(socket: &Path) -> io::Result<bool> {
     let mut stream = match timeout(WELCOME_TIMEOUT, read_welcome(socket)).await {
         Ok(Ok((stream, _))) => stream,
-        // None was there.
+        // No data path is running.
         Ok(Err(error)) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
             return Ok(true);
         }
@@ -165,7 +167,7 @@ pub async fn retire(socket: &Path) -> io::Result<bool> {
     Ok(!socket.exists())
 }
 
-/// What a data path has heard from a daemon that has said nothing yet.
+/// Returns the state from which the first update of a connection is computed.
 pub(super) fn empty_state() -> DesiredNetworks {
     DesiredNetworks::empty(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0)
 }
@@ -187,7 +189,7 @@ impl DataPathClient {
                     }
                 }
             }
-            // Two daemons of different programs on one machine would do it by turns.
+            // Replace it only once. Two daemons with different builds on one host would otherwise take turns forever.
             may_be_replaced = false;
             handshake = loop {
                 match self.launcher.connect_or_start(is_supervised).await {
@@ -230,7 +232,7 @@ impl DataPathClient {
                     let (allocator, reply_sender) = (Arc::clone(&self.allocator), reply_sender.clone());
                     self.tasks.spawn("an address wished for", async move {
                         let result = allocator.allocate(address_request).await;
-                        // The data path may be gone.
+                        // The data path may have disconnected.
                         let _closed = reply_sender.send((number, result)).await;
                     });
                 }
@@ -239,21 +241,21 @@ impl DataPathClient {
     }
 }
 
-/// What a daemon has to say over a connection.
+/// Sends a daemon's messages over one connection.
 struct UpdateSender {
     desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
     is_synced: watch::Receiver<bool>,
     replies: mpsc::Receiver<(u64, Result<IpNet, String>)>,
-    /// Nothing is told before managers are heard.
+    /// Whether updates are withheld until the daemon has synced with a manager.
     waits_for_sync: bool,
-    /// What would be told is told to a new data path.
+    /// Whether the data path is to be replaced instead of receiving the next update.
     replaces: bool,
 }
 
 // === impl UpdateSender ===
 
 impl UpdateSender {
-    /// Tells what is new of what is wanted, and answers.
+    /// Sends changes of the desired state, and replies to address requests.
     async fn run(mut self, mut writer: OwnedWriteHalf, launcher: &DataPathLauncher) -> io::Result<()> {
         let (mut sent, mut is_ending) = (Arc::new(empty_state()), false);
         loop {
@@ -269,7 +271,7 @@ impl UpdateSender {
                     is_ending = self.replaces;
                     if is_ending {
                         launcher.prepare_replacement(writer.as_ref()).await;
-                        // It answers those who wait, and ends.
+                        // The data path finishes its pending requests and exits.
                         FromDaemon::Exit
                     } else {
                         let update = DesiredUpdate::between(&sent, &now);
@@ -284,10 +286,10 @@ impl UpdateSender {
     }
 }
 
-/// Waits until managers have spoken.
+/// Waits until the daemon has received its state from a manager.
 async fn wait_until_synced(is_synced: &mut watch::Receiver<bool>) {
     if is_synced.wait_for(|is_synced| *is_synced).await.is_err() {
-        // They never do to a daemon that stops.
+        // The daemon is stopping and will never sync.
         std::future::pending().await
     }
 }

@@ -1,8 +1,8 @@
-//! The data path as a process of its own. It outlives the daemons that it works for: while one is upgraded, killed or stopped, the
-//! engine is answered, names are found, and encrypted networks go on.
+//! Communication between daemons and the data path process. That process outlives the daemons, so the network driver,
+//! DNS and encrypted networks keep working while a daemon is upgraded, killed or stopped.
 //!
-//! A daemon tells it what managers have told, and hears what its engine has. Where several nodes share a machine and its engine, as in
-//! a cluster for development, they share its data path, too.
+//! A daemon sends the desired state and receives the driver's state. Nodes that share a host and its engine, as in a
+//! development cluster, also share its data path.
 
 mod client;
 mod server;
@@ -12,17 +12,17 @@ mod wire;
 pub use client::{DataPathConnection, DataPathLauncher, StandIn, retire};
 pub use server::{DaemonSessions, DataPathStatus};
 
-/// What this program runs from: its own file, and the loader of the C library, which is at the same place on all systems. An update of the
-/// library replaces that, too.
+/// The files that this process runs from: its binary, and the C library's loader, which has a fixed path and is
+/// replaced by library updates.
 const EXECUTABLE_FILES: [&str; 3] = ["/proc/self/exe", "/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1"];
 
-/// Tells this program, as it would start now, from others: a process that is another's, or has an older C library, gives way to a new one
-/// when a daemon starts.
+/// Returns an ID for the binary and C library that are in use. A starting daemon replaces a process that has a
+/// different ID.
 pub fn build_id() -> String {
     build_id_of(&EXECUTABLE_FILES)
 }
 
-#[allow(clippy::disallowed_methods)] // the program's own files
+#[allow(clippy::disallowed_methods)] // the process's own files
 fn build_id_of(files: &[impl AsRef<std::path::Path>]) -> String {
     use std::os::unix::fs::MetadataExt as _;
     let existing = files.iter().filter_map(|file| std::fs::metadata(file).ok());
@@ -36,14 +36,14 @@ mod tests {
 
     // Promise: proxy-update
     #[test]
-    #[allow(clippy::disallowed_methods)] // files of its own
+    #[allow(clippy::disallowed_methods)] // temporary files
     fn library_update_changes_build_id() {
         let dir = tempfile::tempdir().unwrap();
         let [library, update, none] = ["library", "update", "none"].map(|name| dir.path().join(name));
         std::fs::write(&library, "1").unwrap();
         let before = build_id_of(&[&library, &none]);
         assert_eq!(build_id_of(&[&library, &none]), before);
-        // As package managers do.
+        // Package managers replace files by renaming.
         std::fs::write(&update, "2").unwrap();
         std::fs::rename(&update, &library).unwrap();
         assert_ne!(build_id_of(&[&library, &none]), before);

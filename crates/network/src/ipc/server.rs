@@ -1,4 +1,4 @@
-//! The daemons that a data path works for.
+//! The data path's side of the connections from daemons.
 
 use super::build_id;
 use super::client::empty_state;
@@ -19,27 +19,27 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
-/// For an address: a daemon that is started again has that long. The engine waits for half a minute.
+/// How long an address request waits for a daemon, which may be restarting. The engine waits 30 seconds.
 const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(25);
-/// Wishes that wait for a daemon to read them.
+/// Address requests that wait to be sent to a daemon.
 const MAX_QUEUED_REQUESTS: usize = 64;
 
-/// A wish, and who waits for the answer.
+/// An address request and the channel for its reply.
 type PendingRequest = (AddressRequest, oneshot::Sender<Result<IpNet, String>>);
 
-/// The daemons of this machine's nodes, as far as they are there.
+/// The connected daemons of this host's nodes.
 pub struct DaemonSessions {
-    /// The program of this data path, as it was when it started.
+    /// The build ID of this process at startup.
     build: String,
-    /// In the order in which they came.
+    /// The sessions in the order in which they connected.
     sessions: Mutex<BTreeMap<u64, Session>>,
-    /// The one that has been there longest: what the engine has beside tasks' containers is its business.
+    /// The oldest session. Its daemon handles the engine's standalone containers.
     primary: watch::Sender<Option<u64>>,
-    /// What they were told, all in one; `None` until one of them was told something.
+    /// The merged desired state of all daemons. `None` until one has sent a state.
     desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
-    /// One of them has another program take over.
+    /// Whether a daemon has requested that another build take over.
     replaced: watch::Sender<bool>,
-    /// When the last of them went.
+    /// When the last daemon disconnected.
     last_disconnect: Mutex<Option<Instant>>,
 }
 
@@ -48,21 +48,21 @@ struct Session {
     requests: mpsc::Sender<PendingRequest>,
 }
 
-/// What daemons are told of a data path.
+/// The status that the data path reports to daemons.
 #[derive(Clone)]
 pub struct DataPathStatus {
-    /// Why there is none for them.
+    /// The reason why this host cannot run overlay networks, if any.
     pub unavailable: Option<String>,
-    /// A service manager starts it again when it ends.
+    /// Whether a service manager restarts the process when it exits.
     pub is_supervised: bool,
-    /// What the engine has.
+    /// The engine's networks and endpoints.
     pub state: watch::Receiver<Arc<DriverState>>,
-    /// Why the kernel is not as it should be.
+    /// The error of the last reconciliation.
     pub last_error: watch::Receiver<Option<FabricError>>,
 }
 
 impl Default for DataPathStatus {
-    /// Nothing, for good.
+    /// Returns an empty status that never changes.
     fn default() -> DataPathStatus {
         let (state, last_error) = (watch::Sender::default(), watch::Sender::default());
         DataPathStatus {
@@ -74,7 +74,7 @@ impl Default for DataPathStatus {
     }
 }
 
-/// A session's part of a connection.
+/// Removes its session when dropped.
 struct SessionHandle<'a> {
     daemons: &'a DaemonSessions,
     number: u64,
@@ -96,12 +96,12 @@ impl Default for DaemonSessions {
 }
 
 impl DaemonSessions {
-    /// What the data path is to make so.
+    /// Subscribes to the merged desired state.
     pub fn desired(&self) -> watch::Receiver<Option<Arc<DesiredNetworks>>> {
         self.desired.subscribe()
     }
 
-    /// Serves daemons for as long as it is polled.
+    /// Serves daemons until it is canceled.
     pub async fn serve(self: Arc<Self>, listener: UnixListener, status: DataPathStatus, tasks: Tasks) {
         loop {
             let (stream, _) = seams::accept_with_retry("a daemon's connection", || listener.accept()).await;
@@ -114,7 +114,8 @@ impl DaemonSessions {
         }
     }
 
-    /// Resolves when the last daemon is gone and has left nothing to look after, or, with `true`, when another program is to take over.
+    /// Waits until the process should exit. Returns `true` if another build takes over, and `false` if the last daemon
+    /// has disconnected and no networks remain.
     pub async fn wait_until_unneeded(&self, mut state: watch::Receiver<Arc<DriverState>>) -> bool {
         let (mut primary, mut replaced) = (self.primary.subscribe(), self.replaced.subscribe());
         loop {
@@ -126,7 +127,7 @@ impl DaemonSessions {
             if is_replaced || was_needed && !is_needed && !has_networks {
                 return is_replaced;
             }
-            // All senders are there for as long as this is.
+            // `self` owns the senders, so these channels stay open.
             tokio::select! {
                 biased;
                 _ = replaced.changed() => {}
@@ -155,7 +156,7 @@ impl DaemonSessions {
         }
     }
 
-    /// Asks a daemon for an address; `None` when it is gone.
+    /// Requests an address from a daemon. Returns `None` if it disconnects or the deadline passes.
     async fn request_address(
         &self,
         number: Option<u64>,
@@ -176,10 +177,10 @@ impl DaemonSessions {
         SessionHandle { daemons: self, number }
     }
 
-    /// Says anew what all of them want. While none is there, all goes on as it is.
+    /// Publishes the merged desired state. Without any daemon, the last state stays in effect.
     fn merge_desired(&self, sessions: &BTreeMap<u64, Session>) {
         let state = || sessions.values().filter_map(|session| session.desired.as_ref());
-        // A node in no swarm wants nothing, and does not keep others from anything.
+        // A node outside a swarm has an empty state, which must not override the others.
         let mut members = state().filter(|state| !state.data_path.is_unspecified());
         let desired = match members.next() {
             Some(first) => Some(merge_shared_host(first, members)),
@@ -196,11 +197,11 @@ impl AddressAllocator for DaemonSessions {
     async fn allocate(&self, address_request: AddressRequest) -> Result<IpNet, String> {
         let no_daemon = || Err(NO_DAEMON.into());
         if self.desired.borrow().is_none() {
-            // The machine was started a moment ago, and the engine comes before the daemon.
+            // The host has just booted, and the engine started before the daemon.
             return no_daemon();
         }
         let mut primary = self.primary.subscribe();
-        // Where many wait one after the other, they wait for the same daemon.
+        // Count from the disconnect, so that consecutive requests do not each wait the full timeout.
         let last_disconnect = self.last_disconnect.lock().filter(|_| primary.borrow().is_none());
         let until = last_disconnect.unwrap_or_else(Instant::now) + ALLOCATION_TIMEOUT;
         loop {
@@ -208,7 +209,7 @@ impl AddressAllocator for DaemonSessions {
             if let Some(result) = self.request_address(number, &address_request, until).await {
                 return result;
             }
-            // One that goes before it has answered is followed by another, or by itself.
+            // If the daemon disconnects before it replies, wait for another one or for its return.
             if timeout_at(until, primary.changed()).await.is_err() {
                 return no_daemon();
             }
@@ -216,8 +217,8 @@ impl AddressAllocator for DaemonSessions {
     }
 }
 
-/// What several nodes were told, for the one data path that they share. On a loopback address a node reaches nobody but its own machine,
-/// so whoever has one is here.
+/// Merges the states of nodes that share one data path. A node with a loopback address can reach only its own host, so
+/// all containers are local.
 fn merge_shared_host<'a>(
     first: &Arc<DesiredNetworks>,
     others: impl Iterator<Item = &'a Arc<DesiredNetworks>>,
@@ -261,7 +262,7 @@ impl SessionHandle<'_> {
                 }
                 FromDaemon::AddressReply(number, result) => {
                     if let Some(reply) = pending.lock().remove(&number) {
-                        // Whoever does not wait any more needs none.
+                        // The requester may have timed out.
                         let _closed = reply.send(result);
                     }
                 }

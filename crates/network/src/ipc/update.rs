@@ -1,4 +1,4 @@
-//! What managers have told a node, as the difference from what was said before: of a large network, one container comes or goes.
+//! Incremental updates of the desired state. In a large network, a typical update adds or removes one container.
 
 use crate::DesiredNetworks;
 use crate::desired::{Difference, differences};
@@ -18,7 +18,7 @@ pub(super) struct DesiredUpdate {
     endpoints: MapDelta<(NetworkId, TaskId), EndpointRecord>,
     keys: MapDelta<NetworkId, KeysRecord>,
     nodes: MapDelta<(NetworkId, NodeId), NodeRecord>,
-    /// All of them: most nodes have none.
+    /// The complete set, which is empty on most nodes.
     #[serde(default)]
     outward: BTreeSet<(NetworkId, IpAddr)>,
     #[serde(default)]

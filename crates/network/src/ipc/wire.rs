@@ -1,4 +1,5 @@
-//! What a daemon and the data path say to each other. Fields are only ever added, as either may be older for a moment.
+//! The messages between a daemon and the data path. Fields are only ever added, because the two may briefly run
+//! different releases.
 
 use super::update::DesiredUpdate;
 use crate::FabricError;
@@ -8,45 +9,45 @@ use model::AddressRequest;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// What a daemon says.
+/// A message from a daemon.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromDaemon {
-    /// What managers have told since the last time.
+    /// The changes to the desired state since the previous update.
     #[serde(rename = "Told")]
     Update(Box<DesiredUpdate>),
-    /// The answer to a wish, by its number.
+    /// The reply to the address request with this number.
     #[serde(rename = "Given")]
     AddressReply(u64, Result<IpNet, String>),
-    /// Another program takes over.
+    /// Asks the process to exit, so that another build can take over.
     #[serde(rename = "End")]
     Exit,
 }
 
-/// What the data path says.
+/// A message from the data path.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromDataPath {
-    /// First of all.
+    /// The first message of every connection.
     Welcome(Welcome),
-    /// What the engine has. Where several daemons follow, one of them is told.
+    /// The engine's networks and endpoints. Only the oldest session receives them.
     State(Arc<DriverState>),
-    /// Why the kernel is not as it should be; `None` while it is.
+    /// The error of the last reconciliation, or `None` after a success.
     #[serde(rename = "Trouble")]
     LastError(Option<FabricError>),
-    /// Somebody starts a container that is no task, and it needs an address.
+    /// Requests an address for a standalone container.
     #[serde(rename = "Give")]
     AddressRequest(u64, AddressRequest),
 }
 
-/// What a daemon has to know before it says anything.
+/// The information that a daemon needs before it sends anything.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Welcome {
-    /// Which program it is.
+    /// The build ID of the data path process.
     pub(super) build: String,
-    /// Why it is of no use.
+    /// The reason why this host cannot run overlay networks, if any.
     pub(super) unavailable: Option<String>,
-    /// A daemon has told it already what managers say.
+    /// Whether the data path already has a desired state.
     #[serde(rename = "is_told")]
     pub(super) has_state: bool,
-    /// A service manager starts it again when it ends.
+    /// Whether a service manager restarts the process when it exits.
     pub(super) is_supervised: bool,
 }

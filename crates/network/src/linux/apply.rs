@@ -1,4 +1,4 @@
-//! Steps, carried out by the kernel.
+//! Applies overlay network steps to the kernel.
 
 use super::namespace::Namespaces;
 use super::netlink::Netlink;
@@ -24,21 +24,20 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The kernel removes a tunnel a moment after its namespace, and until then there cannot be another one.
+/// The kernel removes a VXLAN device shortly after its namespace, and rejects a replacement until then.
 const MAX_TUNNEL_ATTEMPTS: u32 = 40;
 const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A network's namespace, open for changes.
 struct OpenNetwork<'a> {
-    /// Of encrypted tunnels.
     tunnels: &'a EncryptedTunnels,
     namespace: Arc<OwnedFd>,
     netlink: Netlink,
-    /// The index of the tunnel, where it has been looked up.
+    /// The tunnel's interface index, once it has been looked up.
     tunnel: Option<u32>,
 }
 
-/// Carries out steps for one network.
+/// Applies the steps for one network.
 pub(super) async fn apply(
     namespaces: &Namespaces,
     tunnels: &EncryptedTunnels,
@@ -87,13 +86,13 @@ fn describe(step: &OverlayStep) -> String {
 
 async fn remove(namespaces: &Namespaces, tasks: &Tasks, network: Vni) -> io::Result<()> {
     if let Some(namespace) = namespaces.open(network).await? {
-        // At once, where the namespace's end would take a moment.
+        // Remove the tunnel explicitly, because namespace cleanup is asynchronous.
         Netlink::inside(tasks, &namespace).await?.remove_link(TUNNEL).await?;
     }
     namespaces.remove(network).await
 }
 
-/// Why there can be no VXLAN device.
+/// Adds advice to the error for a missing `vxlan` module.
 fn explain_vxlan_error(error: io::Error) -> io::Error {
     if error.raw_os_error() != Some(Errno::OPNOTSUPP.raw_os_error()) {
         return error;
@@ -104,7 +103,7 @@ fn explain_vxlan_error(error: io::Error) -> io::Error {
     )
 }
 
-/// Makes a VXLAN device.
+/// Creates a VXLAN device.
 pub(super) async fn add_tunnel(host: &Netlink, message: impl Fn() -> LinkMessage) -> io::Result<()> {
     let mut attempts = 1;
     while let Err(error) = host.add_link(message()).await {
@@ -181,7 +180,8 @@ impl OpenNetwork<'_> {
         }
     }
 
-    /// The link that answers for containers on other nodes: the tunnel, or the bridge where the tunnel is encrypted.
+    /// Returns the interface that holds the neighbor entries of remote containers: the tunnel, or the bridge if the
+    /// tunnel is encrypted.
     async fn neighbor_link(&mut self, network: Vni) -> io::Result<u32> {
         if self.tunnels.tunnel(network).is_some() { self.index(BRIDGE).await } else { self.tunnel().await }
     }
@@ -192,7 +192,7 @@ impl OpenNetwork<'_> {
         self.netlink.set_link(LinkUnspec::new_with_index(loopback).up().build()).await?;
         if self.netlink.link(BRIDGE).await?.is_none() {
             sysctl::raise_neighbor_limits().await;
-            // No other bridge can be behind it, so there is nothing to wait for before it forwards.
+            // The network has no other bridges, so it needs no forwarding delay.
             let message = LinkBridge::new(BRIDGE).forward_delay(0).mcast_snooping(false).build();
             self.netlink.add_link(message).await?;
         }
@@ -207,7 +207,7 @@ impl OpenNetwork<'_> {
         for address in &bridge.addresses {
             self.netlink.add_address(address_message(index, *address)).await?;
         }
-        // Containers that were plugged into one that somebody removed.
+        // Reattach containers whose bridge was removed by another process.
         for link in self.netlink.links().await?.iter().filter(|link| VethName::from_bridge_end(&link.name).is_some()) {
             self.netlink.set_link(LinkUnspec::new_with_index(link.index).controller(index).up().build()).await?;
         }
@@ -232,7 +232,7 @@ impl OpenNetwork<'_> {
     }
 
     async fn create_vxlan(&self, tasks: &Tasks, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
-        // Asked from here, its packets go through this namespace, while the link is in the network's.
+        // Created from the host's namespace, the device sends its packets there although it lives in the network's.
         let host = Netlink::host(tasks)?;
         let message = || {
             let message =
@@ -260,13 +260,13 @@ impl OpenNetwork<'_> {
         self.netlink.set_link(LinkUnspec::new_with_index(index).controller(bridge.index).up().build()).await
     }
 
-    /// Both ends go together, wherever the other one is.
+    /// Removing one end of a veth pair removes both.
     async fn remove_veth(&self, name: &VethName) -> io::Result<()> {
         self.netlink.remove_link(&name.bridge_end()).await
     }
 }
 
-#[allow(clippy::disallowed_methods)] // the kernel's own file, in the namespace that this thread is in
+#[allow(clippy::disallowed_methods)] // a kernel file in this thread's namespace
 fn switch_off(path: &str) -> io::Result<()> {
     match std::fs::write(path, "0") {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -282,27 +282,27 @@ pub(super) fn address_message(link: u32, address: IpNet) -> AddressMessage {
         IpNet::V6(v6) => {
             let message = AddressMessageBuilder::<Ipv6Addr>::new().index(link).address(v6.addr(), v6.prefix_len());
             let mut message = message.build();
-            // Every node has it, so nobody may ask whether another one does.
+            // Every node has the gateway address, so duplicate address detection must be off.
             message.header.flags = AddressHeaderFlags::Nodad;
             message
         }
     }
 }
 
-/// Who has an address.
+/// Builds a permanent ARP or NDP entry.
 pub(super) fn neighbor_entry(link: u32, address: IpAddr, mac: Option<Mac>) -> NeighbourMessage {
     let family = if address.is_ipv6() { AddressFamily::Inet6 } else { AddressFamily::Inet };
     entry(link, family, NeighbourState::Permanent, mac, Some(address))
 }
 
-/// The tunnel's entry: the node that frames go to.
+/// Builds the VXLAN device's FDB entry, which maps a MAC address to a node.
 pub(super) fn vxlan_fdb_entry(tunnel: u32, mac: Mac, node: Option<IpAddr>) -> NeighbourMessage {
     let mut entry = entry(tunnel, AddressFamily::Bridge, NeighbourState::Permanent, Some(mac), node);
     entry.header.flags = NeighbourFlags::Own;
     entry
 }
 
-/// The bridge's entry: frames go to the tunnel.
+/// Builds the bridge's FDB entry, which maps a MAC address to the tunnel.
 fn bridge_fdb_entry(tunnel: u32, mac: Mac) -> NeighbourMessage {
     let mut entry = entry(tunnel, AddressFamily::Bridge, NeighbourState::Noarp, Some(mac), None);
     entry.header.flags = NeighbourFlags::Controller;

@@ -1,4 +1,4 @@
-//! Sockets inside a container: for questions about names, and for what its engine is asked.
+//! Sockets inside a container, for its DNS server and for queries to the engine's resolver.
 
 use crate::balance::DnsRedirect;
 use crate::fabric::DnsSockets;
@@ -14,10 +14,11 @@ use std::sync::Arc;
 use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 
-/// A container's network, as far as its engine's resolver is asked there.
+/// A container's network namespace, for queries to the engine's resolver.
 pub(super) struct ContainerNet(pub(super) Arc<OwnedFd>);
 
-/// Opens sockets where the engine answers, on ports that are free: the container may have a name server of its own.
+/// Opens DNS sockets on the engine's resolver address. They use ephemeral ports, because the container may run its own
+/// DNS server.
 pub(super) async fn open_sockets(sandbox: &str) -> io::Result<Option<(DnsSockets, Arc<dyn Net>)>> {
     let path = PathBuf::from(sandbox);
     let Some(namespace) = on_thread(move || open(&path)).await? else { return Ok(None) };
@@ -27,7 +28,7 @@ pub(super) async fn open_sockets(sandbox: &str) -> io::Result<Option<(DnsSockets
     Ok(Some((sockets, Arc::new(ContainerNet(namespace)))))
 }
 
-/// From where a question reaches the engine, and not our own server again.
+/// Returns the source address whose queries bypass the redirection and reach the engine.
 fn engine_query_source() -> SocketAddr {
     (DnsRedirect::ENGINE_QUERY_SOURCE, 0).into()
 }

@@ -1,11 +1,12 @@
-//! The machine's firewall, where it is one of iptables: an engine's refuses to forward what it did not ask for itself.
+//! Integration with the host's iptables firewall, in which the engine drops forwarded traffic that it does not know.
 //!
-//! Rules of ours let packets to and from published containers pass, which our own nftables have judged already: a firewall can close
-//! what those leave open, and nothing opens what they close. They match only connections that those have marked. The jump to them
-//! follows `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's `--internal` networks take precedence.
+//! Swarmlite's chain accepts packets to and from ingress containers, but only for connections that its nftables rules
+//! have already filtered and marked. An accept here cannot override a drop there. The jump to the chain follows
+//! `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's `--internal` networks take
+//! precedence.
 //!
-//! firewalld refuses what other nodes send to containers here, unless their links are in a zone that lets it pass. It is asked to put them
-//! there each time, as it forgets that when it is loaded again.
+//! firewalld rejects traffic from other nodes to local containers unless their interfaces are in a zone that allows it.
+//! The zone is checked each time, because a firewalld reload resets it.
 
 use crate::balance::{Family, Namespace};
 use crate::ingress::{FirewallState, SWARMLITE_MARK_MASK, TO_CONTAINERS};
@@ -18,39 +19,39 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// For a run of `iptables`, which waits for others' for as long as that.
+/// The timeout for a command, including its wait for the iptables lock.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The jumps that must precede ours: to the user's rules, and to the engine's isolation rules in older and newer versions. An engine
 /// inserts them at the top, so they stay ahead when it starts later.
 const ENGINE_JUMPS: [&str; 3] =
     ["-A FORWARD -j DOCKER-USER", "-A FORWARD -j DOCKER-ISOLATION-STAGE-1", "-A FORWARD -j DOCKER-FORWARD"];
-/// Our chain, and how it is called.
+/// The name of Swarmlite's chain.
 const CHAIN: &str = "SWARMLITE";
 const JUMP: &str = "-A FORWARD -j SWARMLITE";
 
-/// The names of the tables that `iptables-legacy` has made.
+/// The file that lists the tables of `iptables-legacy`.
 const LEGACY_TABLES: &str = "/proc/thread-self/net/ip_tables_names";
 
-/// firewalld's own table, its program, and the zone for whatever needs no guard of its own.
+/// firewalld's nftables table, its command, and the zone that accepts all traffic.
 const FIREWALLD_TABLE: &str = "firewalld";
 const FIREWALLD: &str = "firewall-cmd";
 const ZONE: &str = "--zone=trusted";
 
-/// Looks at the firewall.
+/// Reads the state of Swarmlite's firewall rules.
 pub(super) async fn read_state() -> FirewallState {
     let found = rules().await.ok().flatten().map_or(FirewallState::Untouched, |rules| classify(&rules));
     if found == FirewallState::Open && is_in_zone().await == Some(false) { FirewallState::Incomplete } else { found }
 }
 
-/// Whether published ports are closed by rules in the kernel's older tables: it tells nobody of changes to those.
-#[allow(clippy::disallowed_methods)] // the kernel's own file
+/// Returns true if `iptables-legacy` rules block published ports. The kernel sends no notifications for those tables.
+#[allow(clippy::disallowed_methods)] // a kernel file
 pub(super) async fn is_closed_by_legacy_rules() -> bool {
     let names = || std::fs::read_to_string(LEGACY_TABLES);
     let is_legacy = on_thread(names).await.is_ok_and(|names| names.lines().any(|name| name == "filter"));
     is_legacy && rules().await.ok().flatten().is_some_and(|rules| is_closed(&rules))
 }
 
-/// Whether firewalld has our links in the zone; `None` where it is not running.
+/// Returns whether firewalld has Swarmlite's interfaces in the zone, or `None` if it is not running.
 async fn is_in_zone() -> Option<bool> {
     let exists = Namespace::at(super::HOST_NAMESPACE).has_table(Family::Inet, FIREWALLD_TABLE).await;
     exists.is_ok_and(|exists| exists).then_some(())?;
@@ -68,7 +69,8 @@ async fn set_zone(desired: FirewallState) {
     }
 }
 
-/// Has the firewall let published ports be, or takes that back. One that `iptables` cannot read is somebody's own of nftables.
+/// Adds or removes the rules for published ports. A firewall that `iptables` cannot read is a custom nftables one, and
+/// is left unchanged.
 pub(super) async fn set(desired: FirewallState) -> io::Result<()> {
     set_zone(desired).await;
     let rules = match rules().await {
@@ -85,7 +87,7 @@ pub(super) async fn set(desired: FirewallState) -> io::Result<()> {
     Ok(())
 }
 
-/// The rules, as `iptables` says them; `None` where there is no such program, or no such tables.
+/// Returns the output of `iptables -S`, or `None` if `iptables` is not installed.
 async fn rules() -> io::Result<Option<String>> {
     match run("iptables", &["-w", "5", "-S"], "").await {
         Ok(output) => Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned())),
@@ -99,7 +101,7 @@ async fn run(program: &str, args: &[&str], input: &str) -> io::Result<Output> {
     command.args(args).env("LC_ALL", "C").kill_on_drop(true);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
-        // Whoever closes its input early has a reason, which it says below.
+        // If the command closes its input early, its exit status and stderr give the reason.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
     let timed_out = |_| io::Error::other(format!("`{program}` did not finish within {COMMAND_TIMEOUT:?}"));
@@ -111,7 +113,7 @@ async fn run(program: &str, args: &[&str], input: &str) -> io::Result<Output> {
     Err(io::Error::other(format!("`{program}`: {}", stderr.lines().next().unwrap_or_default())))
 }
 
-/// The rules of our chain.
+/// Returns the rules of Swarmlite's chain.
 fn chain_rules() -> [String; 2] {
     let is_marked = format!("-m connmark --mark {TO_CONTAINERS:#x}/{SWARMLITE_MARK_MASK:#x}");
     ["-i", "-o"].map(|direction| format!("-A {CHAIN} {direction} {CONTAINER_LINKS}+ {is_marked} -j ACCEPT"))
@@ -137,11 +139,11 @@ fn is_closed(rules: &str) -> bool {
     classify(rules) != FirewallState::Open && script(rules, true).is_some()
 }
 
-/// Commands for `iptables-restore`; `None` when nothing is to be done.
+/// Returns the input for `iptables-restore`, or `None` if nothing needs to change.
 fn script(rules: &str, is_open: bool) -> Option<String> {
     let exists = rules.lines().any(|line| line == format!("-N {CHAIN}"));
     let is_firewall = rules.lines().any(|line| line == "-P FORWARD DROP" || line.starts_with("-A FORWARD "));
-    // One that forwards everything needs nothing of ours.
+    // A host that forwards everything needs no rules.
     let is_needed = exists || (is_open && is_firewall);
     if !is_needed {
         return None;
@@ -164,7 +166,7 @@ fn script(rules: &str, is_open: bool) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// What `iptables -S` says with an engine 20.10.
+    /// The output of `iptables -S` with Docker Engine 20.10.
     const ENGINE: &str = "-P INPUT ACCEPT
 -P FORWARD DROP
 -P OUTPUT ACCEPT
@@ -196,7 +198,7 @@ mod tests {
         let open = with_chain(ENGINE, ISOLATION, OWN);
         assert_eq!(classify(&open), FirewallState::Open);
         assert!(is_closed(ENGINE) && !is_closed(&open) && is_closed(&open.replace(JUMP, "")));
-        // An engine that was started again puts its users' rules first, and others may write before ours.
+        // A restarted engine puts `DOCKER-USER` first, and other tools may insert rules before the jump.
         assert_eq!(
             classify(&open.replace(USERS, &format!("{USERS}\n-A FORWARD -i tun0 -j DROP"))),
             FirewallState::Open

@@ -5,23 +5,24 @@ use socket2::{Domain, Socket, Type};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// Whether something listens on a port at one of these addresses, or at all: who opens it there, too, is told.
+/// Returns true if a socket listens on the port at one of these addresses or at the wildcard address, which makes a
+/// test bind fail.
 pub(super) fn is_taken(protocol: model::Protocol, port: u16, mut addresses: impl Iterator<Item = Ipv4Addr>) -> bool {
     let is_udp = protocol == model::Protocol::Udp;
     let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
     let bind = |at: Ipv4Addr| {
         let socket = Socket::new(Domain::IPV4, kind, Some(i32::from(protocol_number(protocol)).into()))?;
-        // Connections that have ended are in nobody's way. Two sockets for datagrams would share the port.
+        // Ignore connections in `TIME_WAIT`. For UDP, the option would let two sockets share the port.
         socket.set_reuse_address(!is_udp)?;
         socket.bind(&SocketAddr::from((at, port)).into())
     };
-    // A connection that the machine has opened may have the port as well, for a while.
+    // The bind also fails while an outgoing connection uses the port.
     addresses.any(|at| bind(at).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse))
         && has_listener(protocol, port)
 }
 
-/// Whether a socket of the machine waits at a port for whoever comes.
-#[allow(clippy::disallowed_methods)] // the kernel's own files
+/// Returns true if a socket of the host listens on the port.
+#[allow(clippy::disallowed_methods)] // kernel files
 fn has_listener(protocol: model::Protocol, port: u16) -> bool {
     let (files, listening_state) = match protocol {
         model::Protocol::Tcp => (["tcp", "tcp6"], "0A"),
@@ -29,7 +30,7 @@ fn has_listener(protocol: model::Protocol, port: u16) -> bool {
         model::Protocol::Sctp => return true,
     };
     let port = format!(":{port:04X}");
-    // The number of the line, the own address, the other one, the state.
+    // The fields are the line number, the local address, the remote address and the state.
     let is_match = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().take(4).collect();
         matches!(fields[..], [_, local, _, state] if local.ends_with(&port) && state == listening_state)

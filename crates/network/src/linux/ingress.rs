@@ -1,4 +1,4 @@
-//! The ingress network in the machine's own network namespace.
+//! Reads and changes the ingress network in the host's network namespace.
 
 use super::apply::{add_tunnel, address_message, neighbor_entry, vxlan_fdb_entry};
 use super::netlink::{Link, Netlink, entry_address, entry_mac};
@@ -20,30 +20,30 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Where our rules about tables of routes stand: behind the one for the machine's own addresses, and before everybody else's.
+/// The priorities of the policy routing rules: after the kernel's `local` rule, and before those of other software.
 const GATEWAY_PRIORITY: u32 = 889;
 const SKIP_PRIORITY: u32 = 890;
 const MARKED_PRIORITY: u32 = 891;
 const UNREACHABLE_PRIORITY: u32 = 898;
 const END_PRIORITY: u32 = 899;
-/// Behind the machine's own rules.
+/// After the host's default rules.
 const FALLBACK_PRIORITY: u32 = 32_768;
 
-/// A route, as far as it matters here.
+/// The relevant fields of a kernel route.
 struct KernelRoute {
     route: IngressRoute,
     link: u32,
     via: Option<Ipv4Addr>,
 }
 
-/// What the kernel says, all links together.
+/// The addresses, neighbors and routes of all interfaces.
 struct KernelDump {
     addresses: Vec<(u32, IpNet)>,
     neighbors: Vec<NeighbourMessage>,
     routes: Vec<KernelRoute>,
 }
 
-/// What the kernel has of the ingress network.
+/// Reads the state of the ingress network.
 pub(super) async fn read_state(host: &Netlink) -> io::Result<Ingress> {
     let links = host.links().await?;
     let tunnel = links.iter().find(|link| link.name == MESH_LINK);
@@ -75,8 +75,8 @@ pub(super) async fn read_state(host: &Netlink) -> io::Result<Ingress> {
     Ok(found)
 }
 
-/// Makes changes, one after the other. One that fails does not keep the rest from being made, as few need each other; the first
-/// failure is what is said of them.
+/// Applies the changes in order, and returns the first error. A failure does not stop the rest, because few changes
+/// depend on each other.
 pub(super) async fn apply(host: &Netlink, changes: &[IngressChange]) -> Result<(), FabricError> {
     let mut outcome = Ok(());
     // The tunnel's index, once it has been looked up.
@@ -119,7 +119,8 @@ async fn change(host: &Netlink, tunnel: &mut Option<u32>, change: &IngressChange
         IngressChange::RemovePolicy(policy) => host.remove_policy(policy.message()).await,
         IngressChange::AddPolicy(policy) => {
             let mut message = policy.message();
-            // systemd-networkd removes all rules but its own and the kernel's, as when it starts or a link goes down.
+            // systemd-networkd removes all rules except its own and the kernel's, for example when it starts or an
+            // interface goes down.
             message.attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
             host.put_policy(message).await
         }
@@ -172,12 +173,12 @@ async fn create_tunnel(host: &Netlink, tunnel: &IngressTunnel) -> io::Result<()>
     host.set_link(LinkUnspec::new_with_index(link).up().build()).await
 }
 
-/// The container's end waits in this namespace until the engine takes it.
+/// Creates a veth pair. The container's end stays in this namespace until the engine moves it.
 async fn add_veth(host: &Netlink, name: &VethName, container: &IngressContainer) -> io::Result<()> {
     let (outer, inner) = (name.host_end(), name.container_end());
     host.remove_link(&outer).await?;
     let mut pair = LinkVeth::new(&inner, &outer).address(container.mac.0.to_vec());
-    // The other end takes what this one can send.
+    // Both ends get this MTU.
     if let Some(tunnel) = host.link(MESH_LINK).await? {
         pair = pair.mtu(tunnel.mtu);
     }
@@ -205,7 +206,7 @@ impl KernelDump {
         })
     }
 
-    /// Who was written down to be behind a link.
+    /// Returns the permanent neighbor entries of an interface.
     fn static_neighbors(&self, link: &Link) -> impl Iterator<Item = (Ipv4Addr, Mac)> {
         let is_ours = |entry: &&NeighbourMessage| entry.header.state == NeighbourState::Permanent;
         let of_link = self.neighbors.iter().filter(|entry| entry.header.ifindex == link.index).filter(is_ours);
@@ -215,7 +216,7 @@ impl KernelDump {
         })
     }
 
-    /// The container behind a link, with all that belongs to it.
+    /// Returns the container behind an interface, if it is fully configured.
     fn container(&self, link: &Link) -> Option<IngressContainer> {
         let (address, mac) = self.static_neighbors(link).next()?;
         let is_route = |entry: &KernelRoute| entry.link == link.index && entry.route == IngressRoute::to(address);
@@ -277,7 +278,8 @@ impl RoutingPolicy {
         message.header.action = action;
         message.attributes.push(RuleAttribute::Priority(priority));
         let ours = [RuleAttribute::FwMark(TO_CONTAINERS), RuleAttribute::FwMask(SWARMLITE_MARK_MASK)];
-        // No user's process gets at containers by these: the kernel's own questions are root's.
+        // Limit these rules to root, as which the kernel makes its own lookups, so that user processes cannot reach
+        // containers through them.
         let only_root = RuleAttribute::UidRange(RuleUidRange { start: 0, end: 0 });
         let of_kernel = [only_root, RuleAttribute::Table(TO_CONTAINERS)];
         match self {
@@ -302,7 +304,7 @@ impl RoutingPolicy {
         message
     }
 
-    /// A rule of ours.
+    /// Parses a rule. Returns `None` if it is not Swarmlite's.
     fn parse(message: &RuleMessage) -> Option<RoutingPolicy> {
         let (mut priority, mut table) = (None, None);
         for attribute in &message.attributes {

@@ -1,4 +1,4 @@
-//! Connections of this machine's own programs to published containers.
+//! Connections from the host's own processes to containers on the ingress network.
 
 use crate::ingress::TO_CONTAINERS;
 use async_trait::async_trait;
@@ -9,17 +9,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpSocket;
 
-/// When a container that says nothing is asked whether it is there, how often, and how many answers may be missing.
+/// The TCP keepalive settings.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_RETRIES: u32 = 3;
 
-/// Leads to containers on the ingress network, on any node, whatever their addresses mean to the machine otherwise. For root, or whoever
-/// has `CAP_NET_ADMIN`.
+/// Connects to containers on the ingress network, on any node, even if their addresses overlap with the host's
+/// networks. Requires root or `CAP_NET_ADMIN`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct IngressNet;
 
-/// Asks an end that says nothing whether it is there.
+/// Returns the keepalive settings that detect a dead peer.
 pub(super) fn keep_alive() -> TcpKeepalive {
     TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_RETRIES)
 }
@@ -30,7 +30,7 @@ impl Net for IngressNet {
         let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         let options = SockRef::from(&socket);
         options.set_mark(TO_CONTAINERS)?;
-        // Whoever waits for an answer hears that the other end's node is gone.
+        // Without keepalive, a blocked read would never notice that the container's node is gone.
         options.set_tcp_keepalive(&keep_alive())?;
         let stream = socket.connect(to).await?;
         stream.set_nodelay(true)?;

@@ -1,6 +1,6 @@
-//! The kernel's networks: a namespace for each, found again by its name.
+//! The Linux implementation of `Fabric`. Each overlay network has a named network namespace.
 //!
-//! The tunnels' packets go through this process's own network namespace, where the containers' engine has to be, too.
+//! Tunnel packets use this process's network namespace, which must also be the engine's.
 
 mod apply;
 mod container_dns;
@@ -46,31 +46,30 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-/// The bridge's name in its namespace.
+/// The name of the bridge in a network's namespace.
 const BRIDGE: &str = "slwbridge";
-/// The tunnel's name there.
+/// The name of the tunnel in a network's namespace.
 const TUNNEL: &str = "slwtunnel";
 
-/// The longest packet where nobody knows the way to the other nodes yet.
+/// The MTU to assume while the route to other nodes is unknown.
 const ETHERNET_MTU: u32 = 1500;
 
-/// Addresses that nobody has: the way there is the way to everywhere.
+/// Addresses that no host has, for looking up the default route.
 const UNASSIGNED_V4: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 const UNASSIGNED_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
 
-/// The machine's own network namespace: that of this process's threads.
+/// The host's network namespace, in which this process's threads run.
 const HOST_NAMESPACE: &str = "/proc/thread-self/ns/net";
 
-/// Between two looks at the machine's rules, however often they change.
+/// The minimum interval between checks of the host's rules, however often they change.
 const MIN_WATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// How often is looked whether somebody else has changed the machine's rules: one question to the kernel, and with
-/// `iptables-legacy` a run of that.
+/// How often the host's rules are checked for external changes. A check is one netlink request, and one `iptables` run
+/// with `iptables-legacy`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 
-/// This machine's kernel.
+/// The [`Fabric`] that configures this host's kernel.
 pub struct LinuxFabric {
     namespaces: Namespaces,
-    /// Of encrypted tunnels.
     tunnels: EncryptedTunnels,
     tasks: Tasks,
     /// By sandbox.
@@ -80,10 +79,10 @@ pub struct LinuxFabric {
     anti_spoof: Mutex<BTreeMap<Vni, SharedRuleManager<AntiSpoofRules>>>,
 }
 
-/// The rules of one namespace, which are busy with one change at a time.
+/// The rules of one namespace, behind a lock that serializes changes.
 type SharedRuleManager<R> = Arc<tokio::sync::Mutex<RuleManager<R>>>;
 
-/// A task that ends with whoever waits for it.
+/// Aborts a spawned task when dropped.
 struct AbortOnDrop(JoinHandle<()>);
 
 impl Drop for AbortOnDrop {
@@ -96,17 +95,17 @@ fn rule_manager<R: Rules>(namespace: impl Into<PathBuf>) -> SharedRuleManager<R>
     Arc::new(tokio::sync::Mutex::new(RuleManager::new(Namespace::at(namespace))))
 }
 
-/// The way to other nodes where no link has the address that they know: a router has it and passes packets on, or the
-/// machine has got another one.
+/// Finds the uplink from the routing table if no interface has the data path address. Either a router forwards that
+/// address, or the host's address has changed.
 async fn uplink_from_route(host: &Netlink, links: &[Link], data_path: IpAddr, peer: Option<IpAddr>) -> Option<Uplink> {
-    // A node in no swarm has none.
+    // A node outside a swarm has no data path address.
     if data_path.is_unspecified() {
         return None;
     }
     let unassigned: IpAddr = if data_path.is_ipv4() { UNASSIGNED_V4.into() } else { UNASSIGNED_V6.into() };
     for to in peer.into_iter().chain([unassigned]) {
         let Some((index, Some(local))) = host.route_to(to).await.ok().flatten() else { continue };
-        // What the machine has itself is on the loopback link.
+        // Routes to the host's own addresses use the loopback interface.
         if let Some(link) = links.iter().find(|link| link.index == index && !link.is_loopback) {
             return Some(Uplink { local, mtu: link.mtu });
         }
@@ -117,8 +116,8 @@ async fn uplink_from_route(host: &Netlink, links: &[Link], data_path: IpAddr, pe
 // === impl LinuxFabric ===
 
 impl LinuxFabric {
-    /// The kernel, with the networks whose namespaces' names begin with `name`. Nodes that share a machine have different ones; a
-    /// node that has the machine for itself is `swarmlite`.
+    /// Creates a fabric whose namespace names begin with `name`. Nodes that share a host use different names; the
+    /// default is `swarmlite`.
     pub fn new(name: &str, tasks: Tasks) -> LinuxFabric {
         LinuxFabric {
             namespaces: Namespaces::new(name),
@@ -131,16 +130,16 @@ impl LinuxFabric {
         }
     }
 
-    /// Whether this machine can have networks: the error says what it lacks.
+    /// Checks that this host supports overlay networks. The error names the missing feature.
     pub async fn check(&self) -> Result<(), FabricError> {
         let (host, failed) =
             (Namespace::at(HOST_NAMESPACE), |error| FabricError::new("make rules for connections", error));
         host.check().await.map_err(failed)?;
-        // Those between containers are for bridges.
+        // The anti-spoofing rules need the `bridge` family.
         host.nft(&AntiSpoofRules::default().full_script()).await.map_err(failed)
     }
 
-    /// The path of a network's namespace, whether it is there or not.
+    /// Returns the path of a network's namespace, whether or not it exists.
     pub fn namespace(&self, network: Vni) -> PathBuf {
         self.namespaces.path(network)
     }
@@ -156,13 +155,13 @@ impl Fabric for LinuxFabric {
         let host = self.host_netlink().await?;
         let failed = |reason: String| FabricError::new(format!("use {data_path} as the data path's address"), reason);
         let addresses = host.addresses().await.map_err(|error| failed(error.to_string()))?;
-        // The loopback link has all of its network's addresses.
+        // The loopback interface has every address of its subnet.
         let is_match =
             |address: &IpNet| address.addr() == data_path || data_path.is_loopback() && address.contains(&data_path);
         let links = host.links().await.map_err(|error| failed(error.to_string()))?;
         let by_index = |index: u32| links.iter().find(|link| link.index == index);
         let with_it = |(link, address): &(u32, IpNet)| if is_match(address) { by_index(*link) } else { None };
-        // The mesh's own link keeps it when the machine has got another one.
+        // The mesh interface keeps the old address after the host's has changed.
         let Some(link) = addresses.iter().filter_map(with_it).find(|link| link.name != MESH_LINK) else {
             return uplink_from_route(&host, &links, data_path, peer).await.ok_or_else(|| {
                 let advice = "restart the daemon if it has got another one, or join again with an address that it has \
@@ -171,10 +170,11 @@ impl Fabric for LinuxFabric {
             });
         };
         if !link.is_loopback || data_path.is_loopback() {
-            // Loopback's is longer than any packet of IPv4.
+            // The loopback MTU exceeds the maximum size of an IPv4 packet.
             return Ok(Uplink { local: data_path, mtu: link.mtu.min(u16::MAX.into()) });
         }
-        // A machine that tells routers where its address is has it on no link that leads anywhere.
+        // A host that announces its address to routers has it on the loopback interface, so use the MTU of the route to
+        // a peer.
         let egress = match peer {
             Some(peer) => host.route_to(peer).await.ok().flatten().and_then(|(link, _)| by_index(link)),
             None => None,
@@ -200,7 +200,7 @@ impl Fabric for LinuxFabric {
 
     async fn read_ingress(&self) -> Result<Ingress, FabricError> {
         let failed = |error| FabricError::new("look at the ingress network", error);
-        // There is nothing to decide about them.
+        // The sysctls have fixed values, so they are simply set again.
         sysctl::set_all().await;
         ingress::read_state(&self.host_netlink().await?).await.map_err(failed)
     }
@@ -236,8 +236,8 @@ impl Fabric for LinuxFabric {
     async fn wait_for_external_change(&self) {
         let _settings = AbortOnDrop(self.tasks.spawn("links' settings kept", sysctl::maintain()));
         let published = Arc::clone(&self.published);
-        // In a task of its own: whoever waits for this looks away while it changes the rules, and would wait for ever for a lock that
-        // this has, or is next to get.
+        // Use a separate task. The caller stops polling this future while it updates the rules, and would deadlock on a
+        // lock that the future holds or is queued for.
         let mut watch = AbortOnDrop(self.tasks.spawn("rules watched", async move {
             let changes = ChangeListener::nftables();
             let mut check_at = Instant::now() + WATCH_INTERVAL;
@@ -247,7 +247,7 @@ impl Fabric for LinuxFabric {
                     Err(_) => sleep_until(check_at).await,
                 }
                 let published = published.lock().await;
-                // A firewall that is loaded again takes all tables away, and every port is closed until they are back.
+                // A firewall reload removes all tables, and published ports are closed until they are restored.
                 if published.is_table_missing(MESH_TABLE, |rules| rules.0.is_used()).await {
                     return;
                 }
@@ -266,7 +266,7 @@ impl Fabric for LinuxFabric {
                 sleep(MIN_WATCH_INTERVAL).await;
             }
         }));
-        // It panicked, or the node stops: there is nothing to tell then.
+        // The watcher panicked or the node is stopping, so there is no change to report.
         if (&mut watch.0).await.is_err() {
             std::future::pending().await
         }

@@ -1,4 +1,4 @@
-//! Network namespaces with names, as `ip netns` has them: each held by a mount, so that it outlives this process.
+//! Named network namespaces, as `ip netns` creates them. A bind mount keeps each alive after this process exits.
 
 use crate::fabric::FabricError;
 use crate::namespace::{on_thread, open};
@@ -12,7 +12,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Where `ip netns` looks for them.
+/// The directory that `ip netns` uses.
 const DIRECTORY: &str = "/run/netns";
 
 /// The namespaces of one node's networks.
@@ -32,7 +32,7 @@ impl Namespaces {
         Path::new(DIRECTORY).join(format!("{}{network}", self.prefix))
     }
 
-    /// The networks whose namespaces have a name, whether there is one behind it or not.
+    /// Lists the networks that have a namespace file, even if no namespace is mounted on it.
     pub(super) async fn list(&self) -> Result<Vec<Vni>, FabricError> {
         let prefix = self.prefix.clone();
         let names = on_thread(move || match std::fs::read_dir(DIRECTORY) {
@@ -45,13 +45,13 @@ impl Namespaces {
         Ok(names.iter().filter_map(|name| number(name.to_str()?)).collect())
     }
 
-    /// A network's namespace; `None` where there is none.
+    /// Opens a network's namespace, or returns `None` if it does not exist.
     pub(super) async fn open(&self, network: Vni) -> io::Result<Option<Arc<OwnedFd>>> {
         let path = self.path(network);
         on_thread(move || open(&path)).await
     }
 
-    /// A network's namespace, made where there is none.
+    /// Opens a network's namespace, creating it if needed.
     pub(super) async fn create(&self, network: Vni) -> io::Result<Arc<OwnedFd>> {
         let path = self.path(network);
         on_thread(move || {
@@ -62,8 +62,9 @@ impl Namespaces {
             remove(&path)?;
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDONLY | OFlags::CLOEXEC;
             rustix::fs::open(&path, flags, Mode::empty())?;
-            // This thread ends after it, and with it the only other hold on the new namespace.
-            #[allow(deprecated)] // the other call is unsafe because of tables of files, which this leaves alone
+            // This thread exits afterward, so only the mount keeps the new namespace alive.
+            #[allow(deprecated)]
+            // the replacement is unsafe because of file descriptor tables, which this call does not unshare
             rustix::thread::unshare(UnshareFlags::NEWNET)?;
             rustix::mount::mount_bind("/proc/thread-self/ns/net", &path)?;
             open(&path)?.ok_or_else(|| io::Error::other("the new namespace is gone"))
@@ -71,7 +72,7 @@ impl Namespaces {
         .await
     }
 
-    /// Removes a network's namespace; no error when there is none.
+    /// Removes a network's namespace if it exists.
     pub(super) async fn remove(&self, network: Vni) -> io::Result<()> {
         let path = self.path(network);
         on_thread(move || remove(&path)).await
@@ -89,7 +90,8 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Lets mount namespaces that are made later (containers, services) see when a namespace is removed; else they would hold it.
+/// Makes the directory a shared mount. Otherwise, mount namespaces that are created later would keep removed namespaces
+/// alive.
 fn share_directory() -> io::Result<()> {
     match rustix::fs::mkdir(DIRECTORY, Mode::from_raw_mode(0o755)) {
         Ok(()) | Err(Errno::EXIST) => {}

@@ -1,4 +1,4 @@
-//! Questions to the kernel about links, addresses and who is behind them, in one network namespace.
+//! An rtnetlink client for the interfaces, addresses, neighbors and routes of one network namespace.
 
 use crate::Mac;
 use crate::namespace::inside;
@@ -23,40 +23,40 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-/// For a list that changes each time while the kernel says it.
+/// How often a dump is attempted if concurrent changes interrupt it.
 const MAX_DUMP_ATTEMPTS: usize = 10;
 
-/// A conversation with the kernel. It ends when this is dropped, as it holds the namespace.
+/// A netlink connection. It is closed on drop, because it keeps its namespace alive.
 pub(super) struct Netlink {
     handle: Handle,
     connection: JoinHandle<()>,
 }
 
-/// A link, as far as it matters here.
+/// The relevant fields of a network interface.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Link {
     pub(super) index: u32,
     pub(super) name: String,
     pub(super) mtu: u32,
     pub(super) mac: Option<Mac>,
-    /// The index of the bridge that it is a port of.
+    /// The index of the bridge to which the interface is attached.
     pub(super) bridge: Option<u32>,
     pub(super) is_up: bool,
     pub(super) is_loopback: bool,
-    /// A tunnel's number, and where it takes packets: its address and port.
+    /// The VNI, local address and port of a VXLAN device.
     pub(super) tunnel: Option<(Vni, IpAddr, u16)>,
 }
 
 // === impl Netlink ===
 
 impl Netlink {
-    /// In this process's own namespace.
+    /// Connects in this process's namespace.
     pub(super) fn host(tasks: &Tasks) -> io::Result<Netlink> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         Ok(Netlink { handle, connection: tasks.spawn("netlink", connection) })
     }
 
-    /// In another one.
+    /// Connects in another namespace.
     pub(super) async fn inside(tasks: &Tasks, namespace: &Arc<OwnedFd>) -> io::Result<Netlink> {
         let (connection, handle, _) = inside(namespace, rtnetlink::new_connection).await?;
         Ok(Netlink { handle, connection: tasks.spawn("netlink", connection) })
@@ -74,7 +74,7 @@ impl Netlink {
         Ok(self.request_once(request).await?.0)
     }
 
-    /// The answer, and whether it is whole: a list that changed meanwhile may lack what was there all the time.
+    /// Returns the response and whether it is consistent. An interrupted dump may omit entries that existed throughout.
     async fn request_once(
         &self,
         request: NetlinkMessage<RouteNetlinkMessage>,
@@ -101,7 +101,7 @@ impl Netlink {
         Ok(links.collect())
     }
 
-    /// The link with this name.
+    /// Returns the interface with this name.
     pub(super) async fn link(&self, name: &str) -> io::Result<Option<Link>> {
         Ok(self.links().await?.into_iter().find(|link| link.name == name))
     }
@@ -110,12 +110,12 @@ impl Netlink {
         self.request(RouteNetlinkMessage::NewLink(link), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL).await.map(drop)
     }
 
-    /// Changes a link: what the message does not say stays.
+    /// Changes an interface. Attributes that the message omits are unchanged.
     pub(super) async fn set_link(&self, link: LinkMessage) -> io::Result<()> {
         self.request(RouteNetlinkMessage::NewLink(link), NLM_F_ACK).await.map(drop)
     }
 
-    /// Removes a link; no error when there is none with this name.
+    /// Removes an interface if it exists.
     pub(super) async fn remove_link(&self, name: &str) -> io::Result<()> {
         let Some(link) = self.link(name).await? else { return Ok(()) };
         let mut message = LinkMessage::default();
@@ -123,7 +123,7 @@ impl Netlink {
         ignore_not_found(self.request(RouteNetlinkMessage::DelLink(message), NLM_F_ACK).await)
     }
 
-    /// All addresses, with the indexes of their links.
+    /// Returns all addresses with their interface indexes.
     pub(super) async fn addresses(&self) -> io::Result<Vec<(u32, IpNet)>> {
         let messages = self.request(RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP).await?;
         let addresses = messages.into_iter().filter_map(|message| match message {
@@ -136,7 +136,7 @@ impl Netlink {
                     AddressAttribute::Address(any) => Some(*any),
                     _ => None,
                 };
-                // IPv6 has only the second where no peer is told apart.
+                // IPv6 addresses have `IFA_LOCAL` only if they have a peer address.
                 let found =
                     address.attributes.iter().find_map(own).or_else(|| address.attributes.iter().find_map(any))?;
                 Some((address.header.index, IpNet::new(found, address.header.prefix_len).ok()?))
@@ -154,7 +154,7 @@ impl Netlink {
         ignore_not_found(self.request(RouteNetlinkMessage::DelAddress(address), NLM_F_ACK).await)
     }
 
-    /// Who is behind links: neighbours, or a bridge's and a tunnel's ways to them.
+    /// Returns the neighbor entries, or the FDB entries for the bridge family.
     pub(super) async fn neighbors(&self, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
         let mut message = NeighbourMessage::default();
         message.header.family = family;
@@ -166,7 +166,7 @@ impl Netlink {
         Ok(neighbours.collect())
     }
 
-    /// Who is behind one link.
+    /// Returns the neighbor or FDB entries of one interface.
     pub(super) async fn neighbors_of(&self, link: u32, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
         let mut entries = self.neighbors(family).await?;
         entries.retain(|entry| entry.header.ifindex == link);
@@ -181,7 +181,7 @@ impl Netlink {
         ignore_not_found(self.request(RouteNetlinkMessage::DelNeighbour(entry), NLM_F_ACK).await)
     }
 
-    /// The IPv4 routes of all tables.
+    /// Returns the IPv4 routes of all tables.
     pub(super) async fn routes(&self) -> io::Result<Vec<RouteMessage>> {
         let message = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let messages = self.request(RouteNetlinkMessage::GetRoute(message), NLM_F_DUMP).await?;
@@ -192,7 +192,7 @@ impl Netlink {
         Ok(routes.collect())
     }
 
-    /// The link that packets to another machine leave by, and the address that they come from, where there is a way.
+    /// Returns the outgoing interface and source address for a destination, if it has a route.
     pub(super) async fn route_to(&self, to: IpAddr) -> io::Result<Option<(u32, Option<IpAddr>)>> {
         let mut message = RouteMessage::default();
         let (family, length) = if to.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
@@ -206,18 +206,18 @@ impl Netlink {
         Ok(egresses.next())
     }
 
-    /// Adds a route, or puts it in the place of another one to there.
+    /// Adds or replaces a route.
     pub(super) async fn put_route(&self, route: RouteMessage) -> io::Result<()> {
         self.request(RouteNetlinkMessage::NewRoute(route), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).await.map(drop)
     }
 
     pub(super) async fn remove_route(&self, mut route: RouteMessage) -> io::Result<()> {
-        // The kernel finds none where this differs, unless it is left open.
+        // The scope must match the route's, unless it is this wildcard.
         route.header.scope = RouteScope::NoWhere;
         ignore_not_found(self.request(RouteNetlinkMessage::DelRoute(route), NLM_F_ACK).await)
     }
 
-    /// The rules that say who looks into which table of IPv4 routes.
+    /// Returns the IPv4 policy routing rules.
     pub(super) async fn policies(&self) -> io::Result<Vec<RuleMessage>> {
         let mut message = RuleMessage::default();
         message.header.family = AddressFamily::Inet;
@@ -229,7 +229,7 @@ impl Netlink {
         Ok(rules.collect())
     }
 
-    /// Adds such a rule, unless there is the same already.
+    /// Adds a policy routing rule unless it exists.
     pub(super) async fn put_policy(&self, rule: RuleMessage) -> io::Result<()> {
         match self.request(RouteNetlinkMessage::NewRule(rule), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL).await {
             Err(error) if error.raw_os_error() != Some(rustix::io::Errno::EXIST.raw_os_error()) => Err(error),
@@ -248,7 +248,7 @@ impl Drop for Netlink {
     }
 }
 
-/// What is to be removed may be gone already.
+/// Treats the removal of a missing object as a success.
 fn ignore_not_found<T>(outcome: io::Result<T>) -> io::Result<()> {
     use rustix::io::Errno;
     let gone = [Errno::NODEV, Errno::NOENT, Errno::ADDRNOTAVAIL, Errno::SRCH];
@@ -279,7 +279,7 @@ impl From<LinkMessage> for Link {
     }
 }
 
-/// Of a route: its link, and the address that the kernel has chosen for packets there.
+/// Returns a route's interface and preferred source address.
 fn route_egress(route: &RouteMessage) -> Option<(u32, Option<IpAddr>)> {
     let (mut link, mut from) = (None, None);
     for attribute in &route.attributes {
@@ -309,7 +309,7 @@ fn mac_of(bytes: &[u8]) -> Option<Mac> {
     bytes.try_into().ok().map(Mac)
 }
 
-/// Of an entry: whose link-layer address it is about.
+/// Returns an entry's MAC address.
 pub(super) fn entry_mac(entry: &NeighbourMessage) -> Option<Mac> {
     entry.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::LinkLayerAddress(mac) => mac_of(mac),
@@ -317,12 +317,12 @@ pub(super) fn entry_mac(entry: &NeighbourMessage) -> Option<Mac> {
     })
 }
 
-/// Of an entry: the neighbour's address, or the node that frames go to.
+/// Returns a neighbor's address, or the node of a VXLAN FDB entry.
 pub(super) fn entry_address(entry: &NeighbourMessage) -> Option<IpAddr> {
     entry.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some((*address).into()),
         NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => Some((*address).into()),
-        // A tunnel's entries are of the family of bridges, which does not say which kind of address they have.
+        // FDB entries have the bridge family, so only the length reveals the address family.
         NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => match bytes.len() {
             4 => <[u8; 4]>::try_from(&bytes[..]).ok().map(IpAddr::from),
             _ => <[u8; 16]>::try_from(&bytes[..]).ok().map(IpAddr::from),

@@ -1,4 +1,4 @@
-//! What the kernel has of one network.
+//! Reads the kernel's state for one overlay network.
 
 use super::namespace::Namespaces;
 use super::netlink::{Link, Netlink, entry_address, entry_mac};
@@ -14,8 +14,8 @@ use seams::Tasks;
 use std::io;
 use std::net::IpAddr;
 
-/// What hands frames between containers to the machine's firewall, where the module for it is loaded: a fifth of the
-/// throughput, for rules that are about something else. It comes on by itself in every namespace.
+/// The sysctls with which `br_netfilter` passes bridged frames to the firewall. That costs a fifth of the throughput
+/// for unrelated rules, and is on by default in every namespace.
 pub(super) const BRIDGE_NF_SYSCTLS: [&str; 3] = [
     "/proc/sys/net/bridge/bridge-nf-call-iptables",
     "/proc/sys/net/bridge/bridge-nf-call-ip6tables",
@@ -49,7 +49,7 @@ pub(super) async fn read_overlay(
     let vxlan = tunnel.tunnel.map(|(_, local, port)| Tunnel { local, port, mtu, encrypted_for: None });
     overlay.tunnel = vxlan.or_else(|| Some(Tunnel { mtu, ..tunnels.tunnel(network)? }));
     overlay.keys = tunnels.keys(network);
-    // Whoever answers for containers on other nodes.
+    // The interface that holds the neighbor entries of remote containers.
     let neighbor_link =
         if overlay.tunnel.as_ref().is_some_and(|t| t.encrypted_for.is_some()) { bridge.index } else { tunnel.index };
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
@@ -57,7 +57,7 @@ pub(super) async fn read_overlay(
         let entries = entries.iter().filter(|entry| entry.header.state == NeighbourState::Permanent);
         overlay.neighbors.extend(entries.filter_map(|entry| entry_address(entry).zip(entry_mac(entry))));
     }
-    // An address has two entries: the bridge's, that it is behind the tunnel, and the tunnel's, behind which node.
+    // Each remote MAC address has two FDB entries: the bridge's points to the tunnel, and the tunnel's to the node.
     let entries = netlink.neighbors_of(tunnel.index, AddressFamily::Bridge).await?;
     let vxlan_fdb = entries.iter().filter(|entry| entry.header.flags.contains(NeighbourFlags::Own));
     let bridge_fdb = entries.iter().filter(|entry| entry.header.state == NeighbourState::Noarp);
@@ -72,12 +72,12 @@ pub(super) async fn read_overlay(
     Ok(overlay)
 }
 
-#[allow(clippy::disallowed_methods)] // the kernel's own file, in the namespace that this thread is in
+#[allow(clippy::disallowed_methods)] // a kernel file in this thread's namespace
 fn is_on(path: &str) -> bool {
     std::fs::read_to_string(path).is_ok_and(|text| text.trim() != "0")
 }
 
-/// Whether the kernel gave the address by itself.
+/// Returns true for an IPv6 link-local address, which the kernel assigns automatically.
 pub(super) fn is_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }

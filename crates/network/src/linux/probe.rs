@@ -1,5 +1,5 @@
-//! Probes on the data path's port, which belongs to the kernel's tunnels. They are sent as any datagram, and heard by a raw socket: it is
-//! given what the machine's firewall lets in, whoever else has the port.
+//! Connectivity probes on the data path port, which the kernel's tunnels own. Probes are sent as ordinary datagrams and
+//! received with a raw socket, which sees everything that the host's firewall admits.
 
 use super::LinuxFabric;
 use crate::fabric::{Fabric as _, FabricError};
@@ -17,17 +17,17 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use tokio::net::UdpSocket;
 
-/// A VXLAN header with a network number that none has: the tunnels drop it.
+/// A VXLAN header with VNI 0, which the tunnels drop.
 const TUNNEL_HEADER: [u8; 8] = [0x08, 0, 0, 0, 0, 0, 0, 0];
-/// What follows it.
+/// Identifies a probe, after the VXLAN header.
 const MAGIC: [u8; 4] = *b"SLWP";
 const UDP_HEADER_BYTES: usize = 8;
 const IPV4_HEADER_BYTES: usize = 20;
 const IPV6_HEADER_BYTES: usize = 40;
-/// What other nodes send at once must wait somewhere until it is read.
+/// The receive buffer, for bursts of probes from many nodes.
 const RECV_BUFFER_BYTES: usize = 4 << 20;
 
-/// Routes that managers are told of; a machine that has more routes others' packets.
+/// The maximum number of routes to report to the managers. A host with more is a router.
 const MAX_ROUTES: usize = 100;
 
 struct LinuxProbes {
@@ -67,7 +67,8 @@ impl Underlay for LinuxFabric {
     }
 }
 
-/// A subnet that a route of the main table leads to, unless it does so over one of these links. A single address is no subnet.
+/// Returns the destination subnet of a route in the main table. Skips host routes, the default route and routes over
+/// the excluded interfaces.
 fn destination(route: &RouteMessage, excluded_links: &[u32]) -> Option<IpNet> {
     let (mut to, mut table, mut is_own) = (None, u32::from(route.header.table), false);
     for attribute in &route.attributes {
@@ -83,10 +84,10 @@ fn destination(route: &RouteMessage, excluded_links: &[u32]) -> Option<IpNet> {
     IpNet::new(IpAddr::V4(to.filter(|_| is_subnet)?), length).ok()
 }
 
-#[allow(clippy::disallowed_methods)] // this is the machine's kernel; elsewhere the way between nodes is another Underlay
+#[allow(clippy::disallowed_methods)] // this is the real kernel; the simulation has its own `Underlay`
 fn sender(from: IpAddr) -> io::Result<UdpSocket> {
     let socket = std::net::UdpSocket::bind((from, 0))?;
-    // What is too long must not arrive in pieces.
+    // An oversized probe must not be fragmented.
     match from {
         IpAddr::V4(_) => set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?,
         IpAddr::V6(_) => set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?,
@@ -99,21 +100,21 @@ fn listener(at: SocketAddr) -> io::Result<UdpSocket> {
     let family = if at.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(family, SocketType::RAW, flags, Some(ipproto::UDP))?;
-    // Before it is bound: it hears everything from its first moment.
+    // Attach the filter first, because a raw socket receives packets as soon as it exists.
     SockRef::from(&socket).attach_filter(&probe_filter(at))?;
     bind(&socket, &SocketAddr::new(at.ip(), 0))?;
     set_socket_recv_buffer_size(&socket, RECV_BUFFER_BYTES)?;
     UdpSocket::from_std(std::net::UdpSocket::from(socket))
 }
 
-/// Lets the kernel drop the tunnels' packets, of which there may be a million a second. (A program of the kernel's packet filter: each
-/// line is an instruction, with how many to skip when a comparison holds and when it does not.)
+/// Builds a classic BPF filter that drops tunnel traffic, which can reach a million packets per second. Each
+/// instruction has an opcode, the jump offsets for true and false, and an operand.
 fn probe_filter(at: SocketAddr) -> Vec<SockFilter> {
     const ACCEPT_ALL: u32 = u32::MAX;
     let (port, magic) = (u32::from(at.port()), u32::from_be_bytes(MAGIC));
     let magic_offset = (UDP_HEADER_BYTES + TUNNEL_HEADER.len()) as u32;
     let mut program = match at.is_ipv4() {
-        // Raw sockets see the IPv4 header, which says how long it is, and not that of IPv6.
+        // Raw sockets see the variable-length IPv4 header, but not the IPv6 header.
         true => vec![SockFilter::new(0xb1, 0, 0, 0), SockFilter::new(0x48, 0, 0, 2)],
         false => vec![SockFilter::new(0x28, 0, 0, 2)],
     };
@@ -128,7 +129,7 @@ fn probe_filter(at: SocketAddr) -> Vec<SockFilter> {
     program
 }
 
-/// What is before the text in a packet.
+/// Returns the size of the headers before a probe's payload.
 fn header_bytes(ip: IpAddr) -> usize {
     let of_ip = if ip.is_ipv4() { IPV4_HEADER_BYTES } else { IPV6_HEADER_BYTES };
     of_ip + UDP_HEADER_BYTES + TUNNEL_HEADER.len() + MAGIC.len()
@@ -148,7 +149,7 @@ impl Probes for LinuxProbes {
         loop {
             let length = self.listener.recv(&mut packet).await?;
             let is_ipv4 = self.listener.local_addr()?.is_ipv4();
-            // As the filter has it: the first packet may have come before it was there.
+            // Repeat the filter's check, because a packet may have arrived before it was attached.
             let (start, before) = match is_ipv4 {
                 true => (usize::from(packet[0] & 0x0f) * 4, 0),
                 false => (0, IPV6_HEADER_BYTES),

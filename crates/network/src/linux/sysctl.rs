@@ -1,5 +1,6 @@
-//! The kernel's settings for links of the ingress network. Others change such settings for all links at once, so they are looked at, too.
-#![allow(clippy::disallowed_methods)] // the kernel's own files, in the namespace that the threads are in
+//! The sysctls of the ingress network's interfaces. Other software changes them for all interfaces, so they are
+//! monitored.
+#![allow(clippy::disallowed_methods)] // kernel files in the threads' namespace
 
 use super::{MIN_WATCH_INTERVAL, WATCH_INTERVAL};
 use crate::balance::{ChangeListener, MESH_LINK};
@@ -9,38 +10,39 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tokio::time::{sleep, timeout};
 
-/// What a link needs: a part of the path, a setting, and its value.
+/// The required settings as directory, name and value.
 const SETTINGS: [(&str, &str, &str); 4] = [
     ("ipv4/conf", "forwarding", "1"),
-    // The machine's own programs reach published ports at 127.0.0.1, too. (A rule keeps others from there.)
+    // Lets local processes reach published ports at 127.0.0.1. A rule blocks others from doing so.
     ("ipv4/conf", "route_localnet", "1"),
-    // It is an IPv4 network; no container shall find the machine by another address.
+    // The ingress network is IPv4 only, and containers must not reach the host over IPv6.
     ("ipv6/conf", "disable_ipv6", "1"),
     ("ipv4/conf", "rp_filter", "0"),
 ];
 
-/// What the tunnel needs, too: who asks another node may be sent back to a container on this one, and comes with an
-/// address of this node's.
+/// The tunnel also needs `accept_local`: a local client that connects to another node may be forwarded back to a local
+/// container.
 const TUNNEL_SETTING: (&str, &str, &str) = ("ipv4/conf", "accept_local", "1");
 
 fn path(kind: &str, link: &str, setting: &str) -> String {
     format!("/proc/sys/net/{kind}/{link}/{setting}")
 }
 
-/// Clients are behind the machine's other links, while their packets come through the tunnel: so it must not matter where the way back
-/// leads. The stricter of a link's setting and that of all holds, but 2, which asks only for any way, goes before 1.
+/// Returns the value to write. Client packets arrive through the tunnel although the route to the client uses another
+/// interface, so strict reverse path filtering must be off. The kernel uses the higher of the interface's value and
+/// `all`, so 2 (loose) overrides a global 1 (strict).
 fn value(setting: &str, value: &'static str) -> &'static str {
     let is_strict = || std::fs::read_to_string(path("ipv4/conf", "all", setting)).is_ok_and(|all| all.trim() == "1");
     if setting == "rp_filter" && is_strict() { "2" } else { value }
 }
 
-/// Gives a link its settings. What a kernel does not have it does not need.
+/// Applies the settings to an interface, skipping those that the kernel lacks.
 pub(super) async fn set(link: &str) -> io::Result<()> {
     let link = link.to_owned();
     on_thread(move || set_blocking(&link)).await
 }
 
-/// Gives all links of the ingress network theirs.
+/// Applies the settings to all interfaces of the ingress network.
 pub(super) async fn set_all() {
     let set = || {
         for link in std::fs::read_dir("/proc/sys/net/ipv4/conf")? {
@@ -58,7 +60,7 @@ fn set_blocking(link: &str) -> io::Result<()> {
     let of_tunnel = (link == MESH_LINK).then_some(TUNNEL_SETTING);
     for (kind, setting, desired) in SETTINGS.into_iter().chain(of_tunnel) {
         let (path, desired) = (path(kind, link, setting), value(setting, desired));
-        // Each change is told to whoever listens, and that is this program, too.
+        // Skip unchanged values, because every write notifies this process's own listener.
         if std::fs::read_to_string(&path).is_ok_and(|text| text.trim() == desired) {
             continue;
         }
@@ -70,8 +72,8 @@ fn set_blocking(link: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Sees to it that the links keep their settings, for as long as it is polled. A moment after a link was made, systemd
-/// gives it those that the distribution has for any (`net.ipv4.conf.*.rp_filter`).
+/// Keeps the settings in place until it is canceled. Shortly after an interface is created, systemd applies the
+/// distribution's defaults to it (`net.ipv4.conf.*.rp_filter`).
 pub(super) async fn maintain() {
     let changes = ChangeListener::ipv4_settings();
     loop {
@@ -80,16 +82,16 @@ pub(super) async fn maintain() {
             Ok(changes) => drop(timeout(WATCH_INTERVAL, changes.next()).await),
             Err(_) => sleep(WATCH_INTERVAL).await,
         }
-        // Whoever insists on others shall not keep a processor busy.
+        // Avoid a busy loop if another process keeps changing them.
         sleep(MIN_WATCH_INTERVAL).await;
     }
 }
 
-/// How many neighbours all containers of a machine may know together before the kernel takes no more, and before it
-/// forgets some. Each knows everybody whom it speaks to: Linux has room for 32 containers that all know each other.
+/// The hard and soft limits of the neighbor table, which all containers of a host share. The kernel's default suffices
+/// for only 32 containers that all talk to each other.
 const NEIGHBOR_LIMITS: [(&str, u32); 2] = [("gc_thresh3", 65_536), ("gc_thresh2", 49_152)];
 
-/// Has the kernel make room for them, where it has less. It is one table for all namespaces.
+/// Raises the neighbor table limits if they are lower. One table serves all namespaces.
 pub(super) async fn raise_neighbor_limits() {
     let both = ["ipv4", "ipv6"].map(|kind| PathBuf::from(format!("/proc/sys/net/{kind}/neigh/default")));
     let raised = on_thread(move || both.iter().try_for_each(|limits| raise(limits))).await;
@@ -101,7 +103,7 @@ pub(super) async fn raise_neighbor_limits() {
 fn raise(limits: &Path) -> io::Result<()> {
     for (limit, desired) in NEIGHBOR_LIMITS {
         let path = limits.join(limit);
-        // Only the machine's first namespace has them.
+        // These files exist only in the host's initial namespace.
         let Ok(text) = std::fs::read_to_string(&path) else { continue };
         if text.trim().parse().is_ok_and(|now: u32| now < desired) {
             std::fs::write(path, desired.to_string())?;
@@ -110,7 +112,7 @@ fn raise(limits: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the machine passes on packets that are not for itself. Engines see to it when they start.
+/// Returns true if IP forwarding is enabled. The engine enables it at startup.
 pub(super) async fn is_forwarding_enabled() -> bool {
     let is_on = || std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|text| text.trim() != "0");
     on_thread(move || Ok(is_on())).await.unwrap_or(true)

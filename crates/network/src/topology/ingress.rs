@@ -1,4 +1,4 @@
-//! This node's part of the ingress network: containers whose ports are published, and the ways to those on other nodes.
+//! Computes the desired state of the ingress network on this node.
 
 use super::{overlay_mtu, remote_addresses};
 use crate::balance::peers;
@@ -8,7 +8,7 @@ use crate::{DesiredNetworks, Mac, Uplink};
 use model::Network;
 use std::net::IpAddr;
 
-/// What this node needs for published ports, its own containers' and others'.
+/// Returns the state that this node needs to reach local and remote containers on the ingress network.
 pub(crate) fn desired_ingress(desired: &DesiredNetworks, state: &DriverState, uplink: Uplink) -> Ingress {
     let mut result = Ingress::default();
     for known in state.networks.values().filter(|known| known.ingress) {
@@ -16,7 +16,7 @@ pub(crate) fn desired_ingress(desired: &DesiredNetworks, state: &DriverState, up
         result.containers.extend(containers.map(|(name, endpoint)| (name, endpoint.ingress_container())));
     }
     let network = desired.networks.values().find(|network| network.spec.ingress);
-    // A swarm that publishes nothing leaves the machine as it is.
+    // A swarm without published ports or routes leaves the host unchanged.
     let is_used =
         |network: &&std::sync::Arc<Network>| !result.containers.is_empty() || desired.uses_ingress(&network.id);
     if let Some(network) = network.filter(is_used).filter(|n| !n.spec.is_encrypted()) {
@@ -46,7 +46,7 @@ fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverStat
         port: desired.port,
         mtu: overlay_mtu(&DriverNetwork::from(network), uplink),
         mac: Mac(own.mac),
-        // An address that is on no link of this machine's may be another machine's.
+        // A data path address that is on no local interface may belong to another host.
         address: if uplink.local == desired.data_path { own.address } else { own.alias() },
     });
     result.peers =
@@ -56,7 +56,7 @@ fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverStat
             result.routes.insert(IngressRoute::to(container), peer.address);
         }
     }
-    // Nobody answers from a node without containers.
+    // Only a node with containers needs return routes.
     for peer in peers.values().filter(|_| !result.containers.is_empty()) {
         result.routes.insert(IngressRoute::return_path(peer.mark), peer.address);
         result.policies.insert(RoutingPolicy::Marked(peer.mark));

@@ -85,11 +85,11 @@ fn encrypted_network_never_uses_vxlan() {
     let record = KeysRecord { network: id(1), keys: vec![SharedKey { id: 1, key: [1; 32] }] };
     desired.keys.insert(id(1), Arc::new(record));
     assert_eq!(overlay_for(&desired, DriverState::default()).keys.len(), 1);
-    // Behind 1:1 NAT it arrives at another address than the one that others seal for.
+    // Behind 1:1 NAT, the local address differs from the one that peers authenticate.
     let private = Uplink { local: ip("10.1.0.5"), ..UPLINK };
     let behind_nat = desired_overlays(&desired, &DriverState::default(), private).remove(&vni()).unwrap().tunnel;
     assert_eq!(behind_nat, Some(Tunnel { local: private.local, ..tunnel.clone() }));
-    // Nobody has told of it yet, but the engine has a container there.
+    // The managers have not sent the network yet, but the engine has a container on it.
     let mut state = local_state("10.0.1.5/24", true);
     state.networks.insert("n".into(), known);
     assert_eq!(overlay_for(&no_networks(), state).tunnel, Some(tunnel));

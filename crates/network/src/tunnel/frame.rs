@@ -1,13 +1,14 @@
-//! Frames as the kernel hands them over: up to 64 KiB at once, with what it has left to be done. Each is cut into segments that fit the
-//! wire, and put together again on the other side. Pure.
+//! Segmentation and reassembly of frames, without I/O. With offloading, the kernel passes frames of up to 64 KiB. They
+//! are split into segments that fit the MTU, and reassembled by the receiver.
 
 use std::ops::Range;
 
-/// The kernel's description of what is left to be done, before each frame (`struct virtio_net_hdr`).
+/// The size of the offload header before each frame (`struct virtio_net_hdr`).
 pub(super) const OFFLOAD_BYTES: usize = 10;
-/// The longest frame with its description: more than 64 KiB the kernel hands over only where an administrator asked for it.
+/// The maximum size of a frame with its offload header. The kernel exceeds 64 KiB only if an administrator enables
+/// that.
 pub(super) const MAX_FRAME_BYTES: usize = OFFLOAD_BYTES + ETHERNET_BYTES + 65_536;
-/// A segment's place in its frame, and what is left to be done of it.
+/// The size of a segment's header, which holds its index and offload information.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 10;
 
 const ETHERNET_BYTES: usize = 14;
@@ -16,47 +17,47 @@ const IPV6: [u8; 2] = [0x86, 0xdd];
 const NEEDS_CHECKSUM: u8 = 1;
 const FIN_AND_PUSH: u8 = 0x09;
 
-/// What the kernel has left to be done of a frame.
+/// The offload work that the kernel has left undone for a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Offload {
-    /// The checksum is that of the addresses alone.
+    /// Whether the checksum covers only the pseudo-header so far.
     needs_checksum: bool,
     segmentation: Segmentation,
-    /// Where what the checksum is about begins: the transport's header.
+    /// The offset of the transport header, where the checksummed data begins.
     transport: u16,
-    /// Where the checksum is, from there.
+    /// The offset of the checksum within the transport header.
     checksum: u16,
 }
 
-/// How a frame is to be cut.
+/// How a frame is segmented.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Segmentation {
-    /// It is one packet.
+    /// The frame is a single packet.
     #[default]
     Unsegmented,
-    /// Into TCP segments with so much data each.
+    /// TCP segments with this payload size.
     Tcp(u16),
-    /// Into UDP datagrams with so much data each.
+    /// UDP datagrams with this payload size.
     Udp(u16),
 }
 
-/// A frame, or a segment of a frame that is cut.
+/// A whole frame, or one segment of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Segment<'a> {
     offload: Offload,
-    /// Its number in the frame.
+    /// The segment's index in the frame.
     index: u16,
     is_last: bool,
-    /// The headers, which all segments have; nothing where the frame is not cut.
+    /// The headers that all segments repeat. Empty for an unsegmented frame.
     headers: &'a [u8],
     data: &'a [u8],
 }
 
-/// Puts segments together again, which come from one [`Segment`] after the other as `S` counts them. What is missing was lost on the
-/// way: the rest goes on as the shorter frames that it makes.
+/// Reassembles consecutive segments, where `S` is the sequence position of a [`Segment`]'s datagram. If segments are
+/// lost, the rest is delivered as shorter frames.
 #[derive(Debug, Default)]
 pub(super) struct Reassembler<S> {
-    /// The frame so far, after room for its description.
+    /// The frame so far, after space for its offload header.
     frame: Vec<u8>,
     partial: Option<PartialFrame<S>>,
 }
@@ -66,14 +67,14 @@ struct PartialFrame<S> {
     offload: Offload,
     first: u16,
     next: u16,
-    /// What the next segment comes from.
+    /// The expected sequence position of the next segment.
     source: S,
 }
 
 // === impl Offload ===
 
 impl Offload {
-    /// Reads what the kernel says of a frame; `None` when it is nothing that was asked for.
+    /// Parses an offload header. Returns `None` for an offload type that was not enabled.
     fn parse(bytes: &[u8; OFFLOAD_BYTES]) -> Option<Offload> {
         let [flags, kind, _, _, size @ .., s0, s1, c0, c1] = bytes;
         let size = u16::from_ne_bytes(*size);
@@ -87,7 +88,7 @@ impl Offload {
         Some(Offload { needs_checksum: flags & NEEDS_CHECKSUM != 0, segmentation, transport, checksum })
     }
 
-    /// The same for the kernel, of this frame.
+    /// Encodes the offload header for this frame.
     fn to_virtio_header(&self, frame: &[u8]) -> [u8; OFFLOAD_BYTES] {
         let is_v6 = frame.get(12..14) == Some(&IPV6);
         let (kind, size) = match self.segmentation {
@@ -103,7 +104,7 @@ impl Offload {
         [u8::from(self.needs_checksum), kind, h0, h1, s0, s1, t0, t1, c0, c1]
     }
 
-    /// The length of a frame's headers, where it is to be cut after them.
+    /// Returns the length of the headers that each segment repeats, or `None` for an unsegmented frame.
     fn header_len(&self, frame: &[u8]) -> Option<usize> {
         let transport = usize::from(self.transport);
         let len = match self.segmentation {
@@ -114,7 +115,7 @@ impl Offload {
         (len <= frame.len()).then_some(len)
     }
 
-    /// The data of each segment; `None` when the frame is not cut.
+    /// Returns the payload size of each segment, or `None` for an unsegmented frame.
     fn segment_size(&self) -> Option<usize> {
         match self.segmentation {
             Segmentation::Unsegmented => None,
@@ -126,7 +127,7 @@ impl Offload {
 // === impl Segment ===
 
 impl<'a> Segment<'a> {
-    /// The segments of a frame as the kernel hands it over; none when it makes no sense.
+    /// Splits a frame from the kernel into segments. Yields none if the frame is malformed.
     pub(super) fn split(raw: &'a [u8]) -> impl Iterator<Item = Segment<'a>> {
         let parsed = raw.split_first_chunk().and_then(|(offload, frame)| Some((Offload::parse(offload)?, frame)));
         let parts = parsed.and_then(|(offload, frame)| match offload.segment_size() {
@@ -145,12 +146,12 @@ impl<'a> Segment<'a> {
         })
     }
 
-    /// How many bytes it takes on the wire.
+    /// Returns the encoded length.
     pub(super) fn len(&self) -> usize {
         SEGMENT_HEADER_BYTES + self.headers.len() + self.data.len()
     }
 
-    /// Writes it for the wire.
+    /// Appends the encoded segment.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let (kind, size) = match self.offload.segmentation {
             Segmentation::Unsegmented => (0, 0),
@@ -165,7 +166,7 @@ impl<'a> Segment<'a> {
         out.extend(self.data);
     }
 
-    /// Reads it from the wire; `None` when it makes no sense.
+    /// Decodes a segment. Returns `None` if it is malformed.
     pub(super) fn read(bytes: &'a [u8]) -> Option<Segment<'a>> {
         let ([flags, kind, rest @ ..], content) = bytes.split_first_chunk::<SEGMENT_HEADER_BYTES>()?;
         let number = |at: usize| u16::from_be_bytes([rest[at], rest[at + 1]]);
@@ -181,7 +182,7 @@ impl<'a> Segment<'a> {
             None => content.split_at(0),
             Some(size) => {
                 let (headers, data) = content.split_at(offload.header_len(content)?);
-                // All but the last are full, so that a place in the frame follows from the number.
+                // All segments except the last must be full, so that the index determines the offset.
                 let is_full = data.len() == size || flags & 2 != 0 && data.len() < size;
                 (headers, is_full.then_some(data)?)
             }
@@ -189,7 +190,7 @@ impl<'a> Segment<'a> {
         Some(Segment { offload, index: number(0), is_last: flags & 2 != 0, headers, data })
     }
 
-    /// The link-layer addresses that the frame goes to and comes from.
+    /// Returns the frame's destination and source MAC addresses.
     pub(super) fn mac_addresses(&self) -> Option<([u8; 6], [u8; 6])> {
         let frame = if self.headers.is_empty() { self.data } else { self.headers };
         let (to, rest) = frame.split_first_chunk()?;
@@ -200,8 +201,8 @@ impl<'a> Segment<'a> {
 // === impl Reassembler ===
 
 impl<S: PartialEq> Reassembler<S> {
-    /// Takes the next segment: what it comes from, and what the one after it will. Hands over every frame that has come to its end,
-    /// with its description for the kernel.
+    /// Adds a segment, given its sequence position and that of its successor. Calls `deliver` with each finished frame,
+    /// including its offload header.
     pub(super) fn add(&mut self, segment: &Segment<'_>, (source, next): (S, S), mut deliver: impl FnMut(&[u8])) {
         let fits = self.frame.len() + segment.data.len() <= MAX_FRAME_BYTES;
         let follows = |now: &PartialFrame<S>| {
@@ -219,13 +220,13 @@ impl<S: PartialEq> Reassembler<S> {
             }
         }
         self.frame.extend(segment.data);
-        // Older kernels take no UDP datagrams that are still to be cut.
+        // Older kernels do not accept UDP segmentation offload from a TAP device.
         if segment.is_last || !matches!(segment.offload.segmentation, Segmentation::Tcp(_)) {
             self.finish(segment.is_last, deliver);
         }
     }
 
-    /// Hands over what there is of a frame: nothing more comes for now.
+    /// Delivers the partial frame, if there is one.
     pub(super) fn flush(&mut self, deliver: impl FnMut(&[u8])) {
         self.finish(false, deliver);
     }
@@ -246,8 +247,8 @@ impl<S: PartialEq> Reassembler<S> {
     }
 }
 
-/// Makes a frame of its own of some successive segments of a longer one, whose headers it has: `None` when they are not what they were
-/// said to be.
+/// Rewrites the headers of a run of segments so that it forms a valid frame. Returns `None` if the headers are
+/// malformed.
 fn fix_partial_headers(frame: &mut [u8], offload: &mut Offload, first: u16, is_last: bool) -> Option<()> {
     let headers = offload.header_len(frame)?;
     let data = frame.len() - headers;
@@ -291,7 +292,7 @@ fn fix_partial_headers(frame: &mut [u8], offload: &mut Offload, first: u16, is_l
             (17, 6..8)
         }
     };
-    // The rest of the checksum is left to be done.
+    // Store the pseudo-header sum. The kernel completes the checksum.
     put(transport, checksum, fold_checksum(sum(addresses) + protocol + length))
 }
 
@@ -300,7 +301,7 @@ fn put(bytes: &mut [u8], at: Range<usize>, number: u16) -> Option<()> {
     Some(())
 }
 
-/// The sum of the Internet's checksum (RFC 1071) of at most some kilobytes.
+/// Computes the unfolded Internet checksum (RFC 1071) of at most a few kilobytes.
 fn sum(bytes: &[u8]) -> u32 {
     let (pairs, odd) = bytes.as_chunks();
     let pairs = pairs.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum::<u32>();

@@ -1,14 +1,14 @@
-//! Who is behind which node. Pure.
+//! The forwarding table of an encrypted tunnel.
 
 use crate::Mac;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The containers of a network that are on other nodes.
+/// Maps the MAC addresses of a network's remote containers to their nodes.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     nodes: BTreeMap<Mac, IpAddr>,
-    /// How many of them are on each node.
+    /// The number of containers on each node.
     counts: BTreeMap<IpAddr, usize>,
 }
 
@@ -32,12 +32,12 @@ impl Peers {
         }
     }
 
-    /// The node that a container is on.
+    /// Returns the node that hosts a container.
     pub(super) fn node(&self, mac: Mac) -> Option<IpAddr> {
         self.nodes.get(&mac).copied()
     }
 
-    /// Whether a node has a container on the network.
+    /// Returns true if the node has a container on the network.
     pub(super) fn has(&self, node: IpAddr) -> bool {
         self.counts.contains_key(&node)
     }

@@ -1,15 +1,15 @@
-//! Which numbers of a sender have come already. Pure.
+//! Replay protection for datagram sequence numbers.
 
 const WORD: u32 = u64::BITS;
 const WORDS: usize = 64;
-/// Datagrams that may overtake one: what is further behind the newest is taken for one that has come already.
+/// A datagram that is further behind the newest one than this counts as a replay.
 const MAX_REORDER_DISTANCE: u32 = WORD * (WORDS as u32 - 1);
 
-/// A window over the newest numbers, which moves with them.
+/// A sliding window over the most recent sequence numbers.
 #[derive(Debug)]
 pub(super) struct ReplayWindow {
     newest: u32,
-    /// A bit for each number; each word is used again by later ones.
+    /// A ring buffer with one bit for each number.
     bitmap: [u64; WORDS],
 }
 
@@ -27,12 +27,12 @@ impl ReplayWindow {
         ReplayWindow { newest, bitmap }
     }
 
-    /// Returns the highest number taken so far.
+    /// Returns the highest number accepted so far.
     pub(super) fn newest(&self) -> u32 {
         self.newest
     }
 
-    /// Takes a number: `false` when it has come already, or may have.
+    /// Records a number. Returns `false` if it was already seen or is too old.
     pub(super) fn accept(&mut self, number: u32) -> bool {
         let word = |number: u32| number / WORD;
         if number > self.newest {
@@ -83,7 +83,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// What it takes it never takes again, and it takes everything new that is not too late.
+        /// The window never accepts a number twice, and accepts every new number that is not too old.
         #[test]
         fn window_behaves_like_a_set(steps in proptest::collection::vec((0_u32..9000, proptest::bool::ANY), 1..400)) {
             let (mut window, mut taken, mut newest) = (ReplayWindow::new(), BTreeSet::from([10_000]), 10_000_u32);

@@ -1,12 +1,12 @@
-//! Sealed datagrams, and who seals and opens them. Pure.
+//! Encryption and decryption of tunnel datagrams, without I/O.
 //!
 //! ```text
-//! clear:   version u8 | network u24 | key id u32 | session 12 | number u32
-//! sealed:  a segment of a frame      (+ tag 16)
-//! AAD:     all that is clear | the receiver's address
+//! header:     version u8 | network u24 | key id u32 | session 12 | number u32
+//! encrypted:  a segment of a frame      (+ tag 16)
+//! AAD:        header | the receiver's address
 //! ```
-//! Numbers are big-endian. No two datagrams are sealed with the same key and nonce, though many nodes share a network's key and none
-//! of them remembers anything: whoever begins to send chooses a session at random, seals with a key that follows from it, and counts.
+//! Numbers are big-endian. A key and nonce are never reused, although many nodes share a network's key and none
+//! persists any state: each sender picks a random session ID, derives a key from it, and uses a counter as the nonce.
 
 use super::frame::Segment;
 use super::replay_window::ReplayWindow;
@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
 const VERSION: u8 = 1;
-/// Before what is sealed.
+/// The size of the plaintext header.
 const HEADER_BYTES: usize = 24;
-/// After it.
+/// The size of the authentication tag.
 const TAG_BYTES: usize = 16;
-/// What a datagram has beside the segment.
+/// The bytes that a datagram adds to a segment.
 pub(super) const ENCRYPTION_OVERHEAD: usize = HEADER_BYTES + TAG_BYTES;
 /// Sessions that keep a derived key and a full replay window. A node starts a session when it begins to send on a network, with each
 /// new key, and after 2^32 datagrams.
@@ -29,7 +29,7 @@ const MAX_ACTIVE_SESSIONS: usize = 4096;
 /// Sessions that are tracked in all. Further ones are rejected until the key rotates, because evicting one would allow replays.
 const MAX_SESSIONS: usize = 262_144;
 
-/// Names a session.
+/// A random session identifier.
 pub(super) type SessionId = [u8; 12];
 
 /// The id of a network key, and a session under it. Both are authenticated, unlike a datagram's source address.
@@ -38,7 +38,7 @@ type SessionKey = (u32, SessionId);
 /// The highest accepted datagram number of each inactive session.
 pub(super) type SessionHistory = BTreeMap<SessionKey, u32>;
 
-/// What is clear of a datagram.
+/// The plaintext header of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PacketHeader {
     pub(super) network: Vni,
@@ -47,15 +47,15 @@ pub(super) struct PacketHeader {
     number: u32,
 }
 
-/// Seals what this node sends on a network.
+/// Encrypts this node's datagrams for one network.
 pub(super) struct Encryptor {
     next: Option<PacketHeader>,
     key: LessSafeKey,
 }
 
-/// Opens what other nodes send on a network.
+/// Decrypts other nodes' datagrams for one network.
 pub(super) struct Decryptor {
-    /// The address at which this node takes it.
+    /// This node's data path address.
     local: IpAddr,
     keys: Vec<SharedKey>,
     active: BTreeMap<SessionKey, Session>,
@@ -69,7 +69,7 @@ struct Session {
     window: ReplayWindow,
 }
 
-/// Why a datagram is dropped.
+/// The reason why a datagram is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DropReason {
     Malformed,
@@ -90,7 +90,7 @@ fn derive_session_key(session: &SessionId, key: &SharedKey) -> LessSafeKey {
 // === impl PacketHeader ===
 
 impl PacketHeader {
-    /// Reads what is clear of a datagram; `None` when it is none of ours.
+    /// Parses a datagram's header. Returns `None` if it is too short or has another version.
     pub(super) fn read(datagram: &[u8]) -> Option<PacketHeader> {
         let [VERSION, n0, n1, n2, k0, k1, k2, k3, rest @ ..] = datagram.first_chunk::<HEADER_BYTES>()? else {
             return None;
@@ -120,7 +120,7 @@ impl PacketHeader {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    /// With the receiver's address, so that nobody can send it to another node.
+    /// Includes the receiver's address, so that the datagram cannot be replayed to another node.
     fn associated_data(&self, to: IpAddr) -> Aad<[u8; HEADER_BYTES + 16]> {
         let to = match to {
             IpAddr::V4(v4) => v4.to_ipv6_mapped(),
@@ -132,7 +132,7 @@ impl PacketHeader {
         Aad::from(bytes)
     }
 
-    /// Which datagram it is, and which one the sender seals after it.
+    /// Returns the sequence position of this datagram and of the sender's next one.
     pub(super) fn sequence_positions(&self) -> ((SessionId, u32), (SessionId, u32)) {
         ((self.session, self.number), (self.session, self.number.wrapping_add(1)))
     }
@@ -141,18 +141,18 @@ impl PacketHeader {
 // === impl Encryptor ===
 
 impl Encryptor {
-    /// Begins a session, whose id must be random.
+    /// Starts a session, whose ID must be random.
     pub(super) fn new(network: Vni, key: &SharedKey, session: SessionId) -> Encryptor {
         let next = Some(PacketHeader { network, key: key.id, session, number: 0 });
         Encryptor { next, key: derive_session_key(&session, key) }
     }
 
-    /// Whether it can go on under this key; else another session has to begin.
+    /// Returns true if the session can continue with this key. Otherwise, the caller must start a new one.
     pub(super) fn can_continue(&self, key: &SharedKey) -> bool {
         self.next.is_some_and(|next| next.key == key.id)
     }
 
-    /// Adds a datagram with a segment; `false` when the session has come to its end.
+    /// Appends a datagram with the encrypted segment. Returns `false` if the session's counter is exhausted.
     pub(super) fn encrypt(&mut self, segment: &Segment<'_>, to: IpAddr, out: &mut Vec<u8>) -> bool {
         let Some(header) = self.next else { return false };
         self.next = header.number.checked_add(1).map(|number| PacketHeader { number, ..header });
@@ -168,19 +168,19 @@ impl Encryptor {
 // === impl Decryptor ===
 
 impl Decryptor {
-    /// Creates an opener without keys that rejects the datagrams recorded in `history`.
+    /// Creates a decryptor without keys that rejects the datagrams recorded in `history`.
     pub(super) fn new(local: IpAddr, history: SessionHistory) -> Decryptor {
         Decryptor { local, keys: Vec::new(), active: BTreeMap::new(), order: VecDeque::new(), history }
     }
 
-    /// Drops the keys and returns the replay state, for the network's next opener.
+    /// Drops the keys and returns the replay state, for the network's next decryptor.
     pub(super) fn close(&mut self) -> SessionHistory {
         self.keys.clear();
         while self.deactivate_oldest() {}
         std::mem::take(&mut self.history)
     }
 
-    /// Changes the keys. What was sealed under one that is not among them opens no more.
+    /// Sets the keys. Datagrams under any other key are rejected from now on.
     pub(super) fn set_keys(&mut self, keys: Vec<SharedKey>) {
         let key = |keys: &[SharedKey], id: u32| keys.iter().find(|key| key.id == id).map(|key| key.key);
         self.active.retain(|(id, _), _| key(&keys, *id) == key(&self.keys, *id));

@@ -1,4 +1,4 @@
-//! The datagrams between nodes. The kernel takes and gives many of one size at once.
+//! The UDP socket between nodes, which batches datagrams of equal size with GSO and GRO.
 
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt};
 use nix::sys::socket::{cmsg_space, sockopt};
@@ -8,19 +8,19 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::time::Duration;
 
-/// Bytes that go, or come, at once.
+/// The maximum size of a batch.
 pub(super) const MAX_BATCH_BYTES: usize = 65_507;
-/// Datagrams that older kernels take at once.
+/// The maximum number of datagrams in a batch on older kernels.
 pub(super) const MAX_BATCH_DATAGRAMS: usize = 64;
-/// What waits to be read, where the kernel's own limits allow less.
+/// The socket buffer size. For receiving, it overrides the kernel's limit.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// The socket that encrypted datagrams go and come through.
+/// The socket for encrypted datagrams.
 pub(super) struct TunnelSocket {
     socket: UdpSocket,
 }
 
-/// What came from a node: datagrams of so many bytes each, the last of which may be shorter.
+/// A batch of datagrams from one node. All have the same size, except that the last may be shorter.
 pub(super) struct ReceivedBatch {
     pub(super) from: IpAddr,
     pub(super) bytes: usize,
@@ -30,18 +30,19 @@ pub(super) struct ReceivedBatch {
 // === impl TunnelSocket ===
 
 impl TunnelSocket {
-    #[allow(clippy::disallowed_methods)] // the other end of the kernel's own devices, which are not simulated either
+    #[allow(clippy::disallowed_methods)] // connected to real kernel devices, which are not simulated either
     pub(super) fn open(at: SocketAddr) -> io::Result<TunnelSocket> {
         let socket = UdpSocket::bind(at)?;
         socket.set_nonblocking(true)?;
-        // It works without these, too: older kernels give each datagram by itself, and less may wait.
+        // These are optimizations: without them, datagrams arrive one by one and the buffers are smaller.
         let _ = setsockopt(&socket, sockopt::UdpGroSegment, &true);
         let _ = setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES);
         let _ = setsockopt(&socket, sockopt::SndBuf, &SOCKET_BUFFER_BYTES);
         Ok(TunnelSocket { socket })
     }
 
-    /// Sends datagrams of so many bytes each, the last of which may be shorter. What does not go is lost, as on any wire.
+    /// Sends a batch of datagrams of equal size, of which the last may be shorter. Datagrams that cannot be sent are
+    /// dropped.
     pub(super) fn send(&self, datagrams: &[u8], datagram_size: usize, to: SocketAddr) {
         let Ok(size) = u16::try_from(datagram_size) else { return };
         if datagrams.len() > datagram_size {
@@ -53,7 +54,7 @@ impl TunnelSocket {
             if sent.is_ok() {
                 return;
             }
-            // The way there takes no datagrams of this size at once, or none that are still to be cut.
+            // The path does not support GSO, or not with this size.
         }
         for datagram in datagrams.chunks(datagram_size) {
             if let Err(error) = self.send_blocking(|| self.socket.send_to(datagram, to)) {
@@ -62,7 +63,7 @@ impl TunnelSocket {
         }
     }
 
-    /// Waits while too much is under way already.
+    /// Retries `send` while the socket buffer is full.
     fn send_blocking(&self, send: impl Fn() -> io::Result<usize>) -> io::Result<usize> {
         loop {
             match send() {
@@ -76,7 +77,7 @@ impl TunnelSocket {
         }
     }
 
-    /// What has come; `None` when nothing has.
+    /// Receives a batch, or returns `None` if nothing is waiting.
     pub(super) fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<ReceivedBatch>> {
         let mut control = [0; cmsg_space::<i32>()];
         let mut buffer = [IoSliceMut::new(buffer)];
@@ -97,7 +98,7 @@ impl TunnelSocket {
         Ok(Some(ReceivedBatch { from, bytes: message.bytes, datagram_size: size.unwrap_or(message.bytes).max(1) }))
     }
 
-    /// Waits until something has come, or a moment.
+    /// Waits up to a second for a datagram.
     pub(super) fn wait(&self) {
         if let Err(error) = wait_ready(&self.socket, PollFlags::IN) {
             tracing::debug!(%error, "cannot wait for encrypted datagrams");
@@ -105,7 +106,7 @@ impl TunnelSocket {
     }
 }
 
-/// Waits until something can be read or written, or a moment, after which it is time to see whether that is still wanted.
+/// Waits up to a second for readiness. The timeout lets the caller check whether it should stop.
 pub(super) fn wait_ready(fd: &impl AsFd, events: PollFlags) -> io::Result<bool> {
     let timeout = Timespec::try_from(Duration::from_secs(1)).expect("a second is no long time");
     match poll(&mut [PollFd::new(fd, events)], Some(&timeout)) {

@@ -1,17 +1,17 @@
-//! The device through which the kernel hands over frames, as a port of a network's bridge.
+//! The TAP device that connects an encrypted tunnel to a network's bridge.
 
 use super::socket::wait_ready;
 use rustix::event::PollFlags;
 use std::io;
 use tun_rs::{DeviceBuilder, Layer, SyncDevice};
 
-/// It is gone from the kernel when this is dropped.
+/// A TAP device, which the kernel removes when this is dropped.
 pub(super) struct Tap(SyncDevice);
 
 // === impl Tap ===
 
 impl Tap {
-    /// Makes a device with this name in the thread's network namespace.
+    /// Creates a device with this name in the thread's network namespace.
     pub(super) fn open(name: &str) -> io::Result<Tap> {
         let device = DeviceBuilder::new().name(name).layer(Layer::L2).offload(true).inherit_enable_state();
         let device = device.build_sync().map_err(|error| match error.kind() {
@@ -24,7 +24,7 @@ impl Tap {
         Ok(Tap(device))
     }
 
-    /// The next frame with its description; `None` when a moment has passed without one.
+    /// Reads the next frame with its offload header. If none is waiting, waits up to a second and returns `None`.
     pub(super) fn read<'a>(&self, buffer: &'a mut [u8]) -> io::Result<Option<&'a [u8]>> {
         match rustix::io::read(&self.0, &mut *buffer) {
             Ok(len) => Ok(Some(&buffer[..len])),
@@ -33,7 +33,7 @@ impl Tap {
         }
     }
 
-    /// Hands a frame to the kernel. One that it does not take is lost, as on any wire.
+    /// Passes a frame to the kernel. A rejected frame is dropped.
     pub(super) fn write(&self, frame: &[u8]) {
         if let Err(error) = rustix::io::write(&self.0, frame) {
             tracing::trace!(%error, "the kernel does not take a frame");

@@ -1,4 +1,4 @@
-//! Containers without an engine: network namespaces that a test makes, joined by a bridge in one more.
+//! Simulated containers without an engine: network namespaces that are joined by a bridge in another namespace.
 
 use super::machines;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 use swarmlite_network::balance::{Namespace, RuleManager, Rules};
 
-/// A network: a bridge with the gateway's address, and a container for each other address.
+/// A test network: a bridge with the gateway address, and a namespace for each other address.
 pub(crate) struct NetnsLab {
     name: String,
     hosts: Vec<String>,
@@ -53,7 +53,7 @@ impl NetnsLab {
         format!("/run/netns/{}", self.host(host))
     }
 
-    /// Runs something in a host's namespace.
+    /// Runs `work` in a host's namespace.
     pub(crate) fn inside<T: Send>(&self, host: &str, work: impl FnOnce() -> T + Send) -> T {
         let path = self.path(host);
         let on_thread = || {
@@ -64,7 +64,7 @@ impl NetnsLab {
         std::thread::scope(|scope| scope.spawn(on_thread).join().unwrap())
     }
 
-    /// Greets each connection with the host's address and the client's, and repeats what it is sent.
+    /// Starts a TCP server that greets each client with the server's and the client's address, and then echoes.
     pub(crate) fn serve(&self, at: &'static str) {
         let listener = self.inside(at, || TcpListener::bind("0.0.0.0:80").unwrap());
         std::thread::spawn(move || {
@@ -80,7 +80,7 @@ impl NetnsLab {
         });
     }
 
-    /// Answers each datagram to port 80 with the host's address.
+    /// Starts a UDP server on port 80 that replies with its address.
     pub(crate) fn echo(&self, at: &'static str) {
         let socket = self.inside(at, || UdpSocket::bind("0.0.0.0:80").unwrap());
         std::thread::spawn(move || {
@@ -90,7 +90,7 @@ impl NetnsLab {
         });
     }
 
-    /// A socket that takes answers from one address alone.
+    /// Returns a UDP socket that is connected to `to`.
     pub(crate) fn udp_socket(&self, from: &str, to: &str) -> UdpSocket {
         let any = if to.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
         let socket = self.inside(from, || UdpSocket::bind(any).unwrap());
@@ -99,12 +99,12 @@ impl NetnsLab {
         socket
     }
 
-    /// A connection, and who greets it.
+    /// Connects, and returns the stream and the server's address.
     pub(crate) fn connect(&self, from: &str, to: &str) -> std::io::Result<(TcpStream, String)> {
         self.connect_with_greeting(from, to).map(|(stream, at, _)| (stream, at))
     }
 
-    /// The same from a port of one's own.
+    /// Like `connect`, but from a specific source port.
     pub(crate) fn connect_from_port(&self, from: &str, port: u16, to: &str) -> std::io::Result<(TcpStream, String)> {
         let to: SocketAddr = to.parse().unwrap();
         let stream = self.inside(from, || {
@@ -116,7 +116,7 @@ impl NetnsLab {
         read_greeting(stream?).map(|(stream, at, _)| (stream, at))
     }
 
-    /// A connection, who greets it, and what that one takes its client's address for.
+    /// Connects, and returns the stream, the server's address and the client address that the server saw.
     pub(crate) fn connect_with_greeting(&self, from: &str, to: &str) -> std::io::Result<(TcpStream, String, String)> {
         let to: SocketAddr = to.parse().unwrap();
         read_greeting(self.inside(from, || TcpStream::connect_timeout(&to, Duration::from_secs(5)))?)
@@ -140,7 +140,7 @@ impl Drop for NetnsLab {
     fn drop(&mut self) {
         let all = std::fs::read_dir("/run/netns").into_iter().flatten().flatten().map(|entry| entry.file_name());
         for name in all.filter_map(|name| name.into_string().ok()) {
-            // A node's networks have its name before theirs.
+            // The namespaces of a node's networks have the node's name as a prefix.
             let belongs_to =
                 |host: &String| name.strip_prefix(host).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'));
             if self.hosts.iter().any(belongs_to) {
@@ -166,7 +166,7 @@ pub(crate) fn check_echo(stream: &mut TcpStream) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Who answers a datagram.
+/// Sends a datagram and returns the address of the server that replies.
 pub(crate) fn udp_responder(socket: &UdpSocket) -> std::io::Result<String> {
     socket.send(b"who")?;
     let mut reply = [0; 64];
@@ -174,7 +174,7 @@ pub(crate) fn udp_responder(socket: &UdpSocket) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&reply[..length]).into_owned())
 }
 
-/// A node's own resolver, which knows one name.
+/// Serves as an upstream resolver that knows only `example.com`.
 pub(crate) fn serve_example(socket: &UdpSocket) {
     let mut buffer = [0; 512];
     while let Ok((length, from)) = socket.recv_from(&mut buffer) {

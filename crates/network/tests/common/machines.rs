@@ -1,6 +1,6 @@
-//! Machines for tests: each with a network namespace on a switch of the test's own, and a Docker Engine. All is gone when a
-//! [`Lab`] is dropped.
-#![allow(clippy::disallowed_methods)] // a test bench of real processes and files
+//! Test hosts, each with a network namespace on a private switch and a Docker Engine. Dropping the [`Lab`] removes
+//! them.
+#![allow(clippy::disallowed_methods)] // the fixture uses real processes and files
 
 use std::fs;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -19,21 +19,21 @@ pub(crate) struct Lab {
 }
 
 pub(crate) struct Machine {
-    /// Its address on the switch.
+    /// The host's address on the switch.
     pub(crate) address: String,
     pub(crate) dir: PathBuf,
     cgroup: String,
-    /// `unshare`, whose child is the machine's first process: all others end with it.
+    /// The `unshare` process. Its child is the host's init process, with which all others exit.
     init: Child,
-    /// The first process.
+    /// The PID of the host's init process.
     first: u32,
     engine: Option<Child>,
-    /// Where the engine asks the driver, held by the test as systemd would.
+    /// The driver's socket, which the test holds open as systemd would.
     socket: OwnedFd,
     driver: Option<Child>,
 }
 
-/// Why these tests cannot run here.
+/// Returns the first requirement of these tests that is missing.
 fn missing_requirement() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("root".into());
@@ -72,7 +72,7 @@ fn ip(args: &str) -> Result<String, String> {
 // === impl Lab ===
 
 impl Lab {
-    /// Machines with engines that answer and have the test image.
+    /// Starts hosts whose engines are running and have the test image.
     pub(crate) fn new(machines: usize) -> Lab {
         if let Some(missing) = missing_requirement() {
             panic!("this test makes network namespaces and starts Docker Engines in them, and needs {missing}");
@@ -108,12 +108,12 @@ impl Drop for Lab {
     fn drop(&mut self) {
         self.machines.clear();
         let names = fs::read_dir("/run/netns").into_iter().flatten().flatten().map(|entry| entry.file_name());
-        // Other tests of this process have theirs, whose names begin alike.
+        // Other tests in this process have namespaces with a similar prefix.
         let own = format!("{}-", self.name);
         for name in names.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with(&own)) {
             let _ = ip(&format!("netns del {name}"));
         }
-        // The kernel lets go of the mounts of a namespace a moment after its last process.
+        // The kernel releases a namespace's mounts shortly after its last process exits.
         until("the machines' files are gone", || match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.to_string()),
             _ => Ok(()),
@@ -126,7 +126,7 @@ impl Drop for Lab {
 impl Machine {
     fn new(namespace: &str, address: String, dir: PathBuf) -> Machine {
         fs::create_dir_all(&dir).unwrap();
-        // What other machines have in these directories is not this one's.
+        // Each host needs its own copy of these directories.
         let script = "for d in /run/netns /run/docker; do mkdir -p $d; mount -t tmpfs none $d; done; \
                       mkdir /run/docker/plugins /run/docker/own; exec docker-init -- sleep infinity";
         let mut command = Command::new("nsenter");
@@ -135,21 +135,22 @@ impl Machine {
         let init = command.stdin(Stdio::null()).spawn().unwrap();
         let first = until("the machine's first process", || child_of(init.id()));
         let root = PathBuf::from(format!("/proc/{first}/root"));
-        // Until then it sees the host's, where an engine may have made the same one.
+        // Until the mounts exist, the path leads to the real host's directory, which may also have the plugins
+        // directory.
         until("the machine's directories", || fs::metadata(root.join("run/docker/own")).map_err(|e| e.to_string()));
         let socket = UnixListener::bind(root.join("run/docker/plugins/swarmlite.sock")).unwrap();
         let cgroup = namespace.to_owned();
         Machine { address, dir, cgroup, init, first, engine: None, socket: socket.into(), driver: None }
     }
 
-    /// A command inside.
+    /// Builds a command that runs on this host.
     pub(crate) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["-t", &self.first.to_string(), "-m", "-u", "-i", "-n", "-p", "--"]).arg(program);
         command
     }
 
-    /// The `docker` command with this machine's engine.
+    /// Runs `docker` against this host's engine.
     pub(crate) fn docker(&self, args: &str) -> Result<String, String> {
         run(self.docker_command().args(args.split(' ')))
     }
@@ -188,8 +189,8 @@ impl Machine {
         run(Command::new("sh").arg("-c").arg(script).current_dir(&self.dir)).unwrap();
     }
 
-    /// This test again, inside the machine. The variable is the machine's directory then, and the standard input the driver's
-    /// socket.
+    /// Builds a command that runs a test of this binary on the host, with the host's directory in `variable` and the
+    /// driver's socket as standard input.
     pub(crate) fn this_test(&self, test: &str, variable: &str) -> Command {
         let mut command = self.command(std::env::current_exe().unwrap());
         command.args(["--exact", test, "--nocapture"]).env(variable, &self.dir);
@@ -197,17 +198,17 @@ impl Machine {
         command
     }
 
-    /// Starts this test again as the machine's part of the networks.
+    /// Runs the test on the host as its network driver.
     pub(crate) fn start_driver(&mut self, test: &str, variable: &str) {
         self.driver = Some(self.this_test(test, variable).spawn().unwrap());
     }
 
-    /// Ends it as a crash would.
+    /// Kills the driver to simulate a crash.
     pub(crate) fn kill_driver(&mut self) {
         stop_process(self.driver.take().unwrap(), "-KILL");
     }
 
-    /// What there is of ours: namespaces of networks, and links on the machine.
+    /// Returns Swarmlite's remaining network namespaces and interfaces.
     pub(crate) fn left(&self) -> Vec<String> {
         let links = run(self.command("ip").args(["-br", "link"])).unwrap();
         let links = links.lines().filter(|line| line.starts_with("slw")).map(str::to_owned);
@@ -229,14 +230,14 @@ impl Drop for Machine {
     }
 }
 
-/// What [`Machine::this_test`] was given.
+/// Returns the socket that [`Machine::this_test`] passed as standard input.
 pub(crate) fn driver_socket() -> tokio::net::UnixListener {
     let listener = UnixListener::from(std::io::stdin().as_fd().try_clone_to_owned().unwrap());
     listener.set_nonblocking(true).unwrap();
     tokio::net::UnixListener::from_std(listener).unwrap()
 }
 
-/// Sends a signal to what `nsenter` started, and waits until it is gone.
+/// Signals the process that `nsenter` started, and waits for it to exit.
 fn stop_process(mut nsenter: Child, signal: &str) {
     run(Command::new("kill").arg(signal).arg(child_of(nsenter.id()).unwrap().to_string())).unwrap();
     nsenter.wait().unwrap();
@@ -247,7 +248,7 @@ fn child_of(pid: u32) -> Result<u32, String> {
     children.split_whitespace().next().and_then(|pid| pid.parse().ok()).ok_or_else(|| format!("{pid} has no child"))
 }
 
-/// Control groups are removed one by one, the innermost first.
+/// Removes a cgroup tree, innermost first.
 fn remove_cgroup(path: &Path) {
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

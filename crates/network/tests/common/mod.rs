@@ -1,6 +1,6 @@
-//! Benches for tests on the real kernel: containers without an engine, and machines with one.
+//! Fixtures for tests on the real kernel: containers without an engine, and hosts with one.
 #![allow(dead_code)] // each test file uses its own part
-#![allow(clippy::disallowed_methods)] // threads, processes and sockets inside namespaces are no part of a simulated world
+#![allow(clippy::disallowed_methods)] // the fixtures use real threads, processes and sockets
 
 pub(crate) mod lab;
 pub(crate) mod machines;

@@ -1,4 +1,4 @@
-//! A node's data path in a network namespace, with what an engine does done by hand.
+//! A node's data path in a network namespace. The fixture plays the engine's role.
 
 use super::lab::{NetnsLab, ip};
 use seams::{Env, MemoryDisk, Tasks};
@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 pub(crate) struct TestNode {
-    /// Its network namespace.
+    /// The node's network namespace.
     host: String,
     runtime: Runtime,
     disk: Arc<MemoryDisk>,
@@ -20,7 +20,7 @@ pub(crate) struct TestNode {
     tasks: Tasks,
 }
 
-/// The engine's id of a container's end.
+/// Returns the engine's endpoint ID for a container address.
 pub(crate) fn endpoint_id(at: &str) -> String {
     at.replace('.', "").repeat(8)
 }
@@ -44,16 +44,16 @@ fn open(
 // === impl TestNode ===
 
 impl TestNode {
-    /// The node at an address of the lab's.
+    /// Starts a node at one of the lab's addresses.
     pub(crate) fn start(lab: &NetnsLab, at: &str) -> TestNode {
-        // All threads of the runtime are in the namespace then.
+        // A runtime that is built inside the namespace has all its threads there.
         let runtime = lab.inside(at, || tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap());
         let (host, desired, disk) = (lab.host(at), watch::Sender::new(None), Arc::new(MemoryDisk::default()));
         let (data_path, tasks) = open(&runtime, &host, &disk, desired.subscribe());
         TestNode { host, runtime, disk, data_path, desired, tasks }
     }
 
-    /// Starts it again: it looks at what the kernel has.
+    /// Restarts the data path, which reads the kernel's state again.
     pub(crate) fn restart(&mut self) {
         self.shut_down();
         (self.data_path, self.tasks) = open(&self.runtime, &self.host, &self.disk, self.desired.subscribe());
@@ -65,13 +65,13 @@ impl TestNode {
         assert!(self.runtime.block_on(async move { tasks.shutdown(Duration::from_secs(5)).await }));
     }
 
-    /// Tells the node something and waits until it is so.
+    /// Sets the desired state and reconciles.
     pub(crate) fn set_desired(&self, desired: &DesiredNetworks) {
         self.desired.send_replace(Some(Arc::new(desired.clone())));
         self.reconcile();
     }
 
-    /// Has it look after itself from now on.
+    /// Starts the reconciliation loop.
     pub(crate) fn run(&self) {
         let data_path = Arc::clone(&self.data_path);
         let _entered = self.runtime.enter();
@@ -88,7 +88,7 @@ impl TestNode {
         self.runtime.block_on(self.runtime.spawn(async move { data_path.handle(request).await })).unwrap().unwrap()
     }
 
-    /// Ends a container, as the engine does after its last process.
+    /// Detaches a container, as the engine does after its last process exits.
     pub(crate) fn stop_container(&self, at: &str) {
         self.request(DriverRequest::Leave(endpoint_id(at)));
         self.request(DriverRequest::DeleteEndpoint(endpoint_id(at)));

@@ -4,7 +4,8 @@ use seams::{DatagramSocket, Listener, MemoryDisk, Net};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// A network on which each resolver's last octet says what it does: 1 is silent, 2 fails, 3 answers another question first.
+/// A network in which a resolver's last octet selects its behavior: 1 never responds, 2 fails, and 3 first sends
+/// mismatched responses.
 struct FakeResolverNet;
 
 struct Socket {
@@ -61,7 +62,7 @@ impl DatagramSocket for Socket {
 
 const QUERY: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\x03com\0\0\x01\0\x01";
 
-/// Those in a `resolv.conf` with these addresses.
+/// Creates resolvers from a `resolv.conf` with these addresses.
 async fn resolvers_from(resolvers: &[&str], env: Env) -> Resolvers {
     let disk = Arc::new(MemoryDisk::default());
     let file = PathBuf::from("/etc/resolv.conf");
@@ -70,7 +71,7 @@ async fn resolvers_from(resolvers: &[&str], env: Env) -> Resolvers {
     Resolvers::new(Env { disk, ..env }, file)
 }
 
-/// The number and the code of the answer of the first of these that has one.
+/// Forwards a query, and returns the ID and code of the response.
 async fn forward_to(resolvers: &[&str]) -> Option<([u8; 2], u8)> {
     let resolvers = resolvers_from(resolvers, Env { net: Arc::new(FakeResolverNet), ..seams::real::env() }).await;
     let response = resolvers.forward(QUERY, Transport::Udp).await?;
@@ -113,7 +114,7 @@ async fn timeout_is_divided_among_resolvers() {
 #[tokio::test]
 async fn unreadable_resolv_conf_gives_no_response() {
     let env = Env { net: Arc::new(FakeResolverNet), ..seams::real::env() };
-    // A directory is no file that could be read.
+    // Reading a directory fails.
     let resolvers = Resolvers::new(env, PathBuf::from(env!("CARGO_MANIFEST_DIR")));
     assert!(resolvers.list().await.is_empty());
     assert_eq!(resolvers.forward(QUERY, Transport::Udp).await, None);
@@ -135,7 +136,7 @@ async fn client_cookie_is_not_forwarded() {
         (with_options(&[cookie, subnet].concat()), with_options(subnet)),
         (with_options(cookie), with_options(b"")),
         (with_options(subnet), with_options(subnet)),
-        // An option that is longer than its record is for others to judge.
+        // A malformed option is forwarded unchanged.
         (with_options(&cookie[..7]), with_options(&cookie[..7])),
         (QUERY.to_vec(), QUERY.to_vec()),
     ] {
@@ -157,7 +158,7 @@ fn resolv_conf_is_parsed_like_libc() {
 #[tokio::test]
 async fn link_local_resolver_keeps_its_zone() {
     let resolvers = resolvers_from(&["fe80::1%lo", "fe80::2%1", "2001:db8::1%lo"], seams::real::env()).await;
-    // In each network namespace the first link is `lo`.
+    // `lo` has index 1 in every network namespace.
     let expected = ["[fe80::1%1]:53", "[fe80::2%1]:53", "[2001:db8::1]:53"].map(|at| at.parse().unwrap());
     assert_eq!(resolvers.list().await, expected);
 }

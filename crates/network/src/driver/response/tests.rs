@@ -15,7 +15,7 @@ fn swarm_options() -> Value {
     json!({ "swarmlite.network": "abcdefghijklmnopqrstuvwxy", "swarmlite.vni": "4097" })
 }
 
-/// Asks one thing after the other, as the engine does.
+/// Parses and handles one request.
 fn call(state: DriverState, method: &str, body: &[u8]) -> (DriverState, DriverResponse, Option<Join>) {
     handle_request(state, DriverRequest::parse(&format!("/{method}"), body).unwrap())
 }
@@ -43,7 +43,7 @@ fn endpoint_lifecycle_updates_state() {
     assert!(matches!(joins, Some(Join::Network(Vni(4097), _))), "{joins:?}");
     assert_eq!(state.attached(Vni(4097)).count(), 1);
     let left = json!({ "NetworkID": NETWORK, "EndpointID": ENDPOINT }).to_string();
-    // Asked twice, as after a crash.
+    // The engine repeats these requests after a crash.
     for _ in 0..2 {
         let (state, response, _) = call(state.clone(), "NetworkDriver.Leave", left.as_bytes());
         assert_eq!((response, state.attached(Vni(4097)).count()), (Ok(json!({})), 0));
@@ -68,7 +68,7 @@ fn ingress_join_sets_gateway_and_host_ports() {
     assert!(matches!(joins, Some(Join::Ingress(..))), "{joins:?}");
     assert!(state.is_used() && state.sandboxes().is_empty(), "no service is called there");
 
-    // Ports of this node alone: the engine leaves them to whoever has the container's way out.
+    // The engine delegates host-mode ports to the driver that provides the container's gateway.
     let with = |port: u16, at: &str| {
         let port = json!({ "Proto": 6, "IP": "", "Port": 80, "HostIP": at, "HostPort": port, "HostPortEnd": port });
         let options = json!({ "com.docker.network.portmap": [port], "com.docker.network.endpoint.exposedports": [] });

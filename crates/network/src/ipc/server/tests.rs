@@ -5,7 +5,7 @@ use crate::testing::{id, network, no_networks, put_container_on, put_network};
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// A data path without a kernel, as daemons see it.
+/// The IPC side of a data path, without a kernel.
 struct FakeDataPath {
     dir: TempDir,
     daemons: Arc<DaemonSessions>,
@@ -14,7 +14,7 @@ struct FakeDataPath {
     tasks: Tasks,
 }
 
-/// Gives this address, whatever is wished for.
+/// Returns this address for every request.
 struct FixedAllocator(&'static str);
 
 #[async_trait]
@@ -24,7 +24,7 @@ impl AddressAllocator for FixedAllocator {
     }
 }
 
-/// A daemon that follows the machine's data path.
+/// A daemon that is connected to the data path.
 struct Daemon {
     desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
     is_synced: watch::Sender<bool>,
@@ -60,7 +60,7 @@ impl FakeDataPath {
         Ok(Daemon { desired, is_synced, connection, tasks })
     }
 
-    /// Waits until this is wanted of the data path.
+    /// Waits until the data path's desired state satisfies the predicate.
     async fn wait_for_desired(&self, is_match: impl Fn(&DesiredNetworks) -> bool) {
         let mut desired = self.daemons.desired();
         desired.wait_for(|desired| desired.as_ref().is_some_and(|desired| is_match(desired))).await.unwrap();
@@ -74,7 +74,7 @@ impl Drop for FakeDataPath {
 }
 
 impl Daemon {
-    /// What managers say.
+    /// Simulates an update from the managers.
     fn send_desired(&self, desired: &DesiredNetworks) {
         self.desired.send_replace(Some(Arc::new(desired.clone())));
         self.is_synced.send_replace(true);
@@ -119,7 +119,7 @@ async fn data_path_outlives_daemon_until_unused() {
     let (daemons, state) = (Arc::clone(&data_path.daemons), data_path.state.subscribe());
     let unneeded = data_path.tasks.spawn("unneeded", async move { assert!(!daemons.wait_until_unneeded(state).await) });
     drop(first);
-    // Whoever wants an address meanwhile has it from the next one.
+    // The next daemon serves requests that arrive in the meantime.
     let daemons = Arc::clone(&data_path.daemons);
     let allocation = async move { daemons.allocate(address_request()).await };
     let (allocation, next) = tokio::join!(allocation, data_path.connect("10.0.1.6/24"));
@@ -127,7 +127,7 @@ async fn data_path_outlives_daemon_until_unused() {
     assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired), "all goes on as it was");
 
     let next = next.unwrap();
-    // What it remembers is older than what the data path knows.
+    // The restarted daemon's stored state is older than the data path's.
     next.desired.send_replace(Some(Arc::new(DesiredNetworks::empty("192.0.2.9".parse().unwrap(), 1))));
     assert!(data_path.daemons.allocate(address_request()).await.is_ok(), "it is heard");
     assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired));
@@ -158,7 +158,7 @@ async fn nodes_on_one_host_share_the_data_path() {
     let nodes = desired.endpoints.values().map(|endpoint| endpoint.data_path);
     assert_eq!(nodes.collect::<Vec<_>>(), [desired.data_path; 2], "whoever is on a loopback address is here");
 
-    // What the engine has beside tasks is one node's business.
+    // Only one daemon receives the driver's state.
     data_path.state.send_replace(Arc::new(with_network()));
     let (mut first, mut second) = (one.connection.state.clone(), two.connection.state.clone());
     first.wait_for(|state| **state == with_network()).await.unwrap();

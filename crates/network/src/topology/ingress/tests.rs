@@ -22,7 +22,7 @@ fn desired_state(is_published: bool) -> (DesiredNetworks, NetworkId) {
     (desired, ingress)
 }
 
-/// The engine has plugged in the container that is here.
+/// Returns a driver state in which the local container is attached.
 fn attached_state() -> DriverState {
     let endpoint = Endpoint {
         network: "n".into(),
@@ -85,7 +85,7 @@ fn unused_ingress_leaves_host_unchanged() {
         0,
         "no bridge either"
     );
-    // A container that still runs keeps its way out.
+    // A container that is still running keeps its connectivity.
     let mut gone = desired_state(false).0;
     gone.networks.clear();
     assert_eq!(desired_ingress(&gone, &attached_state(), UPLINK).containers.len(), 1);

@@ -2,10 +2,10 @@ use super::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// A TCP segment as it goes over a wire: its sequence number, whether it has the flags of the last one, and its data.
+/// A TCP segment on the wire: its sequence number, whether it has the final flags, and its payload.
 type TcpSegment = (u32, bool, Vec<u8>);
 
-/// What the kernel hands over of so much data, to be cut into segments of this size.
+/// Builds a TCP frame as the kernel passes it, to be split into segments of `size` bytes.
 fn tcp(is_v6: bool, size: u16, data: &[u8]) -> Vec<u8> {
     let mut frame = vec![2; 12];
     let length = 24 + data.len();
@@ -46,7 +46,7 @@ fn pseudo(frame: &[u8], transport: usize, length: usize) -> u16 {
     fold_checksum(sum(addresses) + 6 + length as u32)
 }
 
-/// What the kernel makes of a frame that it is given.
+/// Segments a frame as the kernel would.
 fn segment_like_kernel(raw: &[u8]) -> Vec<TcpSegment> {
     let (offload, frame) = raw.split_first_chunk().unwrap();
     let offload = Offload::parse(offload).unwrap();
@@ -75,7 +75,7 @@ fn segment_like_kernel(raw: &[u8]) -> Vec<TcpSegment> {
     segments.map(sent).collect()
 }
 
-/// What arrives of a frame whose segments all go but for these.
+/// Splits and reassembles a frame, dropping the `lost` segments.
 fn transmit(raw: &[u8], lost: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
     let (mut reassembler, mut out) = (Reassembler::default(), Vec::new());
     for (n, segment) in Segment::split(raw).enumerate().filter(|(n, _)| !lost(*n)) {
@@ -130,7 +130,7 @@ fn endless_frame_uses_bounded_memory() {
 }
 
 proptest! {
-    /// Whatever is lost, the rest arrives as TCP sent it.
+    /// Whichever segments are lost, the rest arrive as TCP sent them.
     #[test]
     fn remaining_segments_survive_loss(
         is_v6 in any::<bool>(),
@@ -148,7 +148,7 @@ proptest! {
 
     #[test]
     fn malformed_input_does_not_panic(mut bytes in vec(any::<u8>(), 0..200), kind in 0_u8..6, transport in 0_u8..90) {
-        // Often enough something that is nearly a frame.
+        // Make the input resemble a frame often enough.
         if let Some(offload) = bytes.first_chunk_mut::<OFFLOAD_BYTES>() {
             (offload[1], offload[6], offload[7]) = (kind, transport, 0);
         }

@@ -11,7 +11,7 @@ fn address(n: u8) -> IpAddr {
     [192, 0, 2, n].into()
 }
 
-/// A frame as the kernel hands it over.
+/// Builds a frame with an empty offload header.
 fn frame(text: &str) -> Vec<u8> {
     [&[0; OFFLOAD_BYTES], text.as_bytes()].concat()
 }
@@ -24,7 +24,7 @@ fn encrypt(encryptor: &mut Encryptor, text: &str, to: u8) -> Vec<u8> {
     datagram
 }
 
-/// Opens a datagram: whether it is this text.
+/// Decrypts a datagram, and returns whether it contains `text`.
 fn decrypt(decryptor: &mut Decryptor, datagram: &[u8], text: &str) -> Result<bool, DropReason> {
     let (header, mut datagram) = (PacketHeader::read(datagram).ok_or(DropReason::Malformed)?, datagram.to_vec());
     let segment = decryptor.decrypt(&header, &mut datagram, |_| true)?;
@@ -59,7 +59,7 @@ fn datagram_decrypts_once_at_its_receiver() {
 #[test]
 fn modified_datagram_is_rejected() {
     let datagram = encrypt(&mut Encryptor::new(NETWORK, &key(1), [1; 12]), "some text", 2);
-    // The network's number finds the opener, and is sealed with the rest.
+    // The VNI selects the decryptor, and is authenticated with the rest of the header.
     for at in 0..datagram.len() {
         let mut changed = datagram.clone();
         changed[at] ^= 1;
