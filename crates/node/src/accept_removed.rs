@@ -1,10 +1,10 @@
-//! A deliberate bug for the simulation to catch: a manager that lets removed nodes in.
+//! An injected bug for the simulation to catch: a manager that admits removed nodes.
 
 use model::{NodeId, Role};
 use rpc::Admission;
 use std::sync::Arc;
 
-/// Takes whoever was removed for a worker. Only [`crate::Canaries::accept_removed`] puts it in the way.
+/// Treats removed nodes as workers. Used only if [`crate::InjectedBugs::accept_removed`] is on.
 pub(crate) struct AcceptRemovedNodes(pub(crate) Arc<dyn Admission>);
 
 impl Admission for AcceptRemovedNodes {

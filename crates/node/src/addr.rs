@@ -1,51 +1,54 @@
-//! Addresses as users write them (`ip`, `ip:port`, `interface`, `interface:port`) and what they mean on this machine.
+//! Parses addresses as users write them (`ip`, `ip:port`, `interface`, `interface:port`) and resolves them on this
+//! host.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// The control port, as Docker's.
+/// The default control port, the same as Docker's.
 pub const CONTROL_PORT: u16 = 2377;
-/// The gossip port, as Docker's.
+/// The default gossip port, the same as Docker's.
 pub use model::limits::GOSSIP_PORT;
-/// The data path's port, as Docker's.
+/// The default data path port, the same as Docker's.
 pub const DATA_PATH_PORT: u16 = 4789;
 
-/// The longest host name (RFC 1035, section 2.3.4).
+/// The maximum length of a host name (RFC 1035, section 2.3.4).
 const MAX_HOST_NAME_BYTES: usize = 253;
 
-/// The addresses of this machine; a seam, because the simulation's machines have others.
+/// Lists this host's addresses. It is a trait so that the simulation can replace it.
 pub trait Interfaces: Send + Sync + 'static {
-    /// Every address that is up, with its interface's name, loopback included, in a fixed order.
+    /// Returns every active address with its interface name, including loopback, in a stable order.
     fn addresses(&self) -> Vec<(String, IpAddr)>;
 }
 
-/// An address that cannot be used, with Docker's words where it has some (its clients add what to do).
+/// An error for an unusable address. It uses Docker's message where there is one, because Docker's clients append
+/// advice to those.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddrError {
-    /// Neither an address nor an interface.
+    /// The text is neither an address nor an interface.
     #[error(
         "must specify a listening address or interface: `{0}` is neither an IP address nor an interface of this machine"
     )]
     NotFound(String),
-    /// A port that is none.
+    /// The port is invalid.
     #[error("invalid port in `{0}`: must be a number from 1 to 65535")]
     Port(String),
-    /// More than one address to choose from.
+    /// The host has several addresses to choose from.
     #[error("could not choose an IP address to advertise since this system has multiple addresses{0}")]
     Ambiguous(String),
-    /// No address at all.
+    /// The host has no usable address.
     #[error("could not find the system's IP address")]
     NoAddress,
-    /// The data path has one port in the whole swarm, so an address of it has none (moby daemon/cluster/listen_addr.go).
+    /// The data path address is invalid. It must not have a port, because the whole swarm uses the same one (moby
+    /// daemon/cluster/listen_addr.go).
     #[error(
         "data path address must be a non-zero IP address or a network interface (without a port number), not `{0}`"
     )]
     DataPath(String),
-    /// An advertised address must be one that others can use.
+    /// The advertised address is unspecified, so other nodes cannot use it.
     #[error("advertise address must be a non-zero IP address or network interface (with optional port number)")]
     Unspecified,
 }
 
-/// What `text` names on this machine; `default_port` when it has no port.
+/// Resolves `text` on this host, using `default_port` if it has no port.
 pub(crate) fn parse(text: &str, default_port: u16, interfaces: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
     if let Ok(addr) = text.parse::<SocketAddr>() {
         return if addr.port() == 0 { Err(AddrError::Port(text.into())) } else { Ok(addr) };
@@ -62,18 +65,19 @@ pub(crate) fn parse(text: &str, default_port: u16, interfaces: &dyn Interfaces) 
     };
     let of_interface: Vec<IpAddr> =
         interfaces.addresses().into_iter().filter(|(name, _)| name == host).map(|(_, ip)| ip).collect();
-    // IPv4 first, as Docker does for an interface with both.
+    // Prefers IPv4, as Docker does for an interface with both.
     let ip = of_interface.iter().find(|ip| ip.is_ipv4()).or(of_interface.first());
     ip.map(|ip| SocketAddr::new(*ip, port)).ok_or_else(|| AddrError::NotFound(text.into()))
 }
 
-/// Bridges and virtual pairs that engines make, and this program, are no way to reach the machine.
+/// Returns whether an interface is a bridge or veth pair created by an engine or by Swarmlite. Other hosts cannot reach
+/// those.
 fn is_container_interface(interface: &str) -> bool {
     ["docker", "br-", "veth", "virbr", "slbr", "slw"].iter().any(|prefix| interface.starts_with(prefix))
 }
 
-/// The address that others should use for a node that listens on `listen`: what the user said, else the listening address
-/// if it is a particular one, else the machine's only address.
+/// Returns the address to advertise for a node that listens on `listen`: the user's choice, else the listen address if
+/// it is specific, else the host's only address.
 pub(crate) fn advertise(text: &str, listen: SocketAddr, interfaces: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
     if !text.is_empty() {
         let addr = parse(text, listen.port(), interfaces)?;
@@ -104,7 +108,7 @@ pub(crate) fn advertise(text: &str, listen: SocketAddr, interfaces: &dyn Interfa
     }
 }
 
-/// The link that has an address, unless it is one that was made for containers.
+/// Returns the interface that has an address, unless it is a container interface.
 pub(crate) fn interface_of(ip: IpAddr, interfaces: &dyn Interfaces) -> Option<String> {
     interfaces
         .addresses()
@@ -113,7 +117,7 @@ pub(crate) fn interface_of(ip: IpAddr, interfaces: &dyn Interfaces) -> Option<St
         .map(|(name, _)| name)
 }
 
-/// The link that a setting names, if it names one.
+/// Returns the interface named in an address setting, if any.
 pub(crate) fn interface_in(setting: &str) -> Option<&str> {
     let interface = setting.rsplit_once(':').map_or(setting, |(interface, _)| interface);
     let is_address =
@@ -121,9 +125,10 @@ pub(crate) fn interface_in(setting: &str) -> Option<&str> {
     (!is_address && !interface.is_empty()).then_some(interface)
 }
 
-/// What to use instead of an address of a link that is not there any more: DHCP gives out others. `None` where the link has no other one yet.
+/// Returns the interface's new address if `known` is gone, for example after a new DHCP lease. Returns `None` if
+/// `known` is still there or there is no replacement yet.
 pub(crate) fn replacement_addr(known: SocketAddr, interface: &str, interfaces: &dyn Interfaces) -> Option<SocketAddr> {
-    // What a link gives itself while nobody answers is no address that others reach.
+    // Other hosts cannot reach the link-local address that an interface assigns itself when DHCP does not respond.
     let is_routable = |ip: &IpAddr| match ip {
         IpAddr::V4(v4) => !v4.is_link_local() && !v4.is_loopback(),
         IpAddr::V6(v6) => !v6.is_unicast_link_local() && !v6.is_loopback(),
@@ -135,34 +140,35 @@ pub(crate) fn replacement_addr(known: SocketAddr, interface: &str, interfaces: &
     other.map(|ip| SocketAddr::new(*ip, known.port()))
 }
 
-/// The address that `--data-path-addr` names: an address or an interface, without a port.
+/// Resolves `--data-path-addr`: an address or an interface, without a port.
 pub(crate) fn data_path(text: &str, interfaces: &dyn Interfaces) -> Result<IpAddr, AddrError> {
     let invalid = || AddrError::DataPath(text.into());
     let bare = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     let ip = match bare {
         Ok(ip) => ip,
-        // A colon can only begin a port: an interface's name has none.
+        // Interface names contain no colon, so this must be a port.
         Err(_) if text.contains(':') => return Err(invalid()),
         Err(_) => parse(text, CONTROL_PORT, interfaces).map_err(|_| invalid())?.ip(),
     };
     if ip.is_unspecified() { Err(invalid()) } else { Ok(ip) }
 }
 
-/// A host name with its port, when `text` can be one: what names neither an address nor an interface of this machine.
+/// Splits `text` into a host name and a port, if it is syntactically one. Used for text that is neither an address nor
+/// a local interface.
 pub(crate) fn host_name(text: &str, default_port: u16) -> Option<(&str, u16)> {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)?),
         None => (text, default_port),
     };
-    // RFC 1123, and the underscore that many resolvers bear.
+    // RFC 1123, plus the underscore that many resolvers accept.
     let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     let name = !host.is_empty() && host.len() <= MAX_HOST_NAME_BYTES && host.bytes().all(is_name_byte);
-    // Digits and dots alone are an address with a mistake in it.
+    // A name of only digits and dots is a mistyped address.
     let meant_as_address = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     (name && !meant_as_address).then_some((host, port))
 }
 
-/// True when a listening address is the one that clients send when the user said nothing.
+/// Returns whether a listen address is the default that clients send when the user specified none.
 pub(crate) fn is_default_listen(text: &str) -> bool {
     text.is_empty() || text == SocketAddr::from((Ipv4Addr::UNSPECIFIED, CONTROL_PORT)).to_string()
 }

@@ -1,4 +1,4 @@
-//! Where the API listens: a Unix socket that belongs to root and a group, and a TCP port behind mutual TLS.
+//! The API's listeners: a Unix socket owned by root and a group, and a TCP port with mutual TLS.
 
 use crate::error::DaemonError;
 use crate::tcp_port::TcpPort;
@@ -18,55 +18,56 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-/// The group that gets the socket when none was named and there is one of this name.
+/// The group that owns the socket if none is configured and this group exists.
 const DEFAULT_GROUP: &str = "swarmlite";
-/// How long nothing comes over the port from a client before it is asked whether it is still there, how often then, and how
-/// many times without an answer. A machine that has vanished would otherwise hold what it followed open for ever.
+/// TCP keepalive for the port: idle time, probe interval and probe count. Without it, a vanished client would keep its
+/// streams open indefinitely.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(60), Duration::from_secs(15), 4);
-/// Where the machine's groups are.
+/// The host's group database.
 const GROUP_FILE: &str = "/etc/group";
 
-/// How the API is reached, besides the socket's path.
+/// Access settings for the API, apart from the socket path.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ApiAccess {
-    /// The group that may use the socket, by name or number; `None` for `swarmlite`, or root alone when there is no such group.
+    /// The name or ID of the group that may use the socket. `None` means `swarmlite`, or only root if that group does
+    /// not exist.
     pub socket_group: Option<String>,
-    /// The TCP port, if there is to be one.
+    /// The API's TCP port, if enabled.
     pub tcp: Option<ApiTcp>,
-    /// The dashboard's port, if there is to be one.
+    /// The dashboard's port, if enabled.
     pub dashboard: Option<DashboardTcp>,
 }
 
-/// The API's TCP port. There is none without all of this: whoever reaches it is root on the machine.
+/// The settings of the API's TCP port. All are required, because access to the API is equivalent to root on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiTcp {
-    /// Where it listens.
+    /// The listen address.
     pub addr: SocketAddr,
-    /// The authority that signs clients' certificates, PEM. It must not be the swarm's own.
+    /// The PEM file of the CA that signs client certificates. It must not be the swarm's own CA.
     pub ca: PathBuf,
-    /// The server's certificate, PEM, with its intermediates.
+    /// The PEM file with the server certificate and its intermediates.
     pub cert: PathBuf,
-    /// Its key, PEM.
+    /// The PEM file with the server's private key.
     pub key: PathBuf,
 }
 
-/// The dashboard's port, and its files.
+/// The settings of the dashboard's port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DashboardTcp {
-    /// Where it listens.
+    /// The listen address.
     pub addr: SocketAddr,
-    /// The authority that signs clients' certificates, PEM; `None` where logins alone let somebody in.
+    /// The PEM file of the CA that signs client certificates, or `None` to accept only logins.
     pub ca: Option<PathBuf>,
-    /// The server's certificate, PEM, with its intermediates.
+    /// The PEM file with the server certificate and its intermediates.
     pub cert: PathBuf,
-    /// Its key, PEM.
+    /// The PEM file with the server's private key.
     pub key: PathBuf,
 }
 
 /// The API's Unix socket.
 pub(crate) struct ApiSocket(UnixListener);
 
-/// Lets in who shows a certificate of the right authority.
+/// Admits clients with a certificate from the configured CA.
 struct TlsGate(TlsAcceptor);
 
 // === impl ApiSocket ===
@@ -81,7 +82,7 @@ impl From<ApiSocket> for UnixListener {
 impl Listener for ApiSocket {
     async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)> {
         let (stream, _) = self.0.accept().await?;
-        // A unix socket has no address; the peer is local by nature.
+        // A Unix socket has no IP address, and its peer is always local.
         Ok((Box::new(stream), SocketAddr::from(([127, 0, 0, 1], 0))))
     }
 
@@ -90,7 +91,7 @@ impl Listener for ApiSocket {
     }
 }
 
-/// Listens on the socket. From its first moment on only its owner and the group can open it.
+/// Binds the socket. At no point can anyone but its owner and the group open it.
 #[allow(clippy::disallowed_methods)] // the API's socket is this shell's own; the simulation has its own listener
 pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiSocket, DaemonError> {
     use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -101,8 +102,8 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
     let gid = socket_group(group)?;
     let dir = path.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
     std::fs::create_dir_all(dir).map_err(failed)?;
-    // A new socket has the mode that the umask leaves it. It is made where nobody else can reach it, and moved when it has
-    // the right one.
+    // A new socket's mode depends on the umask. It is therefore created in a private directory, and moved once it has
+    // the right mode.
     let staging_dir = dir.join(format!(".sw{}", std::process::id()));
     let _leftover = std::fs::remove_dir_all(&staging_dir);
     std::fs::DirBuilder::new().mode(0o700).create(&staging_dir).map_err(failed)?;
@@ -113,9 +114,9 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
     });
     let ready = bound.map_err(failed).and_then(|listener| {
         set_group(&staged, gid, group)?;
-        // Nobody answers: what is there was left by a daemon that died.
+        // No process accepted the connection above, so any existing socket was left by a dead daemon.
         remove_socket(path);
-        // Onto nothing: a mistyped --socket must not cost anybody a file.
+        // Never overwrites a file, in case --socket was mistyped.
         if std::fs::symlink_metadata(path).is_ok() {
             return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, "there is a file of that name")));
         }
@@ -126,8 +127,8 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
     ready
 }
 
-/// Listens on a socket that a service manager holds. It is there before this daemon and after it, so containers that have its file
-/// mounted reach each daemon in turn.
+/// Listens on a socket passed by a service manager. The socket outlives the daemon, so containers that have it mounted
+/// keep working across daemon restarts.
 pub(crate) fn adopt_socket(inherited: StdUnixListener, group: Option<&str>) -> Result<ApiSocket, DaemonError> {
     let path = socket_path(&inherited).unwrap_or_default();
     let failed = |source| DaemonError::Socket { path: path.clone(), source };
@@ -138,12 +139,12 @@ pub(crate) fn adopt_socket(inherited: StdUnixListener, group: Option<&str>) -> R
     inherited.set_nonblocking(true).and_then(|()| UnixListener::from_std(inherited)).map(ApiSocket).map_err(failed)
 }
 
-/// Where the socket is that a service manager holds.
+/// Returns the path of a socket passed by a service manager.
 pub(crate) fn socket_path(inherited: &StdUnixListener) -> Option<PathBuf> {
     inherited.local_addr().ok()?.as_pathname().map(Path::to_owned)
 }
 
-/// The group id for the socket: `None` leaves it to root's own group.
+/// Returns the group ID for the socket, or `None` to keep root's group.
 #[allow(clippy::disallowed_methods)] // one small file of the machine's, read once, by the shell of the real world
 fn socket_group(group: Option<&str>) -> Result<Option<u32>, DaemonError> {
     if let Some(id) = group.and_then(|g| g.parse().ok()) {
@@ -157,7 +158,7 @@ fn socket_group(group: Option<&str>) -> Result<Option<u32>, DaemonError> {
     }
 }
 
-/// Looks a group up in the text of `/etc/group`: lines of `name:password:id:members`.
+/// Looks up a group in the content of `/etc/group`, whose lines are `name:password:id:members`.
 fn find_group(text: &str, name: &str) -> Option<u32> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -171,7 +172,7 @@ fn set_group(socket: &Path, gid: Option<u32>, named: Option<&str>) -> Result<(),
     let Some(gid) = gid else { return Ok(()) };
     match (std::os::unix::fs::chown(socket, None, Some(gid)), named) {
         (Ok(()), _) => Ok(()),
-        // A daemon that is not root, on a machine that happens to have the group.
+        // The daemon is not root, and the host happens to have the default group.
         (Err(error), None) => {
             tracing::warn!(%error, group = DEFAULT_GROUP, "the socket is not given to the group");
             Ok(())
@@ -180,7 +181,7 @@ fn set_group(socket: &Path, gid: Option<u32>, named: Option<&str>) -> Result<(),
     }
 }
 
-/// Removes the socket, and nothing that is none.
+/// Removes the file at `path` if it is a socket.
 #[allow(clippy::disallowed_methods)] // as in `bind_socket`
 pub(crate) fn remove_socket(path: &Path) {
     use std::os::unix::fs::FileTypeExt as _;
@@ -189,7 +190,7 @@ pub(crate) fn remove_socket(path: &Path) {
     }
 }
 
-/// Listens on the TCP port, with the gate that its files make.
+/// Binds the API's TCP port and loads its TLS gate.
 pub(crate) async fn bind_tcp(
     tcp: &ApiTcp,
     env: &Env,
@@ -206,7 +207,7 @@ pub(crate) async fn open_port(addr: SocketAddr) -> io::Result<TcpPort> {
     TcpPort::new(TcpListener::bind(addr).await?, &keepalive)
 }
 
-/// What a port with TLS shows, of these two files.
+/// Loads a TLS server's certificate and key.
 pub(crate) async fn load_server_cert(cert: &Path, key: &Path, env: &Env) -> Result<CertifiedKey, DaemonError> {
     let (file, key_file) = (read_file(cert, &*env.disk).await?, read_file(key, &*env.disk).await?);
     let server_cert = file.with_key(&key_file).map_err(|error| {
@@ -220,7 +221,7 @@ pub(crate) async fn load_server_cert(cert: &Path, key: &Path, env: &Env) -> Resu
     Ok(server_cert)
 }
 
-/// The authorities of a file, which sign certificates of clients.
+/// Loads the CA certificates that verify clients.
 pub(crate) async fn load_client_cas(path: &Path, env: &Env) -> Result<Vec<CertificateDer<'static>>, DaemonError> {
     let file = read_file(path, &*env.disk).await?;
     let found = file.certificates().map_err(|error| tls_file_error(path, error))?;
@@ -240,7 +241,7 @@ pub(crate) fn tls_file_error(path: &Path, reason: impl std::fmt::Display) -> Dae
     DaemonError::ApiTlsFile { path: path.to_owned(), reason: reason.to_string() }
 }
 
-/// Who has shown this certificate.
+/// Returns the caller that a client certificate identifies.
 pub(crate) fn caller_of(leaf: &CertificateDer<'_>) -> io::Result<Caller> {
     let certificate = ca::parse_api_certificate(leaf).map_err(io::Error::other)?;
     let right = match certificate.access {
@@ -267,7 +268,7 @@ impl Authenticator for TlsGate {
     async fn admit(&self, stream: BoxStream) -> io::Result<(BoxStream, Caller)> {
         let tls = self.0.accept(stream).await?;
         let leaf = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        // The settings let nobody through without; should they ever, nobody is nobody.
+        // The TLS configuration already requires a certificate. This is defense in depth.
         let leaf = leaf.ok_or_else(|| io::Error::other("no client certificate was shown"))?;
         let caller = caller_of(leaf)?;
         Ok((Box::new(tls), caller))
@@ -329,7 +330,7 @@ mod tests {
             assert_eq!((meta.permissions().mode() & 0o777, meta.gid().to_string()), (0o660, own_group.clone()));
             assert!(matches!(bind_socket(&path, None).await, Err(DaemonError::SocketInUse { .. })));
             assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 1, "nothing is left beside it");
-            // Dropped without being removed, as by a daemon that dies: the next one takes its place.
+            // Drops the socket without removing it, like a crashed daemon. The next bind replaces it.
             drop(socket);
         }
         let missing = bind_socket(&path, Some("no-such-group")).await.err().expect("refused").to_string();
@@ -349,7 +350,7 @@ mod tests {
         let (client, served) = tokio::join!(UnixStream::connect(&path), socket.accept());
         assert!(client.is_ok() && served.is_ok());
         drop(socket);
-        // Who has the file mounted reaches the next daemon: connections wait until it comes.
+        // A container that has the socket mounted reaches the next daemon, because connections queue until it starts.
         let waiting = UnixStream::connect(&path).await;
         let next = adopt_socket(inherited, Some(&group)).expect("taken again");
         assert!(waiting.is_ok() && next.accept().await.is_ok());

@@ -1,10 +1,10 @@
-//! Backups: the whole replicated state in one sealed file, and the way back from it to a running cluster.
+//! Backups: the whole replicated state in one encrypted file, and restoring a cluster from it.
 //!
 //! ```text
-//! clear:   "SWMLBAK1" | length u32 | head (JSON: format, cluster, when, Raft term and index, a check of the key)
-//! sealed:  the state as `Store::encode` writes it                                       (context: all of the above)
+//! plaintext: "SWMLBAK1" | length u32 | header (JSON: format, cluster, time, Raft term and index, key check)
+//! encrypted: the state as `Store::encode` writes it (associated data: all of the above)
 //! ```
-//! Numbers are big-endian. The state holds everything: the root's key, the join tokens, the unlock key, every secret.
+//! Numbers are big-endian. The state includes the root CA key, the join tokens, the unlock key and every secret.
 
 use crate::addr::AddrError;
 use crate::context::{NodeConfig, NodeContext, SledLogOpener};
@@ -34,89 +34,89 @@ use store::{Kind, Snapshot, Store, StoreClient as _};
 /// The format that this release writes and reads.
 const FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"SWMLBAK1";
-/// The first bytes of a file that `gzip` has made.
+/// The magic bytes of a gzip file.
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 const MAX_HEADER_BYTES: usize = 64 << 10;
-/// The longest backup: the longest snapshot that Raft sends (512 MiB), and what is around it.
+/// The maximum size of a backup: the largest snapshot that Raft sends (512 MiB), plus overhead.
 pub const BACKUP_BYTES_MAX: usize = (512 << 20) + (1 << 20);
-/// What a key opens that it fits.
+/// The associated data of the key check, which only the right key decrypts.
 const KEY_CHECK: &[u8] = b"backup key check";
 
-/// What a backup is sealed under. Never shown by `Debug`.
+/// The key that encrypts a backup. `Debug` does not print it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupKey(Key);
 
-/// What can be read of a backup without its key.
+/// The part of a backup that is readable without its key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct BackupHeader {
-    /// Format of the whole file.
+    /// The format version of the file.
     pub format: u32,
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster_id: ClusterId,
-    /// The manager that made it.
+    /// The manager that created the backup.
     pub node_id: NodeId,
-    /// The release that made it.
+    /// The release that created the backup.
     pub version: String,
-    /// When, seconds since the Unix epoch, by that manager's clock.
+    /// The creation time in seconds since the Unix epoch, by that manager's clock.
     pub created_at: u64,
     /// The manager's Raft term.
     pub term: u64,
     /// The log index that the state reflects.
     pub index: u64,
-    /// Hex; opens with the right key only.
+    /// A hex-encoded value that only the right key decrypts.
     key_check: String,
 }
 
-/// A backup that was opened.
+/// A decrypted backup.
 #[derive(Debug, Clone)]
 pub struct Backup {
-    /// What it says of itself.
+    /// The backup's metadata.
     pub header: BackupHeader,
-    /// The state.
+    /// The cluster state.
     pub state: Snapshot,
 }
 
-/// A backup that cannot be used. Each says why.
+/// An error for an unusable backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// Another kind of file.
+    /// The file is not a backup.
     #[error("this is no backup of Swarmlite")]
     NotABackup,
-    /// Somebody has packed it.
+    /// The file is compressed.
     #[error("this is compressed: unpack it first, for example with `gunzip`")]
     Compressed,
-    /// A newer release's.
+    /// A newer release created the backup.
     #[error(
         "the backup has format {found}, this release reads format {FORMAT}: use the release that made it, or a newer one"
     )]
     Format {
-        /// Its format.
+        /// The backup's format version.
         found: u32,
     },
-    /// It was cut off or changed.
+    /// The file was truncated or modified.
     #[error("the backup is damaged: {0}")]
     Damaged(String),
-    /// The key is another backup's.
+    /// The key belongs to another backup.
     #[error("the key does not fit this backup of cluster {cluster}, made at {}", ca::format_utc(Duration::from_secs(*created_at)))]
     WrongKey {
-        /// The cluster.
+        /// The cluster's ID.
         cluster: ClusterId,
-        /// When it was made, since the Unix epoch.
+        /// The creation time in seconds since the Unix epoch.
         created_at: u64,
     },
-    /// The text is no key.
+    /// The text is not a valid key.
     #[error(transparent)]
     Key(#[from] InvalidKey),
 }
 
-/// A restore that was not done. The data directory is as it was.
+/// An error from a restore. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The backup.
+    /// The backup is unusable.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// The directory is in use.
+    /// The data directory is not empty.
     #[error(
         "the data directory {path} is not empty (it holds {found}): a backup is restored into an \
          empty one. Have this machine start over first (the operator's guide says how, under Starting over), or give \
@@ -125,68 +125,68 @@ pub enum RestoreError {
     NotEmpty {
         /// The directory.
         path: PathBuf,
-        /// Something in it.
+        /// The name of one file in it.
         found: String,
     },
-    /// The addresses.
+    /// An address is invalid.
     #[error(transparent)]
     Addr(#[from] AddrError),
-    /// The disk said no.
+    /// The data directory cannot be read.
     #[error("cannot use the data directory {path}: {source}")]
     Disk {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// The new Raft group.
+    /// The new Raft group could not be created.
     #[error(transparent)]
     Group(#[from] ForceNewError),
-    /// The files of the node.
+    /// The node's state files could not be written.
     #[error(transparent)]
     State(#[from] StateError),
-    /// Another daemon runs on the directory, or it cannot be made.
+    /// Another daemon is using the directory, or it cannot be created.
     #[error(transparent)]
     Locked(#[from] DaemonError),
-    /// The key of the disk.
+    /// The data key could not be created.
     #[error(transparent)]
     KeyStore(#[from] seal::KeyStoreError),
-    /// The certificate of the new manager.
+    /// The new manager's certificate could not be created.
     #[error("cannot make the certificate of the new manager: {0}")]
     Certificate(String),
 }
 
-/// A cluster that was brought back.
+/// The result of a restore.
 #[derive(Debug, Clone)]
 pub struct Restored {
-    /// The backup that it is made of.
+    /// The metadata of the backup.
     pub header: BackupHeader,
-    /// Its state, as the new manager will begin with it.
+    /// The state that the new manager starts with.
     pub state: Snapshot,
-    /// The new manager.
+    /// The new manager's node ID.
     pub node_id: NodeId,
-    /// Where others will reach it.
+    /// The new manager's advertised address.
     pub advertise_addr: std::net::SocketAddr,
 }
 
 // === impl BackupKey ===
 
 impl BackupKey {
-    /// A new random key.
+    /// Generates a random key.
     pub fn generate(rand: &dyn seams::Rand) -> BackupKey {
         BackupKey(Key::generate(rand))
     }
 
-    /// Reads `SWMBAK-1-…`.
+    /// Parses a key of the form `SWMBAK-1-…`.
     ///
     /// # Errors
-    /// When the text is none.
+    /// Fails if the text is not a valid key.
     pub fn parse(text: &str) -> Result<BackupKey, BackupError> {
         Ok(BackupKey(Key::parse(KeyFormat::Backup, text)?))
     }
 
-    /// `SWMBAK-1-…`: a secret.
+    /// Formats the key as `SWMBAK-1-…`. The result is secret.
     pub fn to_text(&self) -> String {
         self.0.to_text(KeyFormat::Backup)
     }
@@ -195,14 +195,15 @@ impl BackupKey {
 // === impl Backup ===
 
 impl Backup {
-    /// How many objects of each kind it has, by the kind's name. The cluster is one; data belongs to secrets and configs.
+    /// Returns the number of objects of each kind, with the kind's name. Internal kinds are omitted: the cluster
+    /// object, the payloads of secrets and configs, and volume records.
     pub fn contents(&self) -> impl Iterator<Item = (usize, &'static str)> {
         let counted = Kind::ALL.iter().filter(|kind| !matches!(kind, Kind::Cluster | Kind::Payload | Kind::Volume));
         let kind_name = |kind: &Kind| if *kind == Kind::NetworkAttachment { "attachment" } else { kind.as_str() };
         counted.map(move |kind| (self.state.objects_of(*kind).count(), kind_name(kind)))
     }
 
-    /// Seals a state under a key.
+    /// Encodes and encrypts a state as a backup file.
     pub(crate) fn encrypt(mut header: BackupHeader, state: &Snapshot, key: &Key, rand: &dyn seams::Rand) -> Bytes {
         header.key_check = hex(&key.seal(rand, KEY_CHECK, &[]));
         let header = serde_json::to_vec(&header).expect("a head is plain data, which always encodes");
@@ -215,10 +216,10 @@ impl Backup {
         file.freeze()
     }
 
-    /// Opens a file and reads all of it.
+    /// Decrypts and decodes a whole backup file.
     ///
     /// # Errors
-    /// [`BackupError`]: nothing of it is used then.
+    /// [`BackupError`]. No part of the file is used in that case.
     pub fn decrypt(file: &Bytes, BackupKey(key): &BackupKey) -> Result<Backup, BackupError> {
         let (header, ciphertext) = BackupHeader::split(file)?;
         let check = unhex(&header.key_check).ok_or_else(|| damaged("its key check is no text of ours"))?;
@@ -230,7 +231,7 @@ impl Backup {
             Err(e) => return Err(damaged(format_args!("its key check is damaged: {e}"))),
         }
         let associated_data = file.slice(..file.len() - ciphertext.len());
-        // The key is the right one: its check has said so.
+        // The key check has passed, so a failure here means damage.
         let plaintext =
             key.open(&associated_data, ciphertext).map_err(|_| damaged("it was cut off or changed; copy it again"))?;
         let store = Store::new();
@@ -246,7 +247,7 @@ impl Backup {
 // === impl BackupHeader ===
 
 impl BackupHeader {
-    /// What a file says of itself, which nothing vouches for until it is opened, and its sealed rest.
+    /// Splits a file into its header and the encrypted rest. The header is unauthenticated until the rest is decrypted.
     fn split(file: &Bytes) -> Result<(BackupHeader, Bytes), BackupError> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
@@ -295,7 +296,7 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
 // === impl Node (backup) ===
 
 impl Node {
-    /// The state as a linearizable read sees it, sealed under the user's key. The cluster goes on meanwhile.
+    /// Creates a backup from a linearizable read, encrypted with the user's key. The cluster keeps running meanwhile.
     pub(crate) async fn create_backup(&self, key: &Key) -> Result<Bytes, SwarmError> {
         let member = self.member().ok_or(SwarmError::NotInSwarm)?;
         let manager = member.manager();
@@ -326,13 +327,13 @@ impl Node {
     }
 }
 
-// --- the way back ---
+// --- restore ---
 
-/// Prepares an empty data directory for a manager of the cluster in a backup: a new node with a certificate of that
-/// cluster's root, alone in a new Raft group, with everything that the backup holds. A daemon that is started on it runs it.
+/// Restores a backup into an empty data directory. It creates a new manager with a certificate from the cluster's root
+/// CA, as the only member of a new Raft group with the backup's state. Start a daemon on the directory to run it.
 ///
 /// # Errors
-/// [`RestoreError`]: the directory is as empty as it was.
+/// [`RestoreError`]. The directory stays empty.
 pub async fn restore(
     file: &Bytes,
     key: &BackupKey,
@@ -368,13 +369,13 @@ pub async fn restore(
     restored
 }
 
-/// [`restore`] on this machine, with the data directory taken as a daemon takes it.
+/// Runs [`restore`] on this host, locking the data directory as a daemon does.
 ///
 /// # Errors
-/// [`RestoreError`]: the directory is as empty as it was.
+/// [`RestoreError`]. The directory stays empty.
 pub async fn restore_on_host(file: &Bytes, key: &BackupKey, config: &NodeConfig) -> Result<Restored, RestoreError> {
     let env = seams::real::env();
-    // It runs nothing; a world has to have one.
+    // The engine is unused, but a context requires one.
     let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
     let context = NodeContext {
         env,
@@ -385,7 +386,7 @@ pub async fn restore_on_host(file: &Bytes, key: &BackupKey, config: &NodeConfig)
         raft_logs: Arc::new(SledLogOpener),
         threads: ManagerThreads::default(),
     };
-    // Before anything is made: a wrong file or key leaves no trace.
+    // Checks the file and key first, so that a mistake creates nothing on disk.
     Backup::decrypt(file, key)?;
     let _lock = lock(&config.data_dir)?;
     restore(file, key, config, &context).await
@@ -395,7 +396,7 @@ async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {
     let path = layout.root().to_owned();
     let list = env.disk.list(&path).await;
     let list = list.map_err(|source| RestoreError::Disk { path: path.clone(), source })?;
-    // What a daemon leaves that was never in a swarm.
+    // The files left by a daemon that was never in a swarm.
     let no_state = [
         layout.lock(),
         layout.networks(),
@@ -403,7 +404,7 @@ async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {
         layout.networks_socket(),
         layout.proxy_lock(),
         layout.proxy_socket(),
-        // A disk's own.
+        // Created by the file system.
         layout.root().join("lost+found"),
     ];
     match list.into_iter().find(|path| !no_state.contains(path)) {
@@ -424,7 +425,7 @@ async fn write_data_dir(
     let Backup { header, state } = backup;
     let cluster = state.cluster().cloned().ok_or(ForceNewError::NoCluster)?;
     let node_id = member.node_id.clone();
-    // Under the cluster's unlock key from the first moment, if it has one.
+    // If the cluster has an unlock key, the data keys are locked with it from the start.
     let context = DiskKeys::create(layout, unencrypted, cluster.security.unlock_key.as_ref())
         .await?
         .encrypted_context(unencrypted);
@@ -435,7 +436,7 @@ async fn write_data_dir(
     let store: Arc<Store> = state.into();
     let raft = open_offline(layout, &context).await.map_err(ForceNewError::from)?;
     let state = write_new_group(&raft, &store, last, &manager, &context.env).await?;
-    // Granted by the state that the new cluster begins with.
+    // The certificate is issued from the new cluster's initial state.
     let identity = identity::bootstrap_identity(&cluster, state.index(), &node_id, &context.env).await;
     let identity = identity.map_err(|e| RestoreError::Certificate(e.to_string()))?;
     let saved = identity.save(disk, layout.root()).await;
@@ -444,7 +445,7 @@ async fn write_data_dir(
     member.managers = vec![KnownManager { node_id: node_id.clone(), addr: member.advertise_addr }];
     member.gossip_keys = state.cluster().map(|c| c.gossip_keys.clone()).unwrap_or_default();
     member.raft_ticks = state.cluster().map(|c| c.spec.raft.ticks).unwrap_or_default();
-    // Last: its presence makes the directory a member's.
+    // Written last, because its presence marks the directory as a member's.
     member.save(layout, disk).await?;
     Ok(Restored { header, state, node_id, advertise_addr: member.advertise_addr })
 }

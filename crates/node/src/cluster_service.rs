@@ -1,5 +1,5 @@
-//! The `Cluster` service: what managers ask of the leader. It never forwards: a call that reaches a manager which does not
-//! lead is answered with who does, as far as known.
+//! The `Cluster` gRPC service, which other managers call on the leader. It never forwards: a manager that is not the
+//! leader responds with the leader's address, if known.
 
 use crate::raft_store::{not_leader, propose_locally};
 use crate::store_machine::encode_conflict;
@@ -17,9 +17,9 @@ use store::{ProposeError, Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-/// How long a leader works on a node's admission or removal before the caller has to ask again.
+/// How long the leader waits for a join or leave to complete before the caller must retry.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(15);
-/// For one confirmation with a majority.
+/// The timeout for confirming a read with a majority.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves `Cluster` on a manager.
@@ -39,7 +39,7 @@ impl ClusterService {
         if view.role == raft::Role::Leader { Ok(()) } else { Err(not_leader(view.leader_member())) }
     }
 
-    /// Writes into the store what a node is in the Raft group; the leader's membership loop does the rest.
+    /// Updates a node's manager status in the store. The leader's membership loop then changes the Raft group.
     async fn set_manager(
         &self,
         node_id: &NodeId,
@@ -62,7 +62,7 @@ impl ClusterService {
         }
     }
 
-    /// Waits until a condition on the group holds here; `Ok(None)` when this manager leads no more.
+    /// Waits until the Raft group meets a condition. Returns `Ok(None)` if this manager loses leadership first.
     async fn wait_for_group(&self, met: impl Fn(&RaftView) -> bool) -> Result<Option<u64>, String> {
         let mut views = self.views.clone();
         let waited =
@@ -115,8 +115,8 @@ impl ClusterService {
     }
 }
 
-/// Whether a Raft id belongs, or belonged, to another node. A member that came back under another's id would be taken for one
-/// that has promised what it never did. `member` is the node that has it in the Raft group.
+/// Returns whether a Raft ID belongs, or belonged, to another node. A member that reused an ID would be credited with
+/// votes and acknowledgments that it never gave. `member` is the node that has the ID in the Raft group.
 fn is_raft_id_taken(state: &Snapshot, member: Option<&str>, node_id: &NodeId, raft_id: u64) -> bool {
     let is_other_owner =
         |node: &model::Node| node.id != *node_id && node.manager.as_ref().is_some_and(|m| m.raft_id == raft_id);
@@ -130,7 +130,7 @@ fn is_raft_id_taken(state: &Snapshot, member: Option<&str>, node_id: &NodeId, ra
 impl Cluster for ClusterService {
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeResponse>, Status> {
         let transaction = Bytes::from(request.into_inner().transaction);
-        // What cannot be read must not reach the log, where it would stop every manager.
+        // An undecodable transaction must not reach the log, where it would stop every manager.
         let read = Transaction::decode(&transaction).map_err(|e| Status::invalid_argument(e.to_string()))?;
         if self.ensure_leader().is_ok()
             && let Err(full) = control::check_state_quota(&self.store.local(), &read)
@@ -199,8 +199,8 @@ impl Cluster for ClusterService {
     }
 }
 
-/// Takes a report as the leader. One that was cut off still calls itself leader, but what it takes note of reaches nobody: it
-/// refuses, so that agents, its own and those of managers on its side, go to a manager that is heard.
+/// Accepts a report as the leader. A partitioned leader still considers itself the leader but cannot commit anything,
+/// so it rejects reports. Its own agent, and agents on its side of the partition, then move to a manager with a quorum.
 pub(crate) async fn report_locally(
     raft: &Raft<TokioRuntime>,
     reports: &LeaderReports,

@@ -1,4 +1,4 @@
-//! When a manager compacts its log into a snapshot, and how much of the log it keeps behind it: as the cluster's spec says.
+//! Log compaction according to the cluster's spec: when to take a snapshot, and how many entries to keep behind it.
 
 use crate::raft_store::RaftStore;
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_DEFAULT, SNAPSHOT_INTERVAL_DEFAULT};
@@ -7,19 +7,18 @@ use std::sync::Arc;
 use store::StoreClient as _;
 use tokio::sync::watch;
 
-/// Asks for a snapshot whenever one is due, and purges what of the log is not wanted behind one, for the manager's whole life.
-/// Every manager does it for itself: its log is its own.
+/// Triggers snapshots and purges when they are due, until the manager stops. Every manager compacts its own log.
 pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store: Arc<RaftStore>) {
-    // The last entry that a snapshot was asked for at: it takes a while to be there.
+    // The applied index at the last snapshot request. The snapshot takes a while to appear.
     let mut requested = 0;
-    // The last entry whose removal was asked for.
+    // The index of the last purge request.
     let mut purged = 0;
     loop {
         let (applied, snapshot) = {
             let view = views.borrow_and_update();
             (view.last_applied.unwrap_or(0), view.snapshot.unwrap_or(0))
         };
-        // Without a cluster, this manager has heard of none yet.
+        // The defaults apply until this manager has received the cluster object.
         let (interval, behind) =
             store.local().cluster().map_or((SNAPSHOT_INTERVAL_DEFAULT, KEPT_FOR_SLOW_FOLLOWERS_DEFAULT), |c| {
                 (c.spec.snapshot_interval, c.spec.raft.log_entries_for_slow_followers)
@@ -45,9 +44,9 @@ pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store:
     }
 }
 
-/// Whether so many entries were applied since the last snapshot that another one is wanted.
+/// Returns whether enough entries were applied since the last snapshot to take another.
 fn is_due(interval: u64, applied: u64, last: u64) -> bool {
-    // Nobody can store 0, and a damaged spec must not make a snapshot of each entry.
+    // The API never stores 0, and a damaged spec must not cause a snapshot for every entry.
     let interval = if interval == 0 { SNAPSHOT_INTERVAL_DEFAULT } else { interval };
     applied.saturating_sub(last) >= interval
 }
@@ -64,7 +63,7 @@ mod tests {
             (10, 10, 0, true),
             (10, 19, 10, false),
             (10, 20, 10, true),
-            // A snapshot that came from the leader covers more than was applied when one was asked for here.
+            // A snapshot from the leader can cover more than was applied here.
             (10, 20, 25, false),
             (0, 9_999, 0, false),
             (0, 10_000, 0, true),

@@ -1,4 +1,4 @@
-//! What a node is handed by its composition root: its world, its settings, and the deliberate bugs of the simulation.
+//! What the composition root passes to a node: its context, its configuration and the simulation's injected bugs.
 
 use crate::addr::{CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
 use crate::manager::RaftLogOpener;
@@ -14,69 +14,72 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Nothing wears out in a month (random nonces of 192 bits); it bounds how much an old copy of the key file opens.
+/// Keys do not wear out in a month, because nonces are 192 random bits. The limit bounds how much an old copy of the
+/// key file can decrypt.
 const DATA_KEY_MAX_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The world of one node.
+/// The external dependencies of one node.
 #[derive(Clone)]
 pub struct NodeContext {
-    /// Clock, randomness, network, files.
+    /// The clock, randomness, network and disk.
     pub env: Env,
     /// The container engine.
     pub engine: Arc<dyn Engine>,
-    /// The way to the engine's own API, to which the node's API hands what the swarm does not own; `None` when it has none.
+    /// Dials the engine's own API, to which the node's API forwards requests that the swarm does not handle. `None` if
+    /// the engine has no API.
     pub engine_api: Option<Arc<dyn EngineDial>>,
-    /// The way to the swarm's networks.
+    /// The node's connection to the swarm's networks.
     pub networks: Arc<NodeNetworks>,
-    /// The machine's addresses.
+    /// The host's addresses.
     pub interfaces: Arc<dyn Interfaces>,
-    /// The Raft log.
+    /// Opens the Raft log.
     pub raft_logs: Arc<dyn RaftLogOpener>,
-    /// What a manager has beside the runtime that the node runs in.
+    /// The dedicated runtimes for a manager.
     pub threads: ManagerThreads,
 }
 
-/// What a node is told when it starts.
+/// A node's startup configuration.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
-    /// Where it keeps its state.
+    /// The directory for the node's state.
     pub data_dir: PathBuf,
-    /// `ip[:port]` or `interface[:port]` of the control port.
+    /// The control port's address, as `ip[:port]` or `interface[:port]`.
     pub listen_addr: String,
-    /// What other nodes use to reach it; empty to find out.
+    /// The address that other nodes use, or empty to detect it.
     pub advertise_addr: String,
-    /// UDP port of gossip.
+    /// The UDP port for gossip.
     pub gossip_port: u16,
-    /// UDP port of the data path.
+    /// The UDP port of the data path.
     pub data_path_port: u16,
-    /// The host name that it gives, instead of its engine's: for several nodes on one machine.
+    /// Overrides the engine's host name, for running several nodes on one host.
     pub hostname: Option<String>,
-    /// Where containers that want Docker's socket find this node's API; `None` leaves them the engine's.
+    /// The path of this node's API socket, for containers that mount Docker's socket. With `None`, they get the
+    /// engine's.
     pub api_socket: Option<PathBuf>,
     /// Raft's timings.
     pub raft: RaftConfig,
-    /// The age at which the data key that seals this node's disk is replaced.
+    /// The age at which the data key that encrypts this node's disk is rotated.
     pub data_key_max_age: Duration,
-    /// Deliberate bugs; the simulation's only.
+    /// Injected bugs, for the simulation only.
     pub injected_bugs: InjectedBugs,
 }
 
 /// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct InjectedBugs {
-    /// In the state machine.
+    /// Bugs in the state machine.
     pub store: StoreBugs,
-    /// In the control loops.
+    /// Bugs in the control loops.
     pub control: control::InjectedBugs,
-    /// In the dispatcher.
+    /// Bugs in the dispatcher.
     pub dispatcher: dispatcher::DispatcherBugs,
-    /// In the agent.
+    /// Bugs in the agent.
     pub agent: agent::AgentBugs,
-    /// Managers let removed nodes in.
+    /// Managers admit removed nodes.
     pub accept_removed: BugSwitch,
 }
 
-/// The production Raft log.
+/// Opens the production Raft log.
 pub struct SledLogOpener;
 
 #[async_trait::async_trait]
@@ -89,7 +92,7 @@ impl RaftLogOpener for SledLogOpener {
 // === impl NodeConfig ===
 
 impl NodeConfig {
-    /// Docker's defaults, on this data directory.
+    /// Creates a configuration with Docker's defaults.
     pub fn new(data_dir: impl Into<PathBuf>) -> NodeConfig {
         NodeConfig {
             data_dir: data_dir.into(),

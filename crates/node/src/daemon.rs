@@ -1,4 +1,4 @@
-//! The real world around a [`Node`]: the data directory's lock, the container engine, the API's socket.
+//! The daemon: runs a [`Node`] on a real host, with the data directory lock, the container engine and the API's socket.
 
 use crate::addr::Interfaces;
 use crate::api_listener::{ApiAccess, adopt_socket, bind_socket, bind_tcp, remove_socket, socket_path};
@@ -25,55 +25,55 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Everything `swarmlite daemon` is told.
+/// The configuration of `swarmlite daemon`.
 #[derive(Debug, Clone)]
 pub struct DaemonConfig {
-    /// Where the node keeps its state.
+    /// The directory for the node's state.
     pub data_dir: PathBuf,
-    /// The API's unix socket.
+    /// The path of the API's Unix socket.
     pub socket: PathBuf,
-    /// Who may open it, and where the API listens besides.
+    /// The socket's group and the additional listeners.
     pub access: ApiAccess,
-    /// Where it says to anybody how it is, if it is to.
+    /// The address of the unauthenticated health port, if enabled.
     pub health_addr: Option<SocketAddr>,
-    /// `ip[:port]` or `interface[:port]` of the control port.
+    /// The control port's address, as `ip[:port]` or `interface[:port]`.
     pub listen_addr: String,
-    /// What other nodes use to reach it; empty to find out.
+    /// The address that other nodes use, or empty to detect it.
     pub advertise_addr: String,
-    /// UDP port of gossip, on the listening address.
+    /// The UDP port for gossip, on the listen address.
     pub gossip_port: u16,
-    /// UDP port of the data path, on the listening address.
+    /// The UDP port of the data path, on the listen address.
     pub data_path_port: u16,
-    /// The host name that it gives, instead of its engine's: for several nodes on one machine.
+    /// Overrides the engine's host name, for running several nodes on one host.
     pub hostname: Option<String>,
-    /// What the machine has beyond CPU and memory, besides what its engine says of that.
+    /// The host's generic resources, in addition to those that the engine reports.
     pub generic: Vec<GenericResource>,
-    /// Which engine runs the containers.
+    /// The container engine.
     pub engine: EngineChoice,
 }
 
-/// Which engine runs the containers.
+/// The engine that runs the containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EngineChoice {
-    /// The Docker Engine at this endpoint (`unix:///var/run/docker.sock`).
+    /// A Docker Engine.
     Docker {
-        /// Its endpoint.
+        /// The engine's endpoint, such as `unix:///var/run/docker.sock`.
         host: String,
-        /// Where secrets and configs are put for its containers, in memory.
+        /// The in-memory directory for the containers' secrets and configs.
         run_dir: PathBuf,
-        /// Where its machine's data path is; `None` for a node without networks of the swarm.
+        /// The host's data path process, or `None` for a node without swarm networks.
         data_path: Option<DataPathConfig>,
-        /// Where its machine's HTTP proxy is.
+        /// The host's HTTP proxy process.
         proxy: ProxyConfig,
     },
-    /// None: containers are pretended, in memory.
+    /// The embedded engine, which simulates containers in memory.
     Embedded,
 }
 
-/// How long open API connections and the node have to end.
+/// How long open API connections and the node may take to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a daemon until `stop` resolves. `ready` is called once, when the API answers.
+/// Runs a daemon until `stop` resolves. Calls `ready` once the API is serving.
 pub async fn run(
     config: DaemonConfig,
     ready: impl FnOnce(),
@@ -82,8 +82,8 @@ pub async fn run(
     run_with_socket(None, config, ready, stop).await
 }
 
-/// [`run`], with the API on a socket that a service manager holds, if it gave one: it stays when the daemon ends, and the
-/// configured path is of no use then.
+/// Like [`run`], but serves the API on a socket from a service manager, if one is given. That socket outlives the
+/// daemon, and the configured path is ignored.
 pub async fn run_with_socket(
     inherited: Option<UnixListener>,
     config: DaemonConfig,
@@ -98,7 +98,7 @@ pub async fn run_with_socket(
     }
     let (engine, engine_api) = open_engine(&config, &env).await?;
     let tasks = Tasks::new();
-    // What the port needs is looked at first: a daemon that cannot start leaves no socket.
+    // Opens the TCP ports first, so that a daemon that fails to start leaves no socket behind.
     let port = match &config.access.tcp {
         Some(tcp) => Some(bind_tcp(tcp, &env).await?),
         None => None,
@@ -114,7 +114,7 @@ pub async fn run_with_socket(
         Some(inherited) => adopt_socket(inherited, group)?,
         None => bind_socket(&config.socket, group).await?,
     };
-    // Before the node, whose containers may ask for them at once, and until after it.
+    // Networking starts before the node, whose containers may need it immediately, and stops after it.
     let networks = match &config.engine {
         EngineChoice::Docker { host, data_path, proxy, .. } => {
             let networks = data_path::start(host, data_path.as_ref(), &tasks).await;
@@ -171,10 +171,10 @@ pub async fn run_with_socket(
     broken.map_or(Ok(()), |reason| Err(DaemonError::Raft(reason)))
 }
 
-/// The API's socket, if the engine can mount it in containers.
+/// Returns the API socket's path if the engine can mount it in containers.
 fn mountable_socket(inherited: Option<&UnixListener>, config: &DaemonConfig) -> Option<PathBuf> {
     let EngineChoice::Docker { host, .. } = &config.engine else { return None };
-    // An engine elsewhere has another machine's files.
+    // A remote engine sees another host's files.
     if host.starts_with("tcp://") {
         return None;
     }
@@ -203,7 +203,7 @@ async fn open_engine(
     Ok((engine, engine_api))
 }
 
-/// The way to the API of the engine at `host`, which [`DockerEngine::new`] has found to be an address.
+/// Returns a dialer for the API of the engine at `host`, which [`DockerEngine::new`] has already validated.
 fn engine_dial(host: &str) -> Arc<dyn EngineDial> {
     match host.strip_prefix("tcp://") {
         Some(addr) => Arc::new(TcpEngine(addr.to_owned())),
@@ -211,7 +211,7 @@ fn engine_dial(host: &str) -> Arc<dyn EngineDial> {
     }
 }
 
-/// An engine on a TCP port.
+/// Dials an engine on a TCP port.
 struct TcpEngine(String);
 
 #[async_trait]

@@ -1,4 +1,4 @@
-//! The dashboard's port: TLS, for whoever has a client's certificate or a login that the swarm has issued.
+//! The dashboard's TLS port, for clients with a certificate or a login issued by the swarm.
 
 use crate::Node;
 use crate::api_listener::{DashboardTcp, caller_of, load_client_cas, load_server_cert, open_port, tls_file_error};
@@ -17,27 +17,28 @@ use store::{Delta, Event, Object};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-/// Connections of browsers at once, and those from one source: a browser opens six.
+/// The maximum number of browser connections, in total and per source. A browser opens six.
 const MAX_CONNECTIONS: usize = 512;
 const MAX_CONNECTIONS_PER_SOURCE: usize = 64;
-/// For the handshake of TLS.
+/// The timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Of the API's connection within this process.
+/// The buffer size of the in-process connection to the API.
 const PIPE_BYTES: usize = 64 << 10;
-/// The word of those who have shown a certificate. It is no secret: it says that the page itself asks, and no other site's.
+/// The token of clients that authenticate with a certificate. It is not secret; it only proves that the request comes
+/// from the dashboard's own page and not from another site.
 const CERTIFICATE_TOKEN: &str = "certificate";
 
-/// The port, before there is a node to show.
+/// The dashboard's port, bound before the node starts.
 pub(crate) struct DashboardPort {
     listener: Box<dyn Listener>,
     tls: TlsAcceptor,
 }
 
-/// The swarm as one browser's connection has it.
+/// Gives one browser connection access to the swarm.
 struct BrowserSession {
     node: Node,
     api: Api,
-    /// Who has shown a certificate.
+    /// The caller identified by the client certificate, if any.
     caller: Option<Caller>,
     tasks: Tasks,
 }
@@ -67,7 +68,7 @@ impl DashboardPort {
                 () = tasks.stopped() => return,
                 accepted = accept_with_retry("a browser's connection", || self.listener.accept()) => accepted,
             };
-            // Over a bound the connection is closed before it costs anything.
+            // A connection over the limit is closed before it uses any resources.
             let Some(slot) = slots.try_acquire(remote.ip()) else { continue };
             let (tls, node, api, connections) = (self.tls.clone(), node.clone(), api.clone(), tasks.clone());
             tasks.spawn_graceful("browser", async move {
@@ -90,7 +91,7 @@ impl DashboardPort {
 // === impl BrowserSession ===
 
 impl BrowserSession {
-    /// Who has this word now, and the id of his login.
+    /// Returns the caller that a token currently identifies, and its login ID.
     fn caller(&self, token: &str) -> io::Result<Option<(Caller, Option<String>)>> {
         if token == CERTIFICATE_TOKEN {
             return Ok(self.caller.clone().map(|caller| (caller, None)));
@@ -120,7 +121,8 @@ impl DashboardBackend for BrowserSession {
         self.tasks.spawn_graceful("dashboard's way to the API", async move {
             tokio::select! {
                 biased;
-                // What goes on ends with the login: followed logs, and a shell, which is the API's connection no more.
+                // Revoking the login ends everything in progress, including followed logs and shells, whose connection
+                // the API has already handed off.
                 () = wait_for_revocation(&node, login) => {}
                 _ended = tokio::io::copy_bidirectional(&mut outside, &mut inside) => {}
             }
@@ -129,8 +131,8 @@ impl DashboardBackend for BrowserSession {
     }
 }
 
-/// Who has this login now, and its id. It is an error where nobody knows of logins: later, or elsewhere, this one may
-/// be good.
+/// Returns the caller that a login token currently identifies, and the login ID. Fails if this node cannot look up
+/// logins, because the login may be valid later or on another node.
 fn caller_of_login(node: &Node, token: &str) -> io::Result<Option<(Caller, String)>> {
     let state = api::Swarm::store(node).map_err(io::Error::other)?.local();
     let now = Timestamp::from_unix(node.context().env.clock.unix_now());
@@ -142,14 +144,14 @@ fn caller_of_login(node: &Node, token: &str) -> io::Result<Option<(Caller, Strin
     }))
 }
 
-/// Resolves when a login has been taken back, or nobody here knows of logins any more; never for who has none.
+/// Resolves when a login is revoked, or this node can no longer look up logins. Never resolves without a login.
 async fn wait_for_revocation(node: &Node, login: Option<String>) {
     let Some(id) = login else { return std::future::pending().await };
     loop {
         let Ok(store) = api::Swarm::store(node) else { return };
         let mut changes = store.changes();
         let exists = store.local().cluster().is_some_and(|cluster| cluster.security.logins.contains_key(&id));
-        // Held for a moment only: its changes end when nobody holds it.
+        // The change stream closes only once the store is dropped, so it must not be held here.
         drop(store);
         if !exists {
             return;
@@ -176,7 +178,7 @@ mod tests {
     async fn login_lookup_fails_outside_a_swarm() {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::open(NodeConfig::new(dir.path()), test_context()).await.unwrap();
-        // The page would forget a login that has.
+        // The page would discard a login that is reported as ended.
         assert!(caller_of_login(&node, "SWMWEB-1-x").is_err());
         node.shutdown().await;
     }

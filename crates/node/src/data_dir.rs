@@ -1,11 +1,11 @@
-//! The data directory is one daemon's, and one data path's.
+//! Locks that give one daemon, and one data path process, exclusive use of a data directory.
 
 use crate::error::DaemonError;
 use crate::state::Layout;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-/// A file to lock in the data directory, which is made for its owner alone.
+/// Opens a lock file, creating the data directory with owner-only access if needed.
 #[allow(clippy::disallowed_methods)] // the lock is held on an open file, which seams::Disk does not have
 pub(crate) fn lock_file(data_dir: &Path, path: &Path) -> Result<File, DaemonError> {
     use std::os::unix::fs::DirBuilderExt as _;
@@ -14,7 +14,7 @@ pub(crate) fn lock_file(data_dir: &Path, path: &Path) -> Result<File, DaemonErro
     File::options().read(true).write(true).create(true).truncate(false).open(path).map_err(failed)
 }
 
-/// Takes the data directory for this process; the lock ends with it, however it ends.
+/// Locks the data directory for this process. The lock is released however the process exits.
 pub(crate) fn lock(data_dir: &Path) -> Result<File, DaemonError> {
     use std::io::{Read as _, Write as _};
     let failed = |source| DaemonError::DataDir { path: data_dir.to_owned(), source };
@@ -23,7 +23,7 @@ pub(crate) fn lock(data_dir: &Path) -> Result<File, DaemonError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut pid = String::new();
-            // The other process may be between taking the lock and writing its number: then we do not know it.
+            // The other process may have taken the lock without having written its PID yet.
             let known = file.read_to_string(&mut pid).is_ok() && !pid.trim().is_empty();
             let pid = if known { format!(" (process {})", pid.trim()) } else { String::new() };
             return Err(DaemonError::Locked { path: data_dir.to_owned(), pid });

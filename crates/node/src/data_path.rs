@@ -1,5 +1,6 @@
-//! The node's networks: its engine's driver for them on a socket, and the kernel behind it. They are kept by a process of their own, for
-//! the engine asks as long as it has containers, whether a daemon runs or not.
+//! The node's networking: the engine's network driver on a socket, and the kernel configuration behind it. A separate
+//! data path process runs both, because the engine calls the driver whenever it has containers, whether or not a daemon
+//! is running.
 
 use crate::api_listener::{bind_socket, remove_socket};
 use crate::data_dir::lock_file;
@@ -24,31 +25,32 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// What the names of our things in the kernel begin with.
+/// The prefix for the names of Swarmlite's kernel objects.
 const KERNEL_NAME_PREFIX: &str = "swarmlite";
-/// Who knows the names that are not the swarm's.
+/// Lists the upstream DNS servers for names outside the swarm.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// For the data path before this one to end.
+/// How long to wait for the previous data path process to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two looks whether it has.
+/// The interval for checking whether it has.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// For what the engine has asked when the data path ends: it may wait for an address.
+/// How long the engine's requests may take at shutdown. A request may be waiting for an address.
 const REQUEST_DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
-/// For the rest of what is under way then.
+/// How long all other work may take at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where a machine's data path is. Nodes that share a machine and its engine share it.
+/// The location of a host's data path process. Nodes that share a host and its engine also share this process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataPathConfig {
-    /// Where it keeps what it remembers, and is reached by daemons.
+    /// The directory for its state and for the socket that daemons connect to.
     pub dir: PathBuf,
-    /// What starts it.
+    /// The command that starts it.
     pub command: Vec<OsString>,
 }
 
-// === The daemon's side ===
+// === Daemon side ===
 
-/// Starts a node's part of networks. A node that cannot have any runs containers all the same, and says why to those that need one.
+/// Starts the node's networking. If that fails, the node still runs containers, and tasks that need a network report
+/// the reason.
 pub(crate) async fn start(engine: &str, config: Option<&DataPathConfig>, tasks: &Tasks) -> Arc<NodeNetworks> {
     let mut networks = NodeNetworks::default();
     if let Err(reason) = connect(engine, config, &mut networks, tasks).await {
@@ -93,7 +95,7 @@ fn stand_in(state: PathBuf, desired: watch::Receiver<Option<Arc<DesiredNetworks>
     })
 }
 
-/// Starts a process that outlives this one, and that a terminal's Ctrl-C does not reach.
+/// Starts a process that outlives this one and does not receive the terminal's Ctrl-C.
 pub(crate) fn spawn(command: &[OsString]) -> io::Result<()> {
     let (program, args) = command.split_first().ok_or_else(|| io::Error::other("nobody has said how"))?;
     let mut command = Command::new(program);
@@ -104,33 +106,33 @@ pub(crate) fn spawn(command: &[OsString]) -> io::Result<()> {
     command.stdin(Stdio::null()).process_group(0).spawn().map(drop)
 }
 
-// === The data path's side ===
+// === Data path process side ===
 
-/// How a data path is kept.
+/// The options of the data path process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataPathOptions {
-    /// Where it keeps what it remembers, and is reached by daemons.
+    /// The directory for its state and for the socket that daemons connect to.
     pub dir: PathBuf,
-    /// Where the engine looks for its driver.
+    /// The socket at which the engine expects its network driver.
     pub driver_socket: PathBuf,
-    /// A service manager starts it again when it says that it is [`DataPathExit::Replaced`].
+    /// Whether a service manager restarts the process when it exits with [`DataPathExit::Replaced`].
     pub is_supervised: bool,
 }
 
-/// Why a data path has ended.
+/// The reason why the data path process exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataPathExit {
-    /// Nobody needs it, or it was told to.
+    /// It is no longer needed, or was asked to stop.
     Done,
-    /// A daemon of another program wants its own.
+    /// A daemon from a different build needs its own version.
     Replaced,
 }
 
-/// Keeps a machine's data path until `stop` resolves, or until no daemon and no container needs it any more. `ready` is called when daemons
-/// and the engine are answered. What this machine lacks for networks is told to them.
+/// Runs the host's data path until `stop` resolves, or until no daemon or container needs it. Calls `ready` once it
+/// serves daemons and the engine. If the host lacks a prerequisite for networking, that is reported to them.
 ///
 /// # Errors
-/// Daemons cannot reach it.
+/// Fails if the socket for daemons cannot be opened.
 pub async fn run_data_path(
     options: DataPathOptions,
     ready: impl FnOnce(),
@@ -143,10 +145,10 @@ pub async fn run_data_path(
         return Ok(DataPathExit::Done);
     };
     let (env, tasks, daemons) = (seams::real::env(), Tasks::new(), Arc::<DaemonSessions>::default());
-    // For root alone: whoever speaks to it changes the machine's networks.
+    // Only root may connect, because a client can change the host's networks.
     let listener = bind_socket(&layout.networks_socket(), Some("0")).await?;
     let (driver, driver_tasks) = (listen(&options.driver_socket).await, Tasks::new());
-    // Where another process is the engine's driver, what there is in the kernel is that one's.
+    // If another process is the engine's driver, the kernel state belongs to that process.
     let backend = match &driver {
         Ok(_) => open_on_kernel(&layout, &env, &daemons, &tasks).await,
         Err(reason) => Err(reason.clone()),
@@ -169,7 +171,7 @@ pub async fn run_data_path(
         is_replaced = daemons.wait_until_unneeded(state) => is_replaced,
     };
     tracing::info!(is_replaced, "this data path ends");
-    // While daemons are there: the engine may wait for an address.
+    // Daemons must still be connected, because the engine may be waiting for an address.
     if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {
         tracing::warn!("some of the engine's requests were not answered in time");
     }
@@ -188,15 +190,17 @@ pub async fn run_data_path(
     Ok(if is_replaced { DataPathExit::Replaced } else { DataPathExit::Done })
 }
 
-/// Ends the data path in a directory whose daemons are gone for good, and takes back what it has done. `false` when containers still need it.
+/// Stops the data path process of a directory whose daemons are permanently gone, and reverts its changes. Returns
+/// `false` if containers still need it.
 ///
 /// # Errors
-/// It does not listen to this process.
+/// Fails if the process cannot be reached.
 pub async fn retire_data_path(dir: &Path) -> io::Result<bool> {
     ipc::retire(&Layout::new(dir).networks_socket()).await
 }
 
-/// Waits for a data path that ends; `None` when the one that is there goes on. The turn ends with this process, however that ends.
+/// Acquires the data path lock, waiting for an exiting process to release it. Returns `None` if the existing process
+/// keeps running. The lock is released however this process exits.
 async fn acquire_lock(layout: &Layout) -> Result<Option<File>, DaemonError> {
     let (file, since) = (lock_file(layout.root(), &layout.networks_lock())?, Instant::now());
     loop {
@@ -228,7 +232,7 @@ async fn open_on_kernel(
     opened.map_err(|error| error.to_string())
 }
 
-/// Listens where the engine looks for its driver.
+/// Binds the socket at which the engine expects its driver.
 async fn listen(path: &Path) -> Result<UnixListener, String> {
     match bind_socket(path, Some("0")).await {
         Ok(socket) => Ok(socket.into()),
@@ -258,10 +262,10 @@ async fn open_data_path(
     Ok(data_path)
 }
 
-/// Keeps a fabric in the node's own process, as managers tell the node, until `tasks` stop.
+/// Runs the data path inside the node's own process, following the managers' updates, until `tasks` stops.
 ///
 /// # Errors
-/// What the driver remembers cannot be read.
+/// Fails if the driver's saved state cannot be read.
 pub async fn start_data_path(
     fabric: Arc<dyn Fabric>,
     data_dir: &Path,

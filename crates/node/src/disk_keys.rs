@@ -1,5 +1,5 @@
-//! The node's data keys, and the world as it looks through them: what is written below the data directory is sealed, what is read
-//! is opened, and nobody above has to know.
+//! The node's data keys, and transparent encryption at rest. Everything written below the data directory is encrypted
+//! and decrypted without callers having to know.
 
 use crate::context::NodeContext;
 use crate::manager::RaftLogOpener;
@@ -13,13 +13,13 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Files below the data directory that stay in the clear: certificates are shown to everybody anyway, and a locked node has to
-/// know who it is. The key file is not sealed either: it has a form of its own.
+/// The files that stay unencrypted. Certificates are public anyway, and a locked node must know its own identity. The
+/// key file is also exempt, because it has its own format.
 const PLAINTEXT_FILES: &[&str] = &[ca::ROOT_CERT_FILE, ca::NODE_CERT_FILE];
-/// For the snapshot and the purge that end a change of the data key.
+/// The timeout for the snapshot and purge that complete a data key rotation.
 const COMPACT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The data keys of a node that is not locked. Clones are the same keys.
+/// The data keys of an unlocked node. Clones share the keys.
 #[derive(Clone)]
 pub struct DiskKeys {
     store: Arc<KeyStore>,
@@ -28,55 +28,55 @@ pub struct DiskKeys {
     layout: Layout,
 }
 
-/// What [`DiskKeys::find`] found.
+/// The result of [`DiskKeys::find`].
 pub enum FoundKeys {
-    /// No key file.
+    /// There is no key file.
     None,
-    /// The unlock key is needed.
+    /// The key file needs the unlock key.
     Locked(Arc<LockedStore>),
-    /// The keys.
+    /// The keys are usable.
     Open(DiskKeys),
 }
 
-/// A change of the data key that could not be brought to its end yet. Nothing is lost: the older keys stay.
+/// An error that postpones the end of a data key rotation. Nothing is lost, because the older keys are kept.
 #[derive(Debug, thiserror::Error)]
 pub enum RetireError {
-    /// A file could not be sealed anew.
+    /// A file could not be re-encrypted.
     #[error("a file could not be sealed with the new data key: {0}")]
     Disk(#[from] std::io::Error),
-    /// The log still has entries that are sealed with an older key.
+    /// The log still has entries encrypted with an older key.
     #[error("the Raft log could not be compacted: {0}")]
     Log(#[from] raft::WaitError),
-    /// The manager that owns the log does not run.
+    /// The manager that owns the log is not running.
     #[error("the manager's part of this node does not run")]
     NoManager,
-    /// There is a log where a worker has none: it is being promoted, or demoted.
+    /// A worker has an open Raft log, so it is being promoted or demoted.
     #[error("this node's role is just changing")]
     RoleChanging,
-    /// The node stops.
+    /// The node is stopping.
     #[error("the node stops")]
     Stopped,
-    /// The key file.
+    /// The key file could not be updated.
     #[error(transparent)]
     Keys(#[from] KeyStoreError),
 }
 
-/// Opens Raft logs sealed, and remembers the open one.
+/// Opens encrypted Raft logs and remembers the open one.
 struct EncryptedLogs {
     inner: Arc<dyn RaftLogOpener>,
     keyring: Arc<Keyring>,
-    /// Not held, as its file has to be let go of when the manager stops.
+    /// Weak, because the log's file must be released when the manager stops.
     open: Mutex<Weak<EncryptedLog>>,
 }
 
 // === impl DiskKeys ===
 
 impl DiskKeys {
-    /// Makes a first data key, and writes the key file: locked from its first moment under `unlock_key`, if there is one. `world` is the
-    /// unsealed one.
+    /// Creates the first data key and writes the key file, locked from the start with `unlock_key` if there is one.
+    /// `context` is the unencrypted one.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// Fails if the file cannot be written.
     pub async fn create(
         layout: &Layout,
         context: &NodeContext,
@@ -87,10 +87,10 @@ impl DiskKeys {
         Ok(DiskKeys::from_store(store, layout, context))
     }
 
-    /// Reads the key file. `world` is the unsealed one.
+    /// Reads the key file. `context` is the unencrypted one.
     ///
     /// # Errors
-    /// When it cannot be read or used.
+    /// Fails if the file cannot be read or is invalid.
     pub async fn find(layout: &Layout, context: &NodeContext) -> Result<FoundKeys, KeyStoreError> {
         let Env { disk, rand, .. } = context.env.clone();
         Ok(match KeyStore::load(disk, rand, layout.key_file()).await? {
@@ -100,7 +100,7 @@ impl DiskKeys {
         })
     }
 
-    /// The keys in this store, over the unsealed world.
+    /// Creates the keys from a key store and the unencrypted context.
     pub fn from_store(store: Arc<KeyStore>, layout: &Layout, context: &NodeContext) -> DiskKeys {
         let keyring = store.keyring();
         let disk = EncryptedDisk::new(context.env.disk.clone(), layout.root(), PLAINTEXT_FILES, keyring.clone());
@@ -108,7 +108,7 @@ impl DiskKeys {
         DiskKeys { store, disk: Arc::new(disk), logs: Arc::new(logs), layout: layout.clone() }
     }
 
-    /// The world with its disk and its Raft logs sealed.
+    /// Returns a context whose disk and Raft logs are encrypted.
     pub fn encrypted_context(&self, unencrypted: &NodeContext) -> NodeContext {
         if cfg!(feature = "unsealed") {
             tracing::error!("this build is for measurements only: what it writes to the disk is in the clear");
@@ -121,17 +121,17 @@ impl DiskKeys {
         }
     }
 
-    /// The keys themselves.
+    /// Returns the key store.
     pub fn store(&self) -> &Arc<KeyStore> {
         &self.store
     }
 
-    /// Whether the key file is locked as the cluster says.
+    /// Returns whether the key file is locked with the cluster's unlock key, or unlocked if there is none.
     pub(crate) async fn matches_lock(&self, unlock_key: Option<&model::UnlockKey>) -> bool {
         self.store.is_locked_with(unlock_key.map(to_lock).as_ref()).await
     }
 
-    /// Locks the key file as the cluster says. True when that is a change.
+    /// Locks the key file with the cluster's unlock key, or unlocks it. Returns true if that changed it.
     pub(crate) async fn set_lock(
         &self,
         unlock_key: Option<&model::UnlockKey>,
@@ -140,19 +140,19 @@ impl DiskKeys {
         self.store.relock(unlock_key.map(to_lock), now).await
     }
 
-    /// Takes the lock off, as this node is no manager any more. The group's log lies on the disk for a while after it was
-    /// removed, so the keys that sealed it are dropped while they are locked still, and never lie beside it in the clear.
+    /// Unlocks the key file after a demotion. The removed Raft log may stay recoverable on disk for a while, so the
+    /// keys that encrypted it are retired while the file is still locked, and are never stored in plaintext.
     pub(crate) async fn unlock_worker(&self, now: Duration, tasks: &Tasks) -> Result<(), RetireError> {
-        // There is always room for a new key then, however often this is tried.
+        // Retiring first guarantees space for a new key, however often this is retried.
         self.retire_older(false, None, tasks).await?;
         self.store.rotate(now).await?;
         self.retire_older(false, None, tasks).await?;
         Ok(self.store.relock(None, now).await.map(drop)?)
     }
 
-    /// Brings everything on the disk under the current data key, and forgets the older ones. A manager needs its Raft for that:
-    /// log entries are not rewritten, but covered by a snapshot and purged. That is all that may take long, and it ends when
-    /// `tasks` stops.
+    /// Re-encrypts everything on disk with the current data key, and deletes the older keys. A manager needs its Raft
+    /// member for this, because log entries are not rewritten but covered by a snapshot and purged. That is the only
+    /// slow step, and it is canceled when `tasks` stops.
     pub(crate) async fn retire_older(
         &self,
         is_manager: bool,
@@ -163,9 +163,9 @@ impl DiskKeys {
         if !keyring.has_older() {
             return Ok(());
         }
-        // Whatever comes meanwhile is sealed with this one or a newer one.
+        // Anything written from now on uses this key or a newer one.
         let keep = keyring.current();
-        // A worker needs nothing of what a demotion is about to remove.
+        // A worker needs none of the files that a demotion is about to remove.
         let skip = if is_manager { self.layout.raft_log() } else { self.layout.raft() };
         let copies = raft::old_snapshots(self.disk.clone(), self.layout.snapshots()).await?;
         let files = self.disk.reencrypt(&[skip], &copies).await?;
@@ -181,7 +181,7 @@ impl DiskKeys {
                 }
             }
         } else if self.logs.open.lock().strong_count() > 0 {
-            // It may have entries under an older key. One that is opened from here on has none.
+            // The open log may have entries under an older key. A log opened from now on has none.
             return Err(RetireError::RoleChanging);
         }
         self.store.retire_older(keep).await?;

@@ -1,4 +1,4 @@
-//! What the API wants of containers on other nodes, in the words of the control port.
+//! Translates the API's requests for containers on other nodes into calls on the control port.
 
 use crate::manager::Manager;
 use api::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
@@ -16,7 +16,7 @@ use tonic::Status;
 
 type Output = BoxStream<'static, Result<AgentMessage, Status>>;
 
-/// Asks the node's agent, wherever its session is.
+/// Sends a request to the node's agent, through whichever manager has its session.
 pub(crate) async fn call_agent(manager: &Manager, request: ExecRequest) -> Result<ExecResponse, ExecError> {
     let detached = matches!(&request.call, ExecCall::Start { start, .. } if start.detach);
     let call = pb::Call { id: String::new(), what: Some(call_to_proto(request.call)) };
@@ -35,7 +35,7 @@ pub(crate) async fn call_agent(manager: &Manager, request: ExecRequest) -> Resul
     }
 }
 
-/// Has the node's agent try the ways to other nodes.
+/// Asks the node's agent to probe its connectivity to other nodes.
 pub(crate) async fn probe(manager: &Manager, node: &NodeId, request: &ProbeRequest) -> Result<ProbeReport, ExecError> {
     let unavailable = |e: RelayError| ExecError { status: 503, message: e.to_string() };
     // Plain data always encodes.
@@ -70,7 +70,7 @@ fn tunnel(input: mpsc::Sender<pb::ManagerMessage>, output: Output) -> ExecTunnel
     ExecTunnel { input: Box::pin(input), output: chunks.boxed() }
 }
 
-/// The next thing that the agent says, or why it says nothing more.
+/// Returns the agent's next message, or the reason why there is none.
 async fn next_message(output: &mut Output) -> Result<Body, ExecError> {
     match output.next().await {
         Some(Ok(AgentMessage { body: Some(Body::Failure(failure)) })) => {

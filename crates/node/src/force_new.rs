@@ -1,8 +1,8 @@
-//! A cluster of one, made of what is left of a larger one: after a lost majority (`init --force-new-cluster`), or from a
-//! backup. The state is kept; the Raft group is new, with this node alone in it under a Raft id that nobody had.
+//! Creates a single-manager cluster from the remains of a larger one, after quorum loss (`init --force-new-cluster`) or
+//! from a backup. The state is kept, but the Raft group is new and contains only this node, under a new Raft ID.
 //!
-//! What is to be done is noted in a file first and then done by whoever starts the node: the call that asked for it, or the
-//! next start of the daemon after a crash in between.
+//! The intent is first recorded in a file and carried out when the node starts: either by the call that requested it,
+//! or by the next daemon start after a crash.
 
 use crate::context::NodeContext;
 use crate::state::{KnownManager, Layout, Membership, StateError};
@@ -17,42 +17,42 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use store::{Snapshot, Store, Transaction};
 
-/// Gossip keys of the new cluster are numbered from so far on: the old one may have gone on after this copy of its state
-/// was made, and a node must never take the new keys for older ones than it has.
+/// How far ahead the new cluster's gossip key IDs start. The old cluster may have kept running after this copy of its
+/// state was made, and a node must never consider the new keys older than its own.
 const KEY_IDS_AHEAD: u32 = 1 << 16;
 
-/// What is shown of a node until it has a session: of a backup's, and of a manager of the old cluster.
+/// The status messages of nodes that have no session yet: a worker from a backup, and a manager of the old cluster.
 const RESTORED_NODE_MESSAGE: &str = "restored from a backup; not heard of since";
 const FORMER_MANAGER_MESSAGE: &str = "managed the cluster that this one was made of; not heard of since";
 
-/// A new cluster that could not be made of the old one's remains.
+/// An error from creating a new cluster from the old one's state.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceNewError {
-    /// The Raft log.
+    /// The Raft log cannot be opened.
     #[error(transparent)]
     Log(#[from] OpenLogError),
-    /// What is on the disk.
+    /// The Raft state on disk cannot be read or written.
     #[error(transparent)]
     Offline(#[from] OfflineError),
-    /// This node's own files.
+    /// This node's state files cannot be read or written.
     #[error(transparent)]
     State(#[from] StateError),
-    /// There is no cluster in the state.
+    /// The state contains no cluster.
     #[error("the Raft log and the snapshot hold no cluster: this manager had not been told of it yet")]
     NoCluster,
-    /// The state does not take what has to be changed in it.
+    /// The state rejected the required changes.
     #[error("the state cannot be changed: {0}")]
     Conflict(#[from] store::Conflict),
 }
 
-/// What was asked for: written before anything is done, removed when all is.
+/// The recorded request. It is written before any change and removed after the last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForceNewIntent {
-    /// The Raft id that this node will have.
+    /// The node's new Raft ID.
     pub(crate) raft_id: u64,
-    /// Where it will listen.
+    /// The node's new listen address.
     pub(crate) listen_addr: SocketAddr,
-    /// Where others will reach it.
+    /// The node's new advertised address.
     pub(crate) advertise_addr: SocketAddr,
 }
 
@@ -64,8 +64,8 @@ pub(crate) struct NewManager {
     pub(crate) addr: String,
 }
 
-/// What is different in the new cluster: this node is its only manager, the others are workers until somebody promotes them
-/// again, and gossip has a new key. `None` when the state holds no cluster. Pure.
+/// Returns the transaction that turns the state into the new cluster's: this node is the only manager, all others are
+/// workers until they are promoted again, and gossip has a new key. Returns `None` if the state has no cluster. Pure.
 pub(crate) fn new_cluster_transaction(
     state: &Snapshot,
     new_manager: &NewManager,
@@ -74,7 +74,7 @@ pub(crate) fn new_cluster_transaction(
 ) -> Option<Transaction> {
     let mut cluster = model::Cluster::clone(state.cluster()?);
     let newest = cluster.gossip_keys.iter().map(|k| k.id).max().unwrap_or_default();
-    // By the clock too, so that what is made later has the higher one, even from an older copy.
+    // The ID also follows the clock, so that a cluster created later has the higher one, even from an older copy.
     let seconds = u32::try_from(now.since(Timestamp(0)).as_secs()).unwrap_or_default();
     cluster.gossip_keys.insert(0, SharedKey { id: newest.saturating_add(KEY_IDS_AHEAD).max(seconds), key });
     cluster.gossip_keys.truncate(MAX_KEYS);
@@ -89,7 +89,7 @@ pub(crate) fn new_cluster_transaction(
     }
     let mut tx = Transaction::new(now);
     tx.update(cluster);
-    // A backup knows nothing of who lives now.
+    // A backup does not know which nodes are alive now.
     let is_restored = state.node(&new_manager.node_id).is_none();
     for node in state.nodes().filter(|n| n.id != new_manager.node_id) {
         if node.spec.role == Role::Worker && node.manager.is_none() {
@@ -103,8 +103,8 @@ pub(crate) fn new_cluster_transaction(
             let mut node = Node::clone(node);
             node.spec.role = Role::Worker;
             node.manager = None;
-            // Most likely it is gone, and nothing new should be put there. If it is not, it has the time of a first session
-            // to be heard of, and its tasks stay where they are.
+            // The former manager is most likely gone, so it should get no new tasks. If it is alive, it has the usual
+            // grace period to open a session, and its tasks stay in place.
             node.status.state = NodeState::Unknown;
             node.status.message = FORMER_MANAGER_MESSAGE.to_owned();
             tx.update(node);
@@ -132,13 +132,13 @@ pub(crate) fn new_cluster_transaction(
     Some(tx)
 }
 
-/// The Raft state of a manager that does not run; the world is the one in which its disk can be read.
+/// Opens the Raft storage of a stopped manager. The context must be the one that decrypts its disk.
 pub(crate) async fn open_offline(layout: &Layout, context: &NodeContext) -> Result<OfflineStorage, OpenLogError> {
     let log = context.raft_logs.open(&layout.raft()).await?;
     Ok(OfflineStorage::new(log, context.env.disk.clone(), layout.snapshots()))
 }
 
-/// Writes the new group with the state in `store`, which is changed as it has to be; gives the state as it is then.
+/// Applies the necessary changes to `store`, writes it as a new Raft group, and returns the resulting state.
 pub(crate) async fn write_new_group(
     raft: &OfflineStorage,
     store: &Store,
@@ -162,7 +162,7 @@ pub(crate) async fn write_new_group(
 // === impl ForceNewError ===
 
 impl ForceNewError {
-    /// Whether the disk holds the former group for certain, as nothing that decides was written.
+    /// Returns whether the disk certainly still holds the old group, because the commit point was not reached.
     pub(crate) fn left_disk_unchanged(&self) -> bool {
         match self {
             ForceNewError::Log(_) | ForceNewError::NoCluster | ForceNewError::Conflict(_) => true,
@@ -175,7 +175,7 @@ impl ForceNewError {
 // === impl ForceNewIntent ===
 
 impl ForceNewIntent {
-    /// Reads it; `None` when nothing is to be done.
+    /// Reads the intent, or returns `None` if there is none.
     pub(crate) async fn load(layout: &Layout, disk: &dyn Disk) -> Result<Option<ForceNewIntent>, StateError> {
         let path = layout.force_new();
         let read = disk.read(&path).await;
@@ -184,7 +184,7 @@ impl ForceNewIntent {
         serde_json::from_slice(&bytes).map(Some).map_err(|source| StateError::Damaged { path, source })
     }
 
-    /// Writes it.
+    /// Writes the intent.
     pub(crate) async fn save(&self, layout: &Layout, disk: &dyn Disk) -> Result<(), StateError> {
         let path = layout.force_new();
         let bytes = serde_json::to_vec(self).expect("an intent is plain data, which always encodes");
@@ -192,14 +192,14 @@ impl ForceNewIntent {
         written.map_err(|source| StateError::Io { verb: "write", path, source })
     }
 
-    /// Removes it.
+    /// Removes the intent.
     pub(crate) async fn remove(layout: &Layout, disk: &dyn Disk) -> Result<(), StateError> {
         let path = layout.force_new();
         disk.remove(&path).await.map_err(|source| StateError::Io { verb: "remove", path, source })
     }
 
-    /// Does what was asked for with the disk of a node that does not run, and gives its membership as it is then. May be done
-    /// again after a crash at any step.
+    /// Carries out the intent on a stopped node's disk and returns the updated membership. Safe to repeat after a crash
+    /// at any step.
     pub(crate) async fn execute(
         self,
         layout: &Layout,
@@ -281,7 +281,7 @@ mod tests {
                 after.node(&id(new_manager)).unwrap().manager,
                 Some(ManagerStatus { raft_id: 99, addr: me.addr })
             );
-            // Who has a backup does not know which workers live.
+            // A backup does not know which workers are alive.
             let mut worker = Node::clone(before.node(&id(3)).unwrap());
             if new_manager == 9 {
                 worker.status.state = NodeState::Unknown;

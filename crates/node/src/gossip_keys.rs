@@ -1,4 +1,4 @@
-//! The keys that seal gossip, as a node tells of them: in gossip to the leader, and in its API.
+//! Reports a node's gossip keys to the leader through gossip, and through the node's API.
 
 use crate::state::Membership;
 use control::key_ring::KeyReport;
@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Between two looks, where nothing wakes earlier.
+/// The poll interval for key usage.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Says which keys this node has, and when one is worn out. Until the membership is over.
+/// Publishes which keys this node has, and whether one has reached its usage limit, until the membership ends.
 pub(crate) async fn publish(mut membership: watch::Receiver<Membership>, gossip: Gossip) {
     loop {
         let keys = membership.borrow_and_update().gossip_keys.clone();
@@ -35,7 +35,7 @@ pub(crate) async fn publish(mut membership: watch::Receiver<Membership>, gossip:
     }
 }
 
-/// A node's gossip as its API shows it.
+/// Returns the node's gossip status for the API.
 pub(crate) fn view(gossip: &Gossip, membership: &Membership) -> api::GossipView {
     let (c, usage) = (gossip.counters(), gossip.key_usage());
     let counters = BTreeMap::from([
@@ -75,13 +75,13 @@ pub(crate) fn format_ids(keys: &[SharedKey]) -> String {
     ids.join(",")
 }
 
-/// What a node has said with [`tell`].
+/// Parses what a node has published with [`publish`].
 pub(crate) fn reported_keys(metadata: &BTreeMap<String, String>) -> KeyReport {
     let worn = metadata.get(metadata_key::GOSSIP_KEY_EXHAUSTED).and_then(|id| id.parse().ok());
     KeyReport { exhausted: worn, ..parse_key_ring(metadata, metadata_key::GOSSIP_KEYS) }
 }
 
-/// What a node has said of the keys of a ring, as [`ids`] writes it.
+/// Parses a key ring's IDs, as written by [`format_ids`], from a node's metadata.
 pub(crate) fn parse_key_ring(metadata: &BTreeMap<String, String>, ring: &str) -> KeyReport {
     let ids = || metadata.get(ring).map_or("", String::as_str).split(',').map(|id| id.parse().ok());
     KeyReport { installed: ids().flatten().collect(), primary: ids().next().flatten(), exhausted: None }

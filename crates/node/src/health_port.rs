@@ -1,4 +1,4 @@
-//! What the health port knows of its node. It answers before there is a node, and until after it.
+//! Supplies the health port with the node's status. The port serves before the node starts and after it stops.
 
 use crate::manager::Manager;
 use crate::node::Node;
@@ -14,10 +14,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use store::StoreClient as _;
 
-/// How long answers that are under way have to end.
+/// How long responses in flight may take when the port closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Says how its node is. Clones are the same port.
+/// The port that reports a node's health. Clones refer to the same port.
 #[derive(Clone, Default)]
 pub struct HealthPort {
     source: Arc<NodeSource>,
@@ -33,10 +33,10 @@ struct NodeSource {
 // === impl HealthPort ===
 
 impl HealthPort {
-    /// Answers at this address from now on, and returns it with the port that the system chose where it is 0.
+    /// Starts serving at `addr`. Returns the bound address, including the port that the system chose if it was 0.
     ///
     /// # Errors
-    /// The address is not to be had.
+    /// Fails if the address cannot be bound.
     pub async fn open(&self, addr: SocketAddr, net: &dyn Net) -> io::Result<SocketAddr> {
         let listener = net.listen(addr).await?;
         let bound = listener.local_addr()?;
@@ -44,17 +44,17 @@ impl HealthPort {
         Ok(bound)
     }
 
-    /// There is a node now. It stays the one that there is.
+    /// Sets the node to report on. Later calls have no effect.
     pub fn set_node(&self, node: &Node) {
         let _already_set = self.source.node.set(node.clone());
     }
 
-    /// The node is about to stop: whoever asks hears so, and can send its traffic elsewhere.
+    /// Reports that the node is about to stop, so that load balancers can send traffic elsewhere.
     pub fn set_stopping(&self) {
         self.source.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Answers no more.
+    /// Stops serving.
     pub async fn close(&self) {
         self.tasks.shutdown(CLOSE_TIMEOUT).await;
     }
@@ -88,7 +88,7 @@ impl HealthSource for NodeSource {
     async fn leader_responds(&self) -> bool {
         let manager = self.node.get().and_then(Node::member).and_then(|member| member.manager());
         match manager {
-            // What a linearizable read needs, a change needs, too.
+            // A write needs the same quorum as a linearizable read.
             Some(manager) => manager.client.current().await.is_ok(),
             None => false,
         }

@@ -1,4 +1,4 @@
-//! Founding a cluster and joining one: what is decided before the node becomes a member.
+//! Initializing and joining a cluster: the steps before the node becomes a member.
 
 use crate::addr::{self, AddrError};
 use crate::context::{NodeConfig, NodeContext};
@@ -16,19 +16,19 @@ use seams::{Rand, RandExt as _};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// Docker's address pool and the size of the subnets cut from it (SwarmKit node/node.go).
+/// Docker's default address pool and subnet size (SwarmKit node/node.go).
 const ADDR_POOL_DEFAULT: &str = "10.0.0.0/8";
 const SUBNET_SIZE_DEFAULT: u32 = 24;
-/// A subnet needs room for a gateway and some tasks (SwarmKit controlapi).
+/// A subnet needs addresses for a gateway and some tasks (SwarmKit controlapi).
 const SUBNET_SIZE_MAX: u32 = 29;
-/// For the addresses of one host name.
+/// The timeout for resolving one host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Addresses of one host name that are tried.
+/// The maximum number of addresses tried for one host name.
 const MAX_ADDRS_PER_NAME: usize = 8;
 /// How long the engine may take to report whether it is in swarm mode.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A cluster that is about to be.
+/// The initial objects of a new cluster.
 pub(crate) struct NewCluster {
     pub(crate) membership: Membership,
     pub(crate) identity: Identity,
@@ -36,7 +36,7 @@ pub(crate) struct NewCluster {
     pub(crate) node: Node,
 }
 
-/// A join that is about to be tried.
+/// A validated join request.
 pub(crate) struct JoinPlan {
     pub(crate) listen_addr: SocketAddr,
     pub(crate) advertise_addr: SocketAddr,
@@ -48,13 +48,13 @@ pub(crate) struct JoinPlan {
     joiner: JoinCredentials,
 }
 
-/// What a manager has made of a joiner.
+/// The result of a manager admitting this node.
 pub(crate) struct JoinGrant {
     /// The manager that created the node.
     pub(crate) admitted_by: SocketAddr,
     pub(crate) membership: Membership,
     pub(crate) identity: Identity,
-    /// What its disk is locked under from the first moment on.
+    /// The key that locks the node's data keys from the start.
     pub(crate) unlock_key: Option<UnlockKey>,
 }
 
@@ -95,12 +95,12 @@ async fn check_engine(context: &NodeContext) -> Result<(), SwarmError> {
     }
 }
 
-/// Something on this node that should have worked.
+/// Wraps an unexpected local failure.
 pub(crate) fn internal(e: impl std::fmt::Display) -> SwarmError {
     SwarmError::Internal(e.to_string())
 }
 
-/// The words are for whoever asked.
+/// Converts a certificate error, whose message is meant for the API client.
 pub(crate) fn certificate_error(e: CertificateError) -> SwarmError {
     match e {
         CertificateError::Invalid(text) => SwarmError::Invalid(text),
@@ -113,14 +113,15 @@ fn invalid(e: AddrError) -> SwarmError {
     SwarmError::Invalid(e.to_string())
 }
 
-/// The addresses of a node: what the request says, else what the daemon was told, else what the machine has.
+/// Returns a node's listen and advertised addresses: from the request, else from the daemon's configuration, else
+/// detected from the host.
 pub(crate) fn addresses(
     config: &NodeConfig,
     context: &NodeContext,
     listen: &str,
     advertise: &str,
 ) -> Result<(SocketAddr, SocketAddr), SwarmError> {
-    // Clients send Docker's default when the user said nothing; then the daemon's own setting counts.
+    // Clients send Docker's default if the user specified nothing. The daemon's own setting then applies.
     let listen = if addr::is_default_listen(listen) { config.listen_addr.as_str() } else { listen };
     let listen = addr::parse(listen, addr::CONTROL_PORT, &*context.interfaces).map_err(invalid)?;
     let advertise = if advertise.is_empty() { config.advertise_addr.as_str() } else { advertise };
@@ -128,7 +129,8 @@ pub(crate) fn addresses(
     Ok((listen, advertise))
 }
 
-/// The link of the advertised address, unless the request or the daemon's settings name one.
+/// Returns the interface of the advertised address, unless the request or the daemon's configuration specifies the
+/// address.
 fn detect_advertise_interface(
     config: &NodeConfig,
     context: &NodeContext,
@@ -139,13 +141,14 @@ fn detect_advertise_interface(
     if is_named { None } else { addr::interface_of(advertise.ip(), &*context.interfaces) }
 }
 
-/// The address of the data path, when the user gave one.
+/// Returns the data path address, if the user specified one.
 fn data_path_addr(context: &NodeContext, text: &str) -> Result<Option<IpAddr>, SwarmError> {
     let given = (!text.is_empty()).then(|| addr::data_path(text, &*context.interfaces));
     given.transpose().map_err(invalid)
 }
 
-/// Where the managers are that a join request names: by address, by interface, or by a host name, which may have several.
+/// Resolves the managers in a join request. Each is an address, an interface or a host name, which may have several
+/// addresses.
 async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<SocketAddr>, SwarmError> {
     let mut found = Vec::new();
     for text in texts {
@@ -174,12 +177,12 @@ async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<
     Ok(found)
 }
 
-/// A new id for a Raft member. Zero means "none" to Raft's callers.
+/// Generates a Raft ID. It is never zero, which callers use for "none".
 pub(crate) fn new_raft_id(rand: &dyn Rand) -> u64 {
     rand.next_u64().max(1)
 }
 
-/// Decides everything about a new cluster of this one node.
+/// Builds the initial state of a new single-node cluster.
 pub(crate) async fn plan_init(
     config: &NodeConfig,
     context: &NodeContext,
@@ -254,7 +257,7 @@ pub(crate) async fn plan_init(
     Ok(NewCluster { membership, identity, cluster, node })
 }
 
-/// Parses a join request, and finds the managers that it names. `secret` is this node's for joins with this token.
+/// Validates a join request and resolves its managers. `secret` identifies this node across joins with this token.
 pub(crate) async fn plan_join(
     config: &NodeConfig,
     context: &NodeContext,
@@ -282,7 +285,7 @@ pub(crate) async fn plan_join(
     })
 }
 
-/// Asks the managers for a certificate, and makes this node the member that it says.
+/// Requests a certificate from the managers and builds this node's membership from it.
 pub(crate) async fn request_admission(context: &NodeContext, plan: &JoinPlan) -> Result<JoinGrant, SwarmError> {
     let joined = identity::join(&context.env, &plan.remotes, &plan.joiner).await.map_err(certificate_error)?;
     let JoinResult { admitted_by, identity, managers, gossip_keys, raft_ticks, unlock_key } = joined;

@@ -1,4 +1,5 @@
-//! What a manager does only while it leads: the control loops, the judgement of nodes, the Raft group's membership, and its duties.
+//! The work that a manager does only as the leader: the control loops, failure detection, Raft membership and the
+//! leader tasks.
 
 use crate::leader_tasks::LEADER_TASKS;
 use crate::raft_store::{LeaderStore, RaftStore};
@@ -15,33 +16,33 @@ use std::time::Duration;
 use store::StoreClient as _;
 use tokio::sync::watch;
 
-/// For one step of the Raft group's membership.
+/// The timeout for one Raft membership step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a step that failed.
+/// The delay after a failed step.
 const STEP_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The membership is looked at again at least this often.
+/// The maximum interval between two membership checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// For the first confirmation of a new leader by a majority.
+/// The timeout for a new leader's first confirmation by a majority.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a manager leads with.
+/// The components that a leader uses.
 pub(crate) struct LeaderParts {
     pub(crate) raft: Raft<TokioRuntime>,
     pub(crate) views: watch::Receiver<RaftView>,
     pub(crate) client: Arc<RaftStore>,
     pub(crate) reports: Arc<LeaderReports>,
     pub(crate) env: Env,
-    /// Nodes that gossip should hear and does not.
+    /// The nodes that should be visible through gossip but are not.
     pub(crate) suspects: watch::Receiver<BTreeSet<NodeId>>,
-    /// What nodes say of themselves in gossip.
+    /// The metadata that nodes publish through gossip.
     pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
-    /// Where the control loops run: a look at a hundred thousand tasks takes as long as Raft has between two heartbeats.
+    /// The runtime of the control loops. A pass over 100,000 tasks takes as long as Raft's heartbeat interval.
     pub(crate) control: DedicatedRuntime,
-    /// Simulation only.
+    /// Injected bugs, for the simulation only.
     pub(crate) injected_bug: control::InjectedBugs,
 }
 
-/// Leads whenever this manager is the leader, for its whole life.
+/// Runs the leader's work whenever this manager is the leader, until the manager stops.
 pub(crate) async fn run_while_leader(leader: LeaderParts) {
     let mut views = leader.views.clone();
     loop {
@@ -58,11 +59,11 @@ pub(crate) async fn run_while_leader(leader: LeaderParts) {
     }
 }
 
-/// Leads in a term, until dropped. That its end is noticed here takes a moment, so what is decided here is proposed in this
-/// term or not at all ([`LeaderStore`]).
+/// Acts as the leader of `term` until dropped. The end of the term is noticed with a delay, so every decision is
+/// proposed in this term or not at all ([`LeaderStore`]).
 async fn lead(leader: &LeaderParts, term: u64) {
-    // What earlier leaders have committed must be applied here before anything is decided from it: all of it stands before the
-    // first entry of this term, which a read index covers.
+    // Everything that earlier leaders committed must be applied before deciding anything. It all precedes this term's
+    // first entry, which a read index covers.
     while let Err(reason) = catch_up(leader).await {
         tracing::debug!(reason, "the new leader is not confirmed yet");
         tokio::time::sleep(STEP_RETRY_DELAY).await;
@@ -90,11 +91,11 @@ async fn catch_up(leader: &LeaderParts) -> Result<(), String> {
     leader.raft.wait_applied(index, CONFIRM_TIMEOUT).await.map_err(|e| e.to_string())
 }
 
-/// Keeps the Raft group as the store says it should be.
+/// Reconciles the Raft group's membership with the store.
 async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
     let mut changes = store.changes();
     let mut views = leader.views.clone();
-    // Learners that were not ready; forgotten when there is nothing else to do.
+    // Learners that were not ready. Cleared when there is nothing else to do.
     let mut deferred = BTreeSet::new();
     loop {
         let group = members(&views.borrow_and_update());
@@ -124,7 +125,7 @@ fn members(view: &RaftView) -> RaftMembers {
     RaftMembers { own_id: view.raft_id, voters: view.voters.clone(), learners: view.learners.clone() }
 }
 
-/// The managers as their leader sees them: a voter that does not keep up counts as one that cannot be reached.
+/// Returns the leader's view of the managers. An unresponsive or stalled voter counts as unreachable.
 fn managers(view: &RaftView, unreachable_after: Duration) -> RaftGroup {
     let id = |raft_id: &u64| view.nodes.get(raft_id).and_then(|m| m.node_id.parse::<NodeId>().ok());
     let reached = |raft_id: &&u64| view.keeps_up(**raft_id, unreachable_after);
@@ -139,7 +140,7 @@ async fn apply_step(
     step: &MembershipChange,
 ) -> Result<(), String> {
     let failed = |e: MembershipError| e.to_string();
-    // Raft makes a change in the term in which it was asked for; the step was worked out in this one.
+    // Raft makes a change in the term in which it is requested, and the step was computed in this one.
     if !leader.raft.view().leads_in(term) {
         return Err(format!("term {term} is over"));
     }

@@ -1,4 +1,4 @@
-//! The leader's duties. What is to be done a part decides, and [`crate::task_runner`] does it.
+//! The leader tasks. Each delegates its decision to a component, and [`crate::task_runner`] carries it out.
 
 use crate::gossip_keys::reported_keys;
 use crate::task_runner::{DEFAULT_MIN_INTERVAL, LeaderTask, TaskAction, TaskInputs};
@@ -11,24 +11,24 @@ use seams::RandExt as _;
 use std::time::Duration;
 use store::Snapshot;
 
-/// All of them.
+/// All leader tasks.
 pub(crate) const LEADER_TASKS: &[LeaderTask] =
     &[CA_ROTATION, ATTESTATIONS, GOSSIP_KEYS, TUNNEL_KEYS, AUTOPILOT, INGRESS, ATTACHMENTS, AUTHENTICATORS];
 
-/// How often the log names the nodes that a change of the root waits for.
+/// How often to log the nodes that a CA rotation is waiting for.
 const CA_ROTATION_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// And those whose certificates have no mark. One that is down may be for weeks.
+/// How often to log the nodes whose certificates lack an attestation. Such a node may be down for weeks.
 const ATTESTATION_LOG_INTERVAL: Duration = Duration::from_secs(600);
-/// With no change of certificates under way. What begins changes the state, and wakes the duty.
+/// The poll interval of an idle task. Any new work changes the state, which wakes the task earlier.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// Between two looks at keys that nodes share, where nothing wakes earlier.
+/// The poll interval for the keys that nodes share.
 const KEYS_INTERVAL: Duration = Duration::from_secs(5);
-/// Between two looks at the managers. It is about those that are lost for minutes: nothing has to wake it.
+/// The poll interval of the autopilot. It acts on managers that have been down for minutes, so it needs no wake-up.
 const AUTOPILOT_INTERVAL: Duration = Duration::from_secs(2);
-/// Between two looks at the ingress network. A manager that was upgraded says so in a change, which wakes the duty.
+/// The poll interval for the ingress network. An upgraded manager changes the state, which wakes the task earlier.
 const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Between two looks for attachments of removed nodes. The removal wakes the duty.
+/// The poll interval for attachments of removed nodes. A removal wakes the task earlier.
 const ATTACHMENTS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Services that `forwardauth` middlewares name join the ingress network.
@@ -42,7 +42,7 @@ const AUTHENTICATORS: LeaderTask = LeaderTask {
     },
 };
 
-/// A change of the root is brought to its end.
+/// Completes a CA rotation.
 const CA_ROTATION: LeaderTask = LeaderTask {
     name: "root certificate",
     min_interval: DEFAULT_MIN_INTERVAL,
@@ -52,7 +52,7 @@ const CA_ROTATION: LeaderTask = LeaderTask {
     },
 };
 
-/// That marks are needed is written when they are.
+/// Makes certificate attestations mandatory once every node has one.
 const ATTESTATIONS: LeaderTask = LeaderTask {
     name: "marks of certificates",
     min_interval: DEFAULT_MIN_INTERVAL,
@@ -60,11 +60,11 @@ const ATTESTATIONS: LeaderTask = LeaderTask {
     decide: |state, _, now| certificate_action(attestation::progress(state), ATTESTATION_LOG_INTERVAL, now),
 };
 
-/// Gossip keys are replaced.
+/// Rotates the gossip keys.
 const GOSSIP_KEYS: LeaderTask =
     LeaderTask { name: "gossip keys", min_interval: DEFAULT_MIN_INTERVAL, warns: false, decide: rotate_gossip_keys };
 
-/// The keys of encrypted networks are replaced.
+/// Rotates the keys of encrypted networks.
 const TUNNEL_KEYS: LeaderTask = LeaderTask {
     name: "keys of encrypted networks",
     min_interval: DEFAULT_MIN_INTERVAL,
@@ -72,16 +72,16 @@ const TUNNEL_KEYS: LeaderTask = LeaderTask {
     decide: rotate_tunnel_keys,
 };
 
-/// Lost managers are replaced by spare ones, while the policy is on.
+/// Replaces lost managers with spare nodes while the policy is enabled.
 const AUTOPILOT: LeaderTask =
     LeaderTask { name: "autopilot", min_interval: AUTOPILOT_INTERVAL, warns: true, decide: replace_managers };
 
-/// A swarm that was founded by a release without networks gets its ingress network once all managers know networks. Newer ones have
-/// it from the beginning.
+/// Creates the ingress network in a swarm initialized by a release without networks, once all managers support them.
+/// Newer swarms have it from the start.
 const INGRESS: LeaderTask =
     LeaderTask { name: "ingress network", min_interval: DEFAULT_MIN_INTERVAL, warns: false, decide: create_ingress };
 
-/// What containers that are no tasks had on a node is given back when the node is removed.
+/// Releases the addresses of standalone containers on removed nodes.
 const ATTACHMENTS: LeaderTask = LeaderTask {
     name: "network attachments",
     min_interval: DEFAULT_MIN_INTERVAL,

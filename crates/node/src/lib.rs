@@ -1,9 +1,9 @@
-//! One running node: all the parts, wired.
+//! A running node, assembled from all components.
 //!
-//! **Owns** the composition: what a node is made of, in which order it starts and stops, how it becomes a member of a swarm
-//! and ceases to be one, and the daemon around it.
+//! **Owns** the composition: a node's parts, their start and stop order, joining and leaving a swarm, and the
+//! surrounding daemon.
 //!
-//! **Must never** hold logic that belongs to a part: it hands things to each other.
+//! **Must never** contain logic that belongs to a component. It only connects them.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! A manager that is locked: all that it can do is be unlocked, or leave.
+//! The two operations of a locked manager: unlocking and leaving.
 
 use crate::context::NodeContext;
 use crate::disk_keys::DiskKeys;
@@ -10,7 +10,7 @@ use ca::Peer;
 use docker_api::errors::LEAVE_LOCKED;
 use seal::{Key, LockedStore};
 
-/// Opens the keys.
+/// Unlocks the data keys.
 pub(crate) fn unlock(
     locked: &LockedStore,
     key: &Key,
@@ -26,7 +26,8 @@ pub(crate) fn unlock(
     }
 }
 
-/// Nobody is told, as nothing that is needed for that can be read; the other managers see the node go down.
+/// Leaves without notifying the swarm, because the credentials for that cannot be read. The other managers see the node
+/// go down.
 pub(crate) async fn leave(force: bool, layout: &Layout, context: &NodeContext) -> Result<(), SwarmError> {
     if !force {
         return Err(SwarmError::Unavailable(LEAVE_LOCKED.into()));
@@ -43,7 +44,7 @@ pub(crate) async fn leave(force: bool, layout: &Layout, context: &NodeContext) -
     Ok(())
 }
 
-/// The certificate is in the clear.
+/// Reads the node's identity from its certificate, which is not encrypted.
 async fn own_id(layout: &Layout, context: &NodeContext) -> Result<Peer, String> {
     let path = layout.root().join(ca::NODE_CERT_FILE);
     let read = context.env.disk.read(&path).await.map_err(|e| e.to_string())?;

@@ -1,4 +1,4 @@
-//! The manager's part of a node: Raft, the store, and the services that other nodes call.
+//! The manager role of a node: Raft, the store, and the services that other nodes call.
 
 use crate::accept_removed::AcceptRemovedNodes;
 use crate::cluster_service::{ClusterService, report_locally};
@@ -33,15 +33,15 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// How long a graceful stop may take to hand the leadership over.
+/// How long a graceful stop may take to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// For one report to the leader; a status waits for its commit.
+/// The timeout for one report to the leader. A status report waits for its commit.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Opens the Raft log in a directory: sled in production, a model disk in the simulation.
+/// Opens the Raft log in a directory: sled in production, a simulated disk in the simulation.
 #[async_trait]
 pub trait RaftLogOpener: Send + Sync + 'static {
-    /// Opens it, empty if there is none.
+    /// Opens the log, creating an empty one if needed.
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError>;
 }
 
@@ -54,14 +54,14 @@ pub(crate) struct Manager {
     pub(crate) logs: Relay<TaskLogs>,
     pub(crate) calls: Relay<ExecCalls>,
     pub(crate) env: Env,
-    /// Leaders that were elected, as far as it has heard.
+    /// The number of leader elections that this manager has observed.
     pub(crate) elections: Arc<AtomicU64>,
-    /// Sign certificates.
+    /// The certificate signers.
     pub(crate) signers: CertificateSigner,
     tasks: Tasks,
 }
 
-/// What a manager is made of.
+/// The components of a manager.
 pub(crate) struct ManagerParts {
     pub(crate) raft_id: u64,
     pub(crate) layout: Layout,
@@ -71,11 +71,11 @@ pub(crate) struct ManagerParts {
     pub(crate) threads: ManagerThreads,
     pub(crate) identity: watch::Receiver<Option<Arc<ca::Identity>>>,
     pub(crate) channels: Channels,
-    /// Nodes that gossip should hear and does not.
+    /// The nodes that should be visible through gossip but are not.
     pub(crate) suspects: watch::Receiver<BTreeSet<NodeId>>,
-    /// What nodes say of themselves in gossip.
+    /// The metadata that nodes publish through gossip.
     pub(crate) gossip_metadata: watch::Receiver<Arc<gossip::NodeMetadata>>,
-    /// Told which nodes take part in gossip.
+    /// Receives the set of nodes that take part in gossip.
     pub(crate) members: watch::Sender<BTreeSet<NodeId>>,
     pub(crate) raft: RaftConfig,
     pub(crate) store_bugs: StoreBugs,
@@ -84,24 +84,24 @@ pub(crate) struct ManagerParts {
     pub(crate) accept_removed: BugSwitch,
 }
 
-/// A manager that cannot start.
+/// An error from starting a manager.
 #[derive(Debug, thiserror::Error)]
 pub enum ManagerError {
-    /// The control port is not to be had.
+    /// The control port cannot be bound.
     #[error(
         "cannot listen on {addr}: {source}; is another daemon using the port? Choose another address with --listen-addr"
     )]
     Listen {
         /// The address.
         addr: SocketAddr,
-        /// Why not.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// The log.
+    /// The Raft log cannot be opened.
     #[error(transparent)]
     Log(#[from] OpenLogError),
-    /// Raft.
+    /// Raft cannot start.
     #[error(transparent)]
     Raft(#[from] raft::StartError),
 }
@@ -109,11 +109,11 @@ pub enum ManagerError {
 // === impl Manager ===
 
 impl Manager {
-    /// Starts Raft from its disk and serves the control port. A manager with an empty disk waits to be made a founder or to
-    /// be taken into a group.
+    /// Starts Raft from disk and serves the control port. With an empty disk, the manager waits to be initialized or
+    /// added to a group.
     pub(crate) async fn start(parts: ManagerParts, tasks: &Tasks) -> Result<Arc<Manager>, ManagerError> {
         let tasks = tasks.child();
-        // It may be tried again: what a start leaves behind that failed must end.
+        // The start may be retried, so a failed one must leave no tasks behind.
         Self::start_parts(parts, &tasks).await.inspect_err(|_| tasks.stop())
     }
 
@@ -124,7 +124,7 @@ impl Manager {
         let store = Arc::new(Store::new());
         let raft_parts = raft::RaftParts {
             raft_id: parts.raft_id,
-            // As the cluster wants it (see `snapshots`); these are Raft's own last resort.
+            // The cluster's spec controls snapshots (see `compaction`). These values are only Raft's fallback.
             config: RaftConfig {
                 snapshot_every: SNAPSHOT_INTERVAL_MAX,
                 keep_behind_snapshot: KEPT_FOR_SLOW_FOLLOWERS_MAX,
@@ -225,12 +225,12 @@ impl Manager {
             .add_service(rpc::exec_server(self.calls.clone()))
     }
 
-    /// The manager's own tasks: they stop with it.
+    /// Returns the task group that stops with the manager.
     pub(crate) fn tasks(&self) -> &Tasks {
         &self.tasks
     }
 
-    /// Hands the leadership over, if it can, and stops.
+    /// Transfers leadership, if possible, and stops.
     pub(crate) async fn stop(&self) {
         self.raft.shutdown(TRANSFER_TIMEOUT).await;
         if !self.tasks.shutdown(TRANSFER_TIMEOUT).await {
@@ -239,7 +239,7 @@ impl Manager {
     }
 }
 
-// --- the way to other managers ---
+// --- connections to other managers ---
 
 struct PeerDial {
     channels: Channels,
@@ -257,7 +257,7 @@ impl raft::Dial for PeerDial {
     }
 }
 
-/// The way to the leader and to the other managers.
+/// A client for the leader and the other managers.
 struct ManagerClient {
     raft: Raft<TokioRuntime>,
     views: watch::Receiver<RaftView>,
@@ -328,9 +328,8 @@ impl OtherManagers<ExecCalls> for ManagerClient {
 
 // --- derived watches ---
 
-/// Counts what channels are made with: the identities that this node has had, and the keys of the marks that others were judged by.
-/// Those that were made with earlier ones are to be replaced. (A manager that starts calls others before it has read what its log
-/// says, and so before it knows that key.)
+/// Counts changes to the identity and the attestation key, after which existing channels must be replaced. A starting
+/// manager calls others before it has applied its log, and so before it knows that key.
 fn channel_generations(
     mut identity: watch::Receiver<Option<Arc<ca::Identity>>>,
     mut attestation_key: watch::Receiver<Option<model::AttestationKey>>,
@@ -355,7 +354,7 @@ fn channel_generations(
     receiver
 }
 
-/// The term of the newest leader that this manager knows; never falls. Counts its changes.
+/// Watches the term of the newest known leader, which never decreases, and counts its changes in `elections`.
 fn leader_terms(
     mut views: watch::Receiver<RaftView>,
     elections: Arc<AtomicU64>,
@@ -381,11 +380,11 @@ fn leader_terms(
     receiver
 }
 
-/// Tells gossip whom it should hear.
+/// Keeps gossip informed of the nodes that it should see.
 async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<BTreeSet<NodeId>>) {
     let mut changes = client.changes();
     loop {
-        // One look answers all that has happened.
+        // One pass covers all pending changes.
         while changes.try_next().is_some_and(|event| !matches!(event, Event::Closed)) {}
         let state = client.local();
         let nodes = state.nodes().map(|n| &n.id).filter(|id| dispatcher::gossips(&state, id)).cloned().collect();
@@ -396,8 +395,8 @@ async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<B
     }
 }
 
-/// Until a node has come or gone, or has another role; false when there will be no more changes. Most commits concern tasks, and a
-/// look at all nodes after each would be felt in a large cluster.
+/// Waits until a node is added, removed or changes its role. Returns false if the change stream has closed. Most
+/// commits concern tasks, and scanning all nodes after each would be costly in a large cluster.
 async fn wait_for_node_change(changes: &mut Changes) -> bool {
     loop {
         match changes.next().await {

@@ -1,4 +1,4 @@
-//! Which manager this node's agent talks to.
+//! Chooses the manager that this node's agent connects to.
 
 use crate::addr::Interfaces;
 use crate::probe::Prober;
@@ -18,14 +18,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// For so long a manager that failed is asked only when nobody else is left.
+/// For this long after a failure, a manager is chosen only if no other is left.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// Between two looks at a clock that somebody may set.
+/// The interval for checking the wall clock, which may be adjusted.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Where the manager in this process is reached from here: at its advertised address when this machine has it, else at the one that it
-/// listens on. A router's or a cloud's public address need not lead back.
+/// Returns the address for reaching the manager in this process: the advertised address if this host has it, otherwise
+/// the listen address. A public address behind NAT may not be reachable from inside.
 fn local_manager_addr(membership: &Membership, interfaces: &dyn Interfaces) -> SocketAddr {
     let (listen, advertised) = (membership.listen_addr, membership.advertise_addr);
     let listens_on_it = listen.port() == advertised.port() && (listen.ip().is_unspecified() || listen == advertised);
@@ -39,17 +39,17 @@ fn local_manager_addr(membership: &Membership, interfaces: &dyn Interfaces) -> S
     }
 }
 
-/// Picks managers for the agent: the node itself when it is one, else one at random, and not one that failed lately.
+/// Picks a manager for the agent: this node if it is one, otherwise a random one, avoiding those that failed recently.
 pub(crate) struct ManagerLink {
     membership: watch::Receiver<Membership>,
     identity: watch::Receiver<Option<Arc<Identity>>>,
-    /// What the node says of its certificate.
+    /// The certificate details that the node reports.
     tls: watch::Receiver<Option<NodeTls>>,
     interfaces: Arc<dyn Interfaces>,
     channels: Channels,
     env: Env,
     prober: Option<Prober>,
-    /// The identity of the last channel.
+    /// The identity used for the last channel.
     used: Mutex<Option<Arc<Identity>>>,
     failed: Mutex<BTreeMap<SocketAddr, Instant>>,
     current: Mutex<Option<SocketAddr>>,
@@ -80,7 +80,7 @@ impl ManagerLink {
         }
     }
 
-    /// The same link, which also tries the ways to other nodes.
+    /// Adds a prober for connectivity checks to other nodes.
     pub(crate) fn with_prober(self, prober: Prober) -> ManagerLink {
         ManagerLink { prober: Some(prober), ..self }
     }
@@ -89,7 +89,7 @@ impl ManagerLink {
         self.identity.borrow().as_ref().is_some_and(|i| i.role == Role::Manager)
     }
 
-    /// What to connect to for the manager that others know by this address.
+    /// Returns the address to dial for the manager that advertises `addr`.
     fn dial_addr(&self, addr: SocketAddr) -> SocketAddr {
         let membership = self.membership.borrow();
         let is_own = self.is_manager() && addr == membership.advertise_addr;
@@ -147,8 +147,9 @@ impl ManagerConnector for ManagerLink {
         }
     }
 
-    /// At once when another root signs now, since the old one is about to be trusted no more. After an ordinary renewal the
-    /// session goes on for as long as the old certificate does, less a margin of which each node takes another part.
+    /// Resolves immediately when the certificate has a new issuer, because the old root CA is about to lose trust.
+    /// After an ordinary renewal, the session continues until shortly before the old certificate expires, with jitter
+    /// so that nodes do not all reconnect together.
     async fn outdated(&self) {
         let Some(used) = self.used.lock().clone() else { return std::future::pending().await };
         let margin = used.expiry() / 20;
@@ -187,7 +188,7 @@ mod tests {
 
     const START: Duration = Duration::from_secs(1_800_000_000);
 
-    /// A machine behind a router.
+    /// The interfaces of a host behind NAT.
     struct NatInterfaces;
 
     impl Interfaces for NatInterfaces {
@@ -196,7 +197,7 @@ mod tests {
         }
     }
 
-    /// Goes with the runtime's time.
+    /// A clock that follows the runtime's virtual time.
     struct RuntimeClock(Instant);
 
     impl Clock for RuntimeClock {
@@ -269,17 +270,17 @@ mod tests {
         let link = ManagerLink::new(membership, identity_rx, tls, Arc::new(NatInterfaces), channels, env.clone());
         let minutes = |n: u64| Duration::from_secs(n * 60);
 
-        // Never renewed: there is nothing better to move to.
+        // Without a renewal there is no reason to reconnect.
         link.channel().await.unwrap();
         assert!(tokio::time::timeout(minutes(30), link.outdated()).await.is_err());
-        // Renewed: the session stays for as long as the old certificate is good, less a margin.
+        // After a renewal, the session stays until shortly before the old certificate expires.
         identities.send_replace(Some(identity(&cluster, env.clock.unix_now())));
         assert!(tokio::time::timeout(minutes(23), link.outdated()).await.is_err());
         tokio::time::timeout(minutes(5), link.outdated()).await.expect("before the hour is over");
-        // The next session is on the new certificate.
+        // The next session uses the new certificate.
         link.channel().await.unwrap();
         assert!(tokio::time::timeout(minutes(20), link.outdated()).await.is_err());
-        // Trust alone changes nothing; another root does, at once.
+        // A change in the trusted roots has no effect, but a new issuer does, immediately.
         let signers = identity::CertificateSigner::anonymous(env.clone());
         let rotating = signers.begin_rotation(&cluster, api::NewRoot::Generated).await.unwrap();
         let now = identities.borrow().clone().unwrap();

@@ -1,5 +1,5 @@
-//! A node: in no swarm, or a member of one. Everything it does to the world goes through its [`NodeContext`], so the same node
-//! runs as a daemon and in the simulation.
+//! A node, which is either outside any swarm or a member of one. All its I/O goes through its [`NodeContext`], so the
+//! same code runs in a daemon and in the simulation.
 
 mod force_new_cluster;
 
@@ -23,41 +23,41 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-/// A node that cannot start. Each says what to do.
+/// An error from starting a node. Each message includes the next step.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Its membership file.
+    /// The membership file is unusable.
     #[error(transparent)]
     State(#[from] StateError),
-    /// Its certificates.
+    /// The certificates are unusable.
     #[error(
         "this node's certificates cannot be used: {0}. Restore them, or start over and join again as a new node (the operator's guide says how, under Starting over)"
     )]
     Identity(#[from] IdentityError),
-    /// The certificates are gone.
+    /// The certificates are missing.
     #[error(
         "this node is in a swarm, but its certificates are missing in {0}. Restore them, or start over and join again as a new node (the operator's guide says how, under Starting over)"
     )]
     NoIdentity(PathBuf),
-    /// Its data keys.
+    /// The data keys are unusable.
     #[error(transparent)]
     Keys(#[from] KeyStoreError),
-    /// The data keys are gone.
+    /// The data keys are missing.
     #[error(
         "this node is in a swarm, but its data keys are missing ({0}), and without them nothing in the data directory can be read. \
          Restore the file, or start over and join again as a new node (the operator's guide says how, under Starting over). A data \
          directory from before there was encryption at rest cannot be used any more either"
     )]
     NoKeys(PathBuf),
-    /// A new cluster was to be made of what it holds, and cannot be.
+    /// A pending `--force-new-cluster` could not be completed.
     #[error(transparent)]
     ForceNew(#[from] ForceNewError),
-    /// One of its parts.
+    /// One of the member's components failed to start.
     #[error(transparent)]
     Member(#[from] MemberError),
 }
 
-/// A node. Clones are the same node.
+/// A handle to a node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
@@ -68,12 +68,12 @@ struct Inner {
     context: NodeContext,
     layout: Layout,
     tasks: Tasks,
-    /// Held by whoever makes or ends a membership.
+    /// Held while a membership is created or ended.
     changing: tokio::sync::Mutex<()>,
     state: RwLock<State>,
-    /// What its APIs have answered.
+    /// The counts of API responses.
     api_counts: Arc<api::ResponseCounts>,
-    /// The token of a join that came to nothing, and this node's secret in it.
+    /// The token of a failed join, and the secret that this node used with it.
     joining: Mutex<Option<(String, String)>>,
     /// A join that timed out and continues in the background. `leave` withdraws it.
     unfinished_join: Mutex<Option<UnfinishedJoin>>,
@@ -82,34 +82,35 @@ struct Inner {
 #[derive(Clone)]
 enum State {
     Inactive,
-    /// Joining; the address is the one it will advertise.
+    /// Joining a swarm, with the address that the node will advertise.
     Pending(String),
-    /// Nothing on the disk can be read without the unlock key.
+    /// The disk cannot be read without the unlock key.
     Locked(Arc<LockedStore>),
     Active(Arc<Member>),
-    /// It has left, and its containers are being stopped.
+    /// The node has left, and its containers are being stopped.
     Leaving(Arc<Member>),
-    /// A member by its disk that does not run: the text says why, and what to do. Nothing may be made in its place.
+    /// The disk holds a membership that failed to start. The text gives the reason and the fix. No other swarm may be
+    /// created or joined in its place.
     Broken(String),
 }
 
-/// How long the API's caller waits for a join (Docker's daemon/cluster `swarmConnectTimeout`).
+/// How long an API caller waits for a join (Docker's daemon/cluster `swarmConnectTimeout`).
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often a daemon looks whether its Raft is still there.
+/// The interval at which a daemon checks whether Raft has failed.
 const RAFT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an unlocked manager may take to be in its Raft group before the caller is answered anyway: other managers may be
-/// locked still.
+/// How long `unlock` waits for the manager to rejoin its Raft group before it returns anyway. Other managers may still
+/// be locked.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a stopping node gives its tasks.
+/// How long a stopping node waits for its background tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 // === impl Node ===
 
 impl Node {
-    /// Starts a node from its disk: a member resumes its membership with no word from anybody.
+    /// Starts a node from its disk. A member resumes its membership without contacting any other node.
     ///
     /// # Errors
-    /// When what is on the disk cannot be used, or a port is taken.
+    /// Fails if the data on disk is unusable, or a port is in use.
     pub async fn open(config: NodeConfig, context: NodeContext) -> Result<Node, OpenError> {
         let layout = Layout::new(&config.data_dir);
         let node = Node {
@@ -136,7 +137,7 @@ impl Node {
     async fn resume(&self) -> Result<(), OpenError> {
         let (layout, disk) = (&self.inner.layout, &self.inner.context.env.disk);
         if !Membership::exists(layout, &**disk).await? {
-            // A join that was cut short may have left something; it is nobody's.
+            // Removes anything left by an interrupted join.
             layout.wipe(&**disk).await?;
             self.set_state(State::Inactive);
             return Ok(());
@@ -173,14 +174,14 @@ impl Node {
         Ok(Member::start(self.member_parts(membership, identity, keys), &self.inner.tasks).await?)
     }
 
-    /// Takes the addresses that DHCP has given instead of those that the node had; `true` when there are some.
+    /// Replaces addresses that the host has lost with the new ones from DHCP. Returns true if any changed.
     fn refresh_addresses(&self, membership: &mut Membership, role: Role) -> bool {
         let interfaces = &*self.inner.context.interfaces;
         let found = |known, link: Option<&str>| addr::replacement_addr(known, link?, interfaces);
         let listen = found(membership.listen_addr, addr::interface_in(&self.inner.config.listen_addr))
             .filter(|_| addr::interface_of(membership.listen_addr.ip(), interfaces).is_none())
             .filter(|_| !membership.listen_addr.ip().is_unspecified());
-        // Managers know each other by their addresses.
+        // A manager's advertised address never changes this way, because managers know each other by it.
         let interface = membership.advertise_interface.as_deref().filter(|_| role == Role::Worker);
         let advertise = found(membership.advertise_addr, interface);
         for (known, now) in [(&mut membership.listen_addr, listen), (&mut membership.advertise_addr, advertise)] {
@@ -192,7 +193,8 @@ impl Node {
         listen.or(advertise).is_some()
     }
 
-    /// Other nodes know this one by what it was told when it joined.
+    /// Warns about changed address settings, which have no effect because other nodes know this one by the values it
+    /// joined with.
     fn warn_about_changed_settings(&self, membership: &Membership) {
         let config = &self.inner.config;
         let Ok((listen, advertise)) = join::addresses(config, &self.inner.context, &config.listen_addr, "") else {
@@ -225,7 +227,7 @@ impl Node {
         }
     }
 
-    /// Stops: hands leadership over, closes everything, leaves containers running and the membership on the disk.
+    /// Transfers leadership and closes everything. Containers keep running, and the membership stays on disk.
     pub async fn shutdown(&self) {
         if let Some(member) = self.member() {
             member.stop().await;
@@ -247,7 +249,7 @@ impl Node {
         &self.inner.api_counts
     }
 
-    /// The membership, when there is one.
+    /// Returns the running member, if the node is in a swarm.
     pub fn member(&self) -> Option<Arc<Member>> {
         match self.state() {
             State::Active(member) | State::Leaving(member) => Some(member),
@@ -255,7 +257,7 @@ impl Node {
         }
     }
 
-    /// Resolves when this manager's Raft has broken (its disk is full, say), with the reason: it will not go on by itself.
+    /// Resolves with the reason when this manager's Raft fails permanently, for example because its disk is full.
     pub async fn raft_broken(&self) -> String {
         loop {
             let view = self.member().and_then(|member| member.manager()).map(|manager| manager.raft.view());
@@ -266,7 +268,7 @@ impl Node {
         }
     }
 
-    /// What this node is in the swarm.
+    /// Returns this node's status in the swarm.
     pub fn local_view(&self) -> LocalView {
         match self.state() {
             State::Inactive => LocalView::default(),
@@ -292,7 +294,7 @@ impl Node {
         *self.inner.state.write().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
-    /// Makes a new cluster of this one node.
+    /// Initializes a new single-node cluster.
     pub(crate) async fn init_swarm(&self, options: InitOptions) -> Result<NodeId, SwarmError> {
         if let State::Active(member) = self.state()
             && options.force_new_cluster
@@ -302,7 +304,8 @@ impl Node {
         }
         let _changing = self.begin_change()?;
         let new_cluster = join::plan_init(&self.inner.config, &self.inner.context, options).await?;
-        // Looked at first, as Docker does: whoever has this port often has the one of gossip, too, and this one says more.
+        // Checks the control port first, as Docker does. A process that has it often has the gossip port too, and this
+        // error is more informative.
         let addr = new_cluster.membership.listen_addr;
         drop(self.inner.context.env.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
         let layout = &self.inner.layout;
@@ -335,13 +338,14 @@ impl Node {
         }
     }
 
-    /// Joins a cluster, and waits until it has (at most [`JOIN_TIMEOUT`]).
+    /// Joins a cluster and waits up to [`JOIN_TIMEOUT`] for the join to complete.
     pub(crate) async fn join_swarm(&self, options: JoinOptions) -> Result<(), SwarmError> {
         let changing = self.begin_change()?;
         let secret = self.join_secret(&options.join_token);
         let plan = join::plan_join(&self.inner.config, &self.inner.context, &options, secret).await?;
         self.set_state(State::Pending(plan.advertise_addr.ip().to_string()));
-        // Only this waits for others. What follows must not be dropped half-way: its tasks would hold the ports.
+        // Only this step waits for other nodes. The rest must not be canceled halfway, because its tasks would keep
+        // holding the ports.
         let admitted = tokio::time::timeout(JOIN_TIMEOUT, join::request_admission(&self.inner.context, &plan)).await;
         let timed_out = |_| Err(SwarmError::Unavailable(format!("no manager answered within {JOIN_TIMEOUT:?}")));
         let admitted = match admitted.unwrap_or_else(timed_out) {
@@ -364,7 +368,7 @@ impl Node {
         self.set_state(State::Active(member.clone()));
         *self.inner.joining.lock().unwrap_or_else(PoisonError::into_inner) = None;
         drop(changing);
-        // The node is a member; from here on it goes on by itself.
+        // The node is now a member, and continues in the background even after a timeout.
         match tokio::time::timeout(JOIN_TIMEOUT, member.wait_until_ready()).await {
             Ok(()) => {
                 *self.unfinished_join() = None;
@@ -395,8 +399,8 @@ impl Node {
         self.inner.unfinished_join.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This node's secret for joins with a token. A join that took too long may have made a node of it all the same, and used the token
-    /// up: the next one is for the same node.
+    /// Returns this node's secret for joins with `token`. A join that timed out may still have created the node and
+    /// used up the token, so a retry must identify itself as the same node.
     fn join_secret(&self, token: &str) -> String {
         let mut joining = self.inner.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let known = joining.take().filter(|(of, _)| of == token);
@@ -405,7 +409,7 @@ impl Node {
         secret.clone()
     }
 
-    /// Leaves the cluster and forgets it.
+    /// Leaves the cluster and deletes its state.
     pub(crate) async fn leave_swarm(&self, force: bool) -> Result<(), SwarmError> {
         let _changing = self.inner.changing.try_lock().map_err(|_| busy())?;
         if let State::Locked(_) = self.state() {
@@ -433,7 +437,7 @@ impl Node {
         wiped.map_err(internal)
     }
 
-    /// Opens a locked manager's disk, and starts the manager.
+    /// Unlocks a locked manager's disk and starts the manager.
     pub(crate) async fn unlock_swarm(&self, key: &Key) -> Result<(), SwarmError> {
         let changing = self.inner.changing.try_lock().map_err(|_| busy())?;
         let State::Locked(locked) = self.state() else { return Err(SwarmError::NotLocked) };
@@ -458,7 +462,7 @@ impl Node {
         }
     }
 
-    /// Back to no membership, after something failed on the way into one.
+    /// Returns to the inactive state after a failed init or join.
     async fn roll_back(&self, error: SwarmError) -> SwarmError {
         if let Err(e) = self.inner.layout.wipe(&*self.inner.context.env.disk).await {
             tracing::warn!(error = %e, "what is left of a failed join could not be removed");
@@ -479,7 +483,7 @@ fn member_error(e: MemberError) -> SwarmError {
     }
 }
 
-/// In Docker's words, and what to do.
+/// Returns Docker's error message, followed by advice.
 fn cannot_listen(addr: SocketAddr, source: &io::Error) -> SwarmError {
     let reason = match source.kind() {
         io::ErrorKind::AddrInUse => "address already in use".to_owned(),
@@ -525,7 +529,7 @@ mod tests {
         manager.shutdown().await;
     }
 
-    /// A membership that is being written when the node leaves must not come back after it.
+    /// A membership file that is being written when the node leaves must not reappear afterward.
     // Promise: rest-left
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn late_membership_write_does_not_survive_leave() {
@@ -541,7 +545,7 @@ mod tests {
         assert!(dropped.is_err(), "it is on its way");
         drop(member);
         node.leave(true).await.unwrap();
-        // As long as a late write can take.
+        // Longer than the delayed write takes.
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(plain.env.disk.read(&Layout::new(dir.path()).membership()).await.unwrap(), None);
         node.shutdown().await;

@@ -1,5 +1,5 @@
-//! Tries the ways from this node to others, and listens to what they send meanwhile: every node of a check does the same at the same
-//! time, so that of each way it is known which direction is blocked.
+//! Probes the connectivity from this node to others while listening for their probes. All nodes in a check do this at
+//! the same time, which reveals the blocked direction of each path.
 
 use crate::state::Membership;
 use agent::NodeNetworks;
@@ -18,18 +18,18 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How often the same is sent: others begin a moment later, and packets are lost on good networks, too.
+/// How many times each probe is sent. Other nodes may start slightly later, and even good networks lose packets.
 const ROUNDS: usize = 5;
-/// Between two of them.
+/// The interval between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(400);
-/// How long this node listens: longer than it sends, for those that begin late.
+/// How long this node listens. It is longer than the sending period, for nodes that start late.
 const LISTEN_TIME: Duration = Duration::from_secs(3);
-/// For a manager's answer on its control port.
+/// The timeout for a manager's response on its control port.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Lengths of packets, in bytes: what links and tunnels of this world let through, from the commonest limits.
+/// The packet sizes to probe, in bytes: the most common MTUs of links and tunnels.
 const PACKET_SIZES: [u32; 13] = [9001, 8951, 1500, 1492, 1480, 1460, 1450, 1440, 1420, 1400, 1350, 1280, 576];
 
-/// This node's ways to others.
+/// Probes this node's connectivity to other nodes.
 pub(crate) struct Prober {
     pub(crate) membership: watch::Receiver<Membership>,
     pub(crate) channels: Channels,
@@ -49,13 +49,13 @@ impl Prober {
         ProbeReport { unix_ms, control, gossip, gossip_port, data_path, encrypted }
     }
 
-    /// This node's address on the data path, and its id.
+    /// Returns this node's data path address and ID.
     fn local_endpoint(&self) -> (IpAddr, NodeId) {
         let membership = self.membership.borrow();
         (membership.data_path().ip(), membership.node_id.clone())
     }
 
-    /// Speaks to each manager as this node always does, certificates and all.
+    /// Calls each manager over a regular mutual TLS connection.
     async fn control(&self, request: &ProbeRequest) -> BTreeMap<NodeId, Option<String>> {
         let managers = request.peers.iter().filter_map(|peer| Some((&peer.node, peer.control?)));
         let calls =
@@ -85,7 +85,7 @@ impl Prober {
         let mut probes = self.gossip.probes();
         let mut received = BTreeSet::new();
         let send = async {
-            // Without a socket nobody hears this node, which the others say.
+            // Without a socket no probe is sent, which the other nodes report.
             let Ok(socket) = self.env.net.bind_udp(SocketAddr::new(listen_addr, 0)).await else { return };
             let datagram = gossip::probe(&text);
             for _ in 0..ROUNDS {
@@ -132,7 +132,7 @@ impl Prober {
         }
     }
 
-    /// The port of encrypted networks, where the data path can be tried.
+    /// Probes the port of encrypted networks, if the data path can be probed.
     async fn encrypted(&self, request: &ProbeRequest) -> Option<BTreeSet<NodeId>> {
         let underlay = self.networks.underlay.as_ref().filter(|_| request.encrypted)?;
         let port = model::encrypted_port(request.data_path_port);
@@ -146,7 +146,7 @@ impl Prober {
     }
 }
 
-/// Sends packets of these lengths to the others and listens to them; whom it heard, and the longest packet of each.
+/// Sends packets of the given sizes to the peers and listens for theirs. Returns the largest packet received from each.
 async fn exchange_probes(
     probes: &dyn Probes,
     request: &ProbeRequest,
@@ -182,17 +182,17 @@ async fn exchange_probes(
     received
 }
 
-/// How long to listen; with nobody to hear, not at all.
+/// Returns how long to listen, which is zero without peers.
 fn listen_time(request: &ProbeRequest) -> Duration {
     if request.peers.is_empty() { Duration::ZERO } else { LISTEN_TIME }
 }
 
-/// What a node's probes say: the check, and the node.
+/// Returns a probe's payload: the check's ID and the node's ID.
 fn probe_payload(request: &ProbeRequest, node: &NodeId) -> Vec<u8> {
     [request.id.as_bytes(), node.as_str().as_bytes()].concat()
 }
 
-/// Who sent it, if it was sent for this check. What follows the name only makes a packet longer.
+/// Returns the sender of a probe that belongs to this check. Any bytes after the node ID are padding.
 fn sender(request: &ProbeRequest, text: &[u8]) -> Option<NodeId> {
     const ID_BYTES: usize = 25;
     let node = text.strip_prefix(request.id.as_bytes())?.get(..ID_BYTES)?;

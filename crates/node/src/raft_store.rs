@@ -1,5 +1,5 @@
-//! The store as everybody on this manager sees it: reads from the local state, linearizable on request, and proposals that
-//! find the leader wherever it is.
+//! The store for all components of a manager: local reads, linearizable reads on request, and proposals that are
+//! forwarded to the leader.
 
 use crate::store_machine::decode_conflict;
 use async_trait::async_trait;
@@ -18,15 +18,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
 
-/// How long a write or a read waits for a leader. Docker's proposal timeout is 25 s with elections of 10 s; ours take one.
+/// How long a write or a read waits for a leader. Docker's proposal timeout is 25 s with 10 s elections; ours take one
+/// second.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks for a leader when the view does not change by itself.
+/// The interval for retrying while the view does not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
-/// For an answer that comes at once, or never.
+/// The timeout for a call that responds immediately or not at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How soon a connection to another manager that was lost is made again.
+/// The interval for re-establishing lost connections to other managers.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long it holds what a leader said of the others. Every linearizable read asks anew.
+/// How long the leader's list of lagging members stays valid. Every linearizable read refreshes it.
 const LAGGING_TTL: Duration = Duration::from_secs(30);
 
 /// [`StoreClient`] over Raft.
@@ -35,11 +36,11 @@ pub(crate) struct RaftStore {
     views: watch::Receiver<RaftView>,
     store: Arc<Store>,
     channels: Channels,
-    /// The question for a read index that is being prepared; readers that come meanwhile share it.
+    /// The read index request that has not been sent yet. Readers that arrive in the meantime share it.
     next_read: Arc<Mutex<Option<SharedRead>>>,
-    /// Held by the question that is under way.
+    /// Held by the request in flight.
     reading: Arc<tokio::sync::Mutex<()>>,
-    /// Members that do not keep up, as the leader said with its last answer, and when.
+    /// The lagging members from the leader's last response, and when it arrived.
     lagging: LaggingMembers,
 }
 
@@ -47,12 +48,12 @@ type LaggingMembers = Arc<Mutex<Option<(Instant, BTreeSet<u64>)>>>;
 
 type SharedRead = Shared<BoxFuture<'static, Result<u64, ReadError>>>;
 
-/// A question to another manager without an answer that settles it.
+/// The outcome of one attempt to propose.
 enum Attempt<T> {
     Committed(T),
-    /// It was not sent, or the asked one does not lead: ask again.
+    /// The proposal was not sent, or the target is not the leader. It is safe to retry.
     Retry,
-    /// It was sent, and nobody knows what came of it.
+    /// The proposal was sent, and its outcome is unknown.
     Unknown(String),
 }
 
@@ -69,7 +70,7 @@ impl RaftStore {
         Arc::new(RaftStore { raft, views, store, channels, next_read, reading, lagging })
     }
 
-    /// Whether the leader said of a member, when it was asked a moment ago, that it does not keep up.
+    /// Returns whether the leader recently reported a member as lagging.
     pub(crate) fn is_lagging(&self, raft_id: u64) -> bool {
         let cached = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
         cached.as_ref().is_some_and(|(at, lagging)| at.elapsed() < LAGGING_TTL && lagging.contains(&raft_id))
@@ -128,8 +129,8 @@ impl RaftStore {
         }
     }
 
-    /// The proposal is committed; waits until this manager has applied it too, so that its caller reads its own write.
-    /// Being late does not unmake the commit.
+    /// Waits until this manager has applied a committed proposal, so that the caller reads its own write. A timeout
+    /// does not undo the commit.
     async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<u64, ProposeError> {
         if self.raft.wait_applied(index, time_left(deadline)).await.is_err() {
             tracing::debug!(index, "committed, but not applied here in time");
@@ -137,8 +138,8 @@ impl RaftStore {
         Ok(index)
     }
 
-    /// Asks the leader, wherever it is, for an index that a linearizable read must have applied. A slow answer is waited for as long as
-    /// nobody else leads: to ask again would take as long.
+    /// Asks the current leader for the index that a linearizable read must have applied. It waits for a slow response
+    /// unless the leader changes, because a retry would take just as long.
     async fn read_index(
         raft: Raft<TokioRuntime>,
         mut views: watch::Receiver<RaftView>,
@@ -178,7 +179,7 @@ impl RaftStore {
         response.unwrap_or_else(|| Err(ReadError::NoLeader { waited: started.elapsed() }))
     }
 
-    /// A question that is sent after this call began; shared by all readers that come before it is sent.
+    /// Returns a request that is sent after this call began. All readers that arrive before it is sent share it.
     fn shared_read_index(&self) -> SharedRead {
         let mut next = self.next_read.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(prepared) = next.as_ref() {
@@ -189,7 +190,8 @@ impl RaftStore {
         let started = Instant::now();
         let request = async move {
             let guard = timeout_at(started + LEADER_TIMEOUT, reading.lock()).await;
-            // From here on it is too late to share: what was acknowledged meanwhile may be missing in the answer.
+            // Later readers must not share this request, because its response may miss writes acknowledged in the
+            // meantime.
             slot.lock().unwrap_or_else(PoisonError::into_inner).take();
             let _guard = guard.map_err(|_| ReadError::NoLeader { waited: started.elapsed() })?;
             Self::read_index(raft, views, channels, lagging, started).await
@@ -225,15 +227,15 @@ impl StoreClient for RaftStore {
     }
 }
 
-/// The store as one term's leader sees it, for everything that a leader does of its own accord: the control loops, the
-/// judgement of nodes, the changes of keys, of the root and of the managers. What it proposes is appended to this manager's log
-/// in that term, or nowhere.
+/// The store for one term's leader. All of the leader's own decisions use it: the control loops, failure detection, key
+/// and CA rotation, and manager changes. A proposal is appended to this manager's log in that term, or not at all.
 ///
-/// Its plans are made from what this leader knows. Handed to its successor, or to itself in a later term, they could meet plans
-/// that were made there: twice as many tasks replaced as are allowed to be, a slot too many closed. The checks of a transaction
-/// do not prevent that, because what two plans change may have no object in common. An entry of this term, however, stands
-/// before the first entry of every later leader, and a new leader applies that one before it decides anything
-/// ([`crate::leader`]). So each of these plans is known to all later ones, and none comes after them.
+/// The leader plans from what it knows. If a plan were forwarded to its successor, or to itself in a later term, it
+/// could combine with plans made there and, for example, replace twice as many tasks as allowed or close one slot too
+/// many. A transaction's checks do not prevent this, because two plans may have no object in common. An entry of this
+/// term, however, precedes the first entry of every later leader, and a new leader applies that entry before it decides
+/// anything ([`crate::leader`]). Every later plan therefore takes these plans into account, and none of these can
+/// follow it.
 pub(crate) struct LeaderStore {
     store: Arc<RaftStore>,
     term: u64,
@@ -263,7 +265,7 @@ impl StoreClient for LeaderStore {
         match classify(outcome)? {
             Attempt::Committed(index) => Ok(index),
             Attempt::Unknown(reason) => Err(ProposeError::Unknown { reason }),
-            // The term may go on: a successor did not take over, or the majority is heard again.
+            // The term may continue, if the successor does not take over or the majority responds again.
             Attempt::Retry => Err(ProposeError::NoLeader { waited: Duration::ZERO }),
         }
     }
@@ -273,7 +275,7 @@ impl StoreClient for LeaderStore {
     }
 }
 
-/// Answers `Cluster.Propose`: proposes here, without looking elsewhere, so that no proposal travels twice.
+/// Handles `Cluster.Propose`. It proposes only locally, so that no proposal is forwarded twice.
 pub(crate) async fn propose_locally(raft: &Raft<TokioRuntime>, transaction: Bytes) -> pb::ProposeResponse {
     use pb::propose_response::Outcome;
     let outcome = match raft.propose(transaction, LEADER_TIMEOUT).await {
@@ -290,19 +292,20 @@ pub(crate) async fn propose_locally(raft: &Raft<TokioRuntime>, transaction: Byte
     pb::ProposeResponse { outcome: Some(outcome) }
 }
 
-/// A client for the `Cluster` service of another manager; `None` when its entry in the Raft group is not one of ours.
+/// Returns a client for another manager's `Cluster` service, or `None` if its node ID or address is invalid.
 pub(crate) fn cluster_client(channels: &Channels, member: &Member) -> Option<ClusterClient<Channel>> {
     let node = member.node_id.parse().ok()?;
     Some(rpc::cluster_client(channels.manager_node(&member.addr, &node).ok()?))
 }
 
-/// Keeps connections to the other managers: the next leader is one of them, and a handshake takes long where machines are short of CPU.
+/// Maintains connections to the other managers. One of them will be the next leader, and a handshake is slow on hosts
+/// that are short of CPU.
 pub(crate) async fn stay_connected(channels: Channels, mut views: watch::Receiver<RaftView>) {
     loop {
         let view = views.borrow_and_update().clone();
         let others = view.nodes.iter().filter(|(id, _)| **id != view.raft_id && Some(**id) != view.leader);
         let calls = others.map(async |(_, member)| {
-            // Who does not lead says so at once.
+            // A follower responds immediately, so this call only opens the connection.
             let Some(mut client) = cluster_client(&channels, member) else { return };
             let _connected = timeout(CONNECT_TIMEOUT, client.read_index(pb::ReadIndexRequest {})).await;
         });
@@ -314,12 +317,12 @@ pub(crate) async fn stay_connected(channels: Channels, mut views: watch::Receive
     }
 }
 
-/// Who leads, for a caller that asked the wrong manager.
+/// Returns the leader hint for a caller that asked the wrong manager.
 pub(crate) fn not_leader(leader: Option<(u64, Member)>) -> pb::NotLeader {
     pb::NotLeader { leader_addr: leader.map(|(_, m)| m.addr).unwrap_or_default() }
 }
 
-/// The index, and who does not keep up.
+/// Returns the read index and the lagging members.
 async fn request_read_index(channels: &Channels, leader: &Member) -> Option<(u64, BTreeSet<u64>)> {
     let mut client = cluster_client(channels, leader)?;
     match client.read_index(pb::ReadIndexRequest {}).await {
@@ -337,7 +340,7 @@ async fn request_read_index(channels: &Channels, leader: &Member) -> Option<(u64
     }
 }
 
-/// What came of a proposal to this manager's own log.
+/// Classifies the result of a proposal to this manager's own log.
 fn classify(outcome: Result<raft::Applied, raft::ProposeError>) -> Result<Attempt<u64>, ProposeError> {
     match outcome {
         Ok(applied) if applied.response.is_empty() => Ok(Attempt::Committed(applied.index)),
@@ -356,8 +359,8 @@ fn conflict(bytes: &[u8]) -> ProposeError {
     }
 }
 
-/// Until another leader is known than `seen`, or a moment has passed. Any change of the view would be too often: asking a
-/// member that just refused changes its view.
+/// Waits until the leadership differs from `seen`, or briefly. Waking on any change of the view would be too frequent,
+/// because a rejected request itself changes the view.
 async fn wait_for_leader_change(views: &mut watch::Receiver<RaftView>, seen: &RaftView) {
     let leadership = |v: &RaftView| (v.term, v.role, v.leader, v.stopped.is_some());
     let changed = views.wait_for(|now| leadership(now) != leadership(seen));

@@ -1,6 +1,6 @@
-//! What a node remembers of itself between two starts: one small file. Its presence means "this node is in a swarm"; it is
-//! written last when a swarm is made or joined and removed first when one is left, so a crash in between leaves nothing
-//! that could be taken for a membership.
+//! The data directory's layout and the membership file, which a node keeps across restarts. The file's presence means
+//! that the node is in a swarm. It is written last on init or join and removed first on leave, so a crash never leaves
+//! something that looks like a membership.
 
 use bytes::Bytes;
 use model::{ClusterId, NodeId, RaftTicks, SharedKey};
@@ -9,86 +9,87 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// Where things are in the data directory.
+/// The paths in the data directory.
 #[derive(Debug, Clone)]
 pub struct Layout(PathBuf);
 
-/// The remembered membership.
+/// The persisted membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// Format of this file.
+    /// The format version of this file.
     pub format: u32,
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster_id: ClusterId,
-    /// This node.
+    /// This node's ID.
     pub node_id: NodeId,
-    /// This node's Raft member id: drawn when it joined, never used by another node. A worker keeps it unused until it is
-    /// promoted; a demotion draws a new one.
+    /// This node's Raft ID, generated when it joined and never used by another node. A worker keeps it until it is
+    /// promoted, and a demotion generates a new one.
     pub raft_id: u64,
-    /// Where this node listens.
+    /// The listen address.
     pub listen_addr: SocketAddr,
-    /// Where others reach it.
+    /// The advertised address.
     pub advertise_addr: SocketAddr,
-    /// UDP port of gossip.
+    /// The UDP port for gossip.
     pub gossip_port: u16,
-    /// UDP port of the data path.
+    /// The UDP port of the data path.
     pub data_path_port: u16,
-    /// The address of the data path, where the user gave one; else it is the advertised one.
+    /// The data path address, if the user specified one. Otherwise the advertised address is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_path_addr: Option<IpAddr>,
-    /// The link of the advertised address, where nobody named one: a worker looks there for another when that is gone.
+    /// The interface of the advertised address, if that was detected automatically. A worker that loses the address
+    /// looks for a new one there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "found_on")]
     pub advertise_interface: Option<String>,
-    /// Managers, as last heard of.
+    /// The last known managers.
     pub managers: Vec<KnownManager>,
-    /// Gossip keys, as last heard of.
+    /// The last known gossip keys.
     pub gossip_keys: Vec<SharedKey>,
-    /// How patient managers are with each other, as last heard of: Raft has to be told when it starts, and what the cluster says can
-    /// be read only once it runs.
+    /// The last known Raft timeouts. They are cached here because Raft needs them at startup, and the cluster's spec is
+    /// readable only once Raft runs.
     pub raft_ticks: RaftTicks,
 }
 
 /// A manager's address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KnownManager {
-    /// Which.
+    /// The manager's node ID.
     pub node_id: NodeId,
-    /// Where.
+    /// The manager's advertised address.
     pub addr: SocketAddr,
 }
 
-/// A membership file that cannot be used.
+/// An error for an unusable membership file.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// The disk said no.
+    /// A disk operation failed.
     #[error("cannot {verb} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         verb: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
-        /// Why it failed.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// It is damaged.
+    /// The file is damaged.
     #[error(
         "{path} is damaged ({source}): this node cannot tell which swarm it belongs to. Restore the file, or start over and join again as a new node (the operator's guide says how, under Starting over)"
     )]
     Damaged {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
-    /// Written by another release.
+    /// Another release wrote the file.
     #[error("{path} has format {found}, this release reads format {FORMAT}; was it written by a newer release?")]
     Format {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u32,
     },
 }
@@ -99,7 +100,7 @@ pub(crate) const FORMAT: u32 = 1;
 // === impl Layout ===
 
 impl Layout {
-    /// The layout of this data directory.
+    /// Creates the layout of a data directory.
     pub fn new(data_dir: impl Into<PathBuf>) -> Layout {
         Layout(data_dir.into())
     }
@@ -107,70 +108,71 @@ impl Layout {
     pub fn root(&self) -> &Path {
         &self.0
     }
-    /// Held while a daemon runs on the directory.
+    /// The lock file of the running daemon.
     pub fn lock(&self) -> PathBuf {
         self.0.join("lock")
     }
-    /// [`Membership`].
+    /// The [`Membership`] file.
     pub fn membership(&self) -> PathBuf {
         self.0.join("node.json")
     }
-    /// The data keys with which everything else is sealed.
+    /// The file with the data keys, which encrypt everything else.
     pub fn key_file(&self) -> PathBuf {
         self.0.join("data-keys")
     }
-    /// Keys and certificates.
+    /// The directory for keys and certificates.
     pub fn certificates(&self) -> PathBuf {
         self.0.join("certificates")
     }
-    /// Log, vote and snapshots of a manager.
+    /// The directory for a manager's log, vote and snapshots.
     pub fn raft(&self) -> PathBuf {
         self.0.join("raft")
     }
-    /// The log alone, which is no plain file.
+    /// The Raft log, which is a database and not a regular file.
     pub(crate) fn raft_log(&self) -> PathBuf {
         self.raft().join("log")
     }
-    /// The snapshots alone.
+    /// The directory for snapshots.
     pub(crate) fn snapshots(&self) -> PathBuf {
         self.raft().join("snapshots")
     }
-    /// What `init --force-new-cluster` has begun.
+    /// The recorded intent of `init --force-new-cluster`.
     pub(crate) fn force_new(&self) -> PathBuf {
         self.0.join("force-new.json")
     }
-    /// What the engine's driver remembers of networks. It stays when the node leaves its swarm: the engine may still ask.
+    /// The network driver's state. It is kept when the node leaves its swarm, because the engine may still call the
+    /// driver.
     pub(crate) fn networks(&self) -> PathBuf {
         self.0.join("networks")
     }
-    /// Where daemons reach the data path.
+    /// The socket on which daemons reach the data path process.
     pub(crate) fn networks_socket(&self) -> PathBuf {
         self.0.join("networks.sock")
     }
-    /// Held while a data path is kept in the directory.
+    /// The lock file of the running data path process.
     pub(crate) fn networks_lock(&self) -> PathBuf {
         self.0.join("networks.lock")
     }
-    /// Where daemons reach the proxy.
+    /// The socket on which daemons reach the proxy.
     pub(crate) fn proxy_socket(&self) -> PathBuf {
         self.0.join("proxy.sock")
     }
-    /// Held by a proxy while it is opened.
+    /// The lock file that a proxy holds while it starts.
     pub(crate) fn proxy_lock(&self) -> PathBuf {
         self.0.join("proxy.lock")
     }
-    /// The agent's assignments.
+    /// The directory for the agent's assignments.
     pub fn agent(&self) -> PathBuf {
         self.0.join("agent")
     }
 
-    /// Forgets the membership: the file first, then the data keys, then all that belongs to it.
+    /// Deletes the membership: first its file, then the data keys, then everything else that belongs to it.
     pub async fn wipe(&self, disk: &dyn Disk) -> Result<(), StateError> {
         let io = |path: PathBuf| move |source| StateError::Io { verb: "remove", path, source };
-        // Without the data keys the rest cannot be read, whatever becomes of it.
+        // Without the data keys the rest is unreadable, even if its removal fails.
         for file in [self.membership(), self.key_file(), self.force_new()] {
             disk.remove(&file).await.map_err(io(file.clone()))?;
-            // What a crash in the middle of a write has left of it.
+            // The temporary file that a crash during a write may have left.
             let unfinished = PathBuf::from([file.as_os_str(), "tmp".as_ref()].join(".".as_ref()));
             disk.remove(&unfinished).await.map_err(io(unfinished))?;
         }
@@ -184,19 +186,19 @@ impl Layout {
 // === impl Membership ===
 
 impl Membership {
-    /// Whether there is a file, readable or not: this node is in a swarm.
+    /// Returns whether the file exists, valid or not, which means that this node is in a swarm.
     pub(crate) async fn exists(layout: &Layout, disk: &dyn Disk) -> Result<bool, StateError> {
         let path = layout.membership();
         let read = disk.read(&path).await;
         read.map(|bytes| bytes.is_some()).map_err(|source| StateError::Io { verb: "read", path, source })
     }
 
-    /// Where this node takes packets from other nodes, on the swarm's networks.
+    /// Returns the address at which this node receives overlay network traffic.
     pub(crate) fn data_path(&self) -> SocketAddr {
         SocketAddr::new(self.data_path_addr.unwrap_or(self.advertise_addr.ip()), self.data_path_port)
     }
 
-    /// Reads the file through the sealed disk; `None` when this node is in no swarm.
+    /// Reads the file through the encrypted disk. Returns `None` if this node is not in a swarm.
     pub async fn load(layout: &Layout, disk: &dyn Disk) -> Result<Option<Membership>, StateError> {
         let path = layout.membership();
         let bytes =
@@ -210,7 +212,7 @@ impl Membership {
         Ok(Some(membership))
     }
 
-    /// Writes the file through the sealed disk. It holds the gossip keys, so it is the owner's alone.
+    /// Writes the file through the encrypted disk. It contains the gossip keys, so only the owner may read it.
     pub async fn save(&self, layout: &Layout, disk: &dyn Disk) -> Result<(), StateError> {
         let path = layout.membership();
         let bytes = serde_json::to_vec_pretty(self).expect("a membership is plain data, which always encodes");

@@ -1,4 +1,4 @@
-//! The store as Raft's state machine, and the answers that travel back to the proposer.
+//! The store as Raft's state machine, and the encoding of its responses to the proposer.
 
 use bytes::Bytes;
 use model::BugSwitch;
@@ -25,12 +25,12 @@ pub struct StoreBugs {
 // === impl StoreMachine ===
 
 impl StoreMachine {
-    /// Applies to this store.
+    /// Creates a state machine over `store`.
     pub fn new(store: Arc<Store>, injected_bugs: StoreBugs) -> StoreMachine {
         StoreMachine { store, injected_bugs, threads: DedicatedRuntime::default() }
     }
 
-    /// The same, with its snapshots made there.
+    /// Sets the runtime that creates snapshots.
     pub(crate) fn with_threads(self, threads: DedicatedRuntime) -> StoreMachine {
         StoreMachine { threads, ..self }
     }
@@ -76,12 +76,12 @@ fn encode_outcome(outcome: &Result<(), Conflict>) -> Bytes {
     }
 }
 
-/// The form of a conflict between managers.
+/// Encodes a conflict for another manager.
 pub(crate) fn encode_conflict(conflict: &Conflict) -> Bytes {
     rmp_serde::to_vec_named(conflict).expect("a conflict is plain data, which always encodes").into()
 }
 
-/// Reads the answer of a [`StoreMachine`] to a transaction that was refused; `None` when it is not one of ours.
+/// Decodes a [`StoreMachine`]'s response to a rejected transaction. Returns `None` if the bytes are invalid.
 pub fn decode_conflict(bytes: &[u8]) -> Option<Conflict> {
     model::persisted::decode(bytes).ok()
 }

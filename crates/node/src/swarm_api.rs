@@ -1,4 +1,4 @@
-//! The node as the API sees it.
+//! The node's implementation of the API's [`Swarm`] trait.
 
 use crate::dashboard_port::DashboardPort;
 use crate::gossip_keys;
@@ -49,7 +49,7 @@ impl Swarm for Node {
             LocalState::Pending | LocalState::Manager | LocalState::Error(_) => NotManager::NotReady,
         };
         let manager = self.member().and_then(|m| m.manager()).ok_or(not_manager)?;
-        // Before it is in the group it has nothing to show.
+        // A manager has no state to serve until it is in the Raft group.
         if manager.client.local().cluster().is_none() {
             return Err(NotManager::NotReady);
         }
@@ -70,7 +70,8 @@ impl Swarm for Node {
             } else if view.role == raft::Role::Leader {
                 to_reachability(view.keeps_up(*raft_id, manager.raft.config().unreachable_after))
             } else {
-                // A follower hears from nobody but the leader: who keeps up, it has from there, and who lives, from gossip.
+                // A follower communicates only with the leader. It learns from the leader which members lag, and from
+                // gossip which are alive.
                 let is_alive = liveness.get(&node).copied().flatten();
                 is_alive.map_or(Reachability::Unknown, |is_alive| {
                     to_reachability(is_alive && !manager.client.is_lagging(*raft_id))
@@ -87,7 +88,7 @@ impl Swarm for Node {
 
     fn tls_info(&self) -> Option<TlsInfo> {
         let member = self.member()?;
-        // A manager knows which root it should be; any other node, which ones it trusts.
+        // A manager knows the cluster's root CA. Any other node knows only which ones it trusts.
         let state = member.manager().map(|m| m.client.local());
         let cluster = state.as_ref().and_then(|s| s.cluster());
         let (trusted, signing) = match cluster {
@@ -181,7 +182,7 @@ impl Swarm for Node {
 }
 
 impl Node {
-    /// The manager's part, which knows the way to agents.
+    /// Returns the manager, which relays calls to agents.
     fn relay_manager(&self) -> Result<Arc<Manager>, ExecError> {
         let manager = self.member().and_then(|m| m.manager());
         manager.ok_or_else(|| ExecError { status: 503, message: "this node is not a manager: ask one".into() })
@@ -197,7 +198,7 @@ fn to_reachability(is_reachable: bool) -> Reachability {
     if is_reachable { Reachability::Reachable } else { Reachability::Unreachable }
 }
 
-/// A line with its details, which are those of the line before when it has none of its own.
+/// Converts a log line. A line without details inherits those of the previous line.
 fn convert_line(l: rpc::proto::logs::LogLine, details: &mut Arc<BTreeMap<String, String>>) -> LogLine {
     if !l.details.is_empty() {
         *details = Arc::new(l.details.into_iter().collect());
@@ -213,19 +214,20 @@ fn log_error(e: RelayError) -> LogError {
 }
 
 impl Node {
-    /// Serves the Docker Engine HTTP API on a listener, until `tasks` stops. Who can connect may do everything.
+    /// Serves the Docker Engine HTTP API on a listener until `tasks` stops. Any client that can connect has full
+    /// access.
     pub fn serve_api(&self, listener: Box<dyn Listener>, tasks: &Tasks) {
         let (api, listening) = (self.api(tasks), tasks.child());
         tasks.spawn_graceful("api", async move { api.serve(listener, listening).await });
     }
 
-    /// The same for whom `gate` lets in, with the rights that it gives.
+    /// Like [`Node::serve_api`], but only for clients that `gate` admits, with the rights that it grants.
     pub fn serve_gated_api(&self, listener: Box<dyn Listener>, gate: Arc<dyn Authenticator>, tasks: &Tasks) {
         let (api, listening) = (self.api(tasks), tasks.child());
         tasks.spawn_graceful("gated api", async move { api.serve_authenticated(listener, gate, listening).await });
     }
 
-    /// Shows the swarm to browsers.
+    /// Serves the dashboard.
     pub(crate) fn serve_dashboard(&self, port: DashboardPort, tasks: &Tasks) {
         let (api, node, listening) = (self.api(tasks), self.clone(), tasks.child());
         tasks.spawn("dashboard", async move { port.serve(node, api, listening).await });

@@ -1,8 +1,9 @@
-//! The leader's duties: what it sees to of its own accord, beside the control loops, the judgement of nodes and the Raft group.
+//! Runs the leader tasks: the leader's background work other than the control loops, failure detection and Raft
+//! membership.
 //!
-//! A duty only decides. That it looks again when something has changed, proposes in the leader's term, tries again and says what
-//! was done is the same for all, and here. How far a duty has come is in the state, so that the next leader goes on where this one
-//! stops. Which duties there are stands in [`crate::duties`].
+//! A leader task only decides. This module does the rest for all of them: it re-evaluates a task after a change,
+//! proposes in the leader's term, retries and logs. A task's progress is stored in the state, so the next leader
+//! continues where this one stopped. [`crate::leader_tasks`] lists the tasks.
 
 use control::RaftGroup;
 use futures::future::join_all;
@@ -14,65 +15,66 @@ use store::{Changes, Event, Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The pace of most: a look may go through all nodes, and in a large cluster every node's word is a commit of its own.
+/// The minimum interval of most tasks. A pass may visit all nodes, and in a large cluster every node's report is a
+/// separate commit.
 pub(crate) const DEFAULT_MIN_INTERVAL: Duration = Duration::from_millis(250);
-/// After a step that could not be written.
+/// The backoff after a failed proposal.
 const RETRY_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Duration::from_secs(2) };
 
-/// One of the leader's duties.
+/// A background task that only the leader runs.
 pub(crate) struct LeaderTask {
-    /// What it is about, for the log.
+    /// The task's name, for logs.
     pub(crate) name: &'static str,
-    /// Between two looks at least, whatever happens meanwhile; and before a new leader's first.
+    /// The minimum interval between two passes, and the delay before a new leader's first pass.
     pub(crate) min_interval: Duration,
-    /// Whether the log has its steps as warnings: people should look into why they were needed.
+    /// Whether to log its steps as warnings, because an operator should investigate why they were needed.
     pub(crate) warns: bool,
-    /// What is to be done now. Pure, but for the dice among the facts.
+    /// Decides the next action. Pure, except for the random number generator in its inputs.
     pub(crate) decide: fn(&Snapshot, &TaskInputs<'_>, Timestamp) -> TaskAction,
 }
 
-/// What a duty knows beside the state.
+/// A task's inputs in addition to the state.
 pub(crate) struct TaskInputs<'a> {
-    /// What nodes say of themselves in gossip.
+    /// The metadata that nodes publish through gossip.
     pub(crate) gossip: Arc<gossip::NodeMetadata>,
-    /// The managers that vote, and who of them keeps up.
+    /// The voting managers, and which of them are healthy.
     pub(crate) managers: RaftGroup,
-    /// For new keys and tokens.
+    /// Randomness for new keys and tokens.
     pub(crate) rand: &'a dyn Rand,
 }
 
-/// What a duty comes to.
+/// A task's decision.
 pub(crate) enum TaskAction {
-    /// A change. When it is made, the log says what was done, and which step that was where there are several.
+    /// Proposes a change. Once it is committed, `done` is logged, with `step` if there are several.
     Propose { change: Transaction, done: &'static str, step: Option<String> },
-    /// Nothing, until something changes or this long has passed.
+    /// Does nothing until something changes or this time has passed.
     Idle(Duration),
-    /// Nothing, until others have done their part. The log says what is waited for, at once and then as often as this.
+    /// Waits for other nodes. `message` is logged immediately and then every `log_every`.
     Wait { message: String, log_every: Duration },
 }
 
-/// What a leader has for its duties.
+/// The leader's resources for running its tasks.
 pub(crate) struct LeaderContext<'a> {
-    /// Takes proposals in the leader's term only.
+    /// Accepts proposals only in the leader's term.
     pub(crate) store: &'a dyn StoreClient,
     pub(crate) env: &'a Env,
     pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
     pub(crate) managers: &'a (dyn Fn() -> RaftGroup + Sync),
 }
 
-/// Does a duty.
+/// Runs one leader task.
 struct TaskRunner<'a> {
     task: &'a LeaderTask,
     context: &'a LeaderContext<'a>,
     changes: Changes,
     gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
-    /// Steps in a row that could not be written.
+    /// The number of consecutive failed proposals.
     failures: u32,
-    /// When the log last said what is waited for.
+    /// When the wait message was last logged.
     last_logged: Option<Instant>,
 }
 
-/// Does these duties, until dropped.
+/// Runs the given tasks until dropped.
 pub(crate) async fn run_all(tasks: &[LeaderTask], context: LeaderContext<'_>) {
     join_all(tasks.iter().map(|task| TaskRunner::new(task, &context).run())).await;
 }
@@ -80,7 +82,7 @@ pub(crate) async fn run_all(tasks: &[LeaderTask], context: LeaderContext<'_>) {
 // === impl TaskAction ===
 
 impl TaskAction {
-    /// The change of the cluster object to this, if it is as it was looked at.
+    /// Proposes to replace the cluster object, provided that it has not changed since it was read.
     pub(crate) fn update(cluster: Cluster, now: Timestamp, done: &'static str, step: Option<String>) -> TaskAction {
         let mut change = Transaction::new(now);
         change.update(cluster);
@@ -104,7 +106,8 @@ impl<'a> TaskRunner<'a> {
             earliest = Instant::now() + self.task.min_interval;
             tokio::select! {
                 biased;
-                // No duty is about tasks. When the store is closed the manager stops, and the leader with it.
+                // No leader task depends on container tasks. If the store closes, the manager stops, and the leader
+                // with it.
                 () = self.changes.next_non_task_change() => {}
                 Ok(()) = self.gossip.changed() => {}
                 () = tokio::time::sleep(delay) => {}
@@ -112,9 +115,9 @@ impl<'a> TaskRunner<'a> {
         }
     }
 
-    /// Does what is to be done now. Returns when to look again though nothing changes.
+    /// Runs one pass. Returns the delay until the next one if nothing changes.
     async fn run_pass(&mut self) -> Duration {
-        // What is in the state by now is no reason to look once more.
+        // Changes that are already in the state need no further pass.
         while let Some(Event::Commit(_) | Event::Resync) = self.changes.try_next() {}
         let (task, LeaderContext { store, env, managers, .. }) = (self.task, self.context);
         let gossip = self.gossip.borrow_and_update().clone();
@@ -159,7 +162,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
     use store::{LocalStore, ProposeError, ReadError};
 
-    /// A store that refuses some proposals, and remembers when each came.
+    /// A store that rejects some proposals and records the time of each.
     #[derive(Default)]
     struct FlakyStore {
         store: LocalStore,
@@ -190,7 +193,7 @@ mod tests {
         }
     }
 
-    /// Counts up to what is asked for, a step for each.
+    /// Counts up to the requested value, one step at a time.
     const COUNTING: LeaderTask = LeaderTask {
         name: "counting",
         min_interval: DEFAULT_MIN_INTERVAL,
@@ -219,7 +222,7 @@ mod tests {
         let store = FlakyStore::default();
         let (_gossip, gossip) = watch::channel(Arc::default());
         let context = LeaderContext { store: &store, env: &seams::real::env(), gossip, managers: &RaftGroup::default };
-        // When its steps were tried since the count was asked for, in milliseconds.
+        // Returns the times of the proposals, in milliseconds since the count was requested.
         let attempts = async |count: u16| {
             let began = Instant::now();
             request_count(&store.store, count).await;
@@ -227,7 +230,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             let attempts = std::mem::take(&mut *store.attempts.lock());
-            // Long enough for the next to find it at rest.
+            // Waits until the task is idle again.
             tokio::time::sleep(RETRY_BACKOFF.max).await;
             attempts.iter().map(|at| at.duration_since(began).as_millis()).collect::<Vec<_>>()
         };

@@ -1,4 +1,4 @@
-//! A TCP port that clients come to, who may vanish without a word.
+//! A TCP listener for clients that may disappear without closing their connection.
 
 use async_trait::async_trait;
 use seams::{BoxStream, DetachedStream, Listener};
@@ -8,14 +8,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
-/// A port that is listened to.
+/// A listening TCP port.
 #[derive(Clone)]
 pub(crate) struct TcpPort(pub(crate) Arc<TcpListener>);
 
 impl TcpPort {
-    /// Clients that say nothing are asked, as `keepalive` says, whether they are there.
+    /// Wraps a listener and enables TCP keepalive for its connections.
     pub(crate) fn new(listener: TcpListener, keepalive: &TcpKeepalive) -> io::Result<TcpPort> {
-        // What is accepted has it from the listener (tcp(7)).
+        // Accepted sockets inherit the option from the listener (tcp(7)).
         SockRef::from(&listener).set_tcp_keepalive(keepalive)?;
         Ok(TcpPort(Arc::new(listener)))
     }
@@ -25,7 +25,7 @@ impl TcpPort {
 impl Listener for TcpPort {
     async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)> {
         let (stream, remote) = self.0.accept().await?;
-        // A connection that is gone already ends with its first read.
+        // If the connection is already closed, its first read fails.
         let _gone = stream.set_nodelay(true);
         Ok((Box::new(stream), remote))
     }

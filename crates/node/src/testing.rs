@@ -1,4 +1,4 @@
-//! What several modules' tests need.
+//! Helpers shared by the unit tests.
 
 use crate::context::{NodeContext, SledLogOpener};
 use crate::threads::ManagerThreads;
@@ -24,7 +24,7 @@ impl crate::Interfaces for Loopback {
     }
 }
 
-/// This machine, without an engine.
+/// Returns a context for this host with an embedded engine.
 pub(crate) fn test_context() -> NodeContext {
     let env = seams::real::env();
     let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
@@ -39,7 +39,7 @@ pub(crate) fn test_context() -> NodeContext {
     }
 }
 
-/// A cluster as a founder makes it, in November 2023.
+/// Returns a newly initialized cluster, dated November 2023.
 pub(crate) fn cluster() -> Cluster {
     let root_ca = ca::generate_root(Duration::from_secs(1_700_000_000), &OsRand).expect("a root");
     Cluster {
@@ -50,11 +50,11 @@ pub(crate) fn cluster() -> Cluster {
     }
 }
 
-/// A disk that gets full just when a membership is to be written, and that takes its time to write: it finishes what nobody
-/// waits for any more, as a thread that writes does.
+/// A slow disk that can report itself full when the membership is written. Like a writer thread, it completes writes
+/// that are no longer awaited.
 pub(crate) struct FaultyDisk {
     inner: Arc<dyn Disk>,
-    /// So many memberships are refused.
+    /// The number of membership writes that will fail.
     pub(crate) failures: AtomicU32,
     delay: Duration,
 }

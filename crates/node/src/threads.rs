@@ -1,24 +1,26 @@
-//! The threads that a manager has beside the runtime that its node runs in.
+//! A manager's dedicated runtimes, in addition to the node's main runtime.
 
 use seams::DedicatedRuntime;
 use std::num::NonZero;
 use std::thread::available_parallelism;
 
-/// Threads that keep a manager's long and many chores from Raft's heartbeats. The default has none, as the simulation needs it.
+/// The runtimes that keep a manager's heavy work from delaying Raft's heartbeats. The default has no threads, as the
+/// simulation requires.
 #[derive(Debug, Clone, Default)]
 pub struct ManagerThreads {
-    /// For the connections of workers, with their sessions.
+    /// Serves the workers' connections and sessions.
     pub(crate) workers: DedicatedRuntime,
-    /// For the leader's control loops.
+    /// Runs the leader's control loops.
     pub(crate) control: DedicatedRuntime,
-    /// For snapshots and backups: two, so that one can be read for a follower while the next is made.
+    /// Handles snapshots and backups. It has two threads, so that one snapshot can be read for a follower while the
+    /// next is created.
     pub(crate) snapshots: DedicatedRuntime,
 }
 
 // === impl ManagerThreads ===
 
 impl ManagerThreads {
-    /// As many as this machine has use for. None is started before a manager needs it.
+    /// Creates runtimes sized for this host. No thread starts until a manager needs it.
     pub fn real() -> ManagerThreads {
         let processors = available_parallelism().map_or(1, NonZero::get);
         ManagerThreads {

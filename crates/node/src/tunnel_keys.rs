@@ -1,4 +1,4 @@
-//! The keys of encrypted networks, as a node tells of them in gossip to the leader.
+//! Reports a node's keys for encrypted networks to the leader through gossip.
 
 use crate::gossip_keys::format_ids;
 use control::key_ring::KeyReport;
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Says which keys this node has. Until the node stops.
+/// Publishes which keys this node has, until the node stops.
 pub(crate) async fn publish(mut desired: watch::Receiver<Option<Arc<DesiredNetworks>>>, gossip: Gossip) {
     loop {
         let keys = desired.borrow_and_update().as_deref().and_then(common_key_ids);
@@ -23,13 +23,13 @@ pub(crate) async fn publish(mut desired: watch::Receiver<Option<Arc<DesiredNetwo
     }
 }
 
-/// The ids of the keys that all encrypted networks have; `None` while they have different ones, or there is none.
+/// Returns the key IDs that all encrypted networks share, or `None` if they differ or there is no such network.
 fn common_key_ids(desired: &DesiredNetworks) -> Option<String> {
     let mut found: BTreeSet<String> = desired.keys.values().map(|record| format_ids(&record.keys)).collect();
     found.pop_first().filter(|_| found.is_empty())
 }
 
-/// What a node has said with [`tell`].
+/// Parses what a node has published with [`publish`].
 pub(crate) fn reported_keys(metadata: &BTreeMap<String, String>) -> KeyReport {
     crate::gossip_keys::parse_key_ring(metadata, metadata_key::TUNNEL_KEYS)
 }

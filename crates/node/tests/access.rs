@@ -1,4 +1,5 @@
-//! The doors of a node, from outside: join tokens with an end, and the API on a TCP port with the unmodified `docker` CLI.
+//! External access to a node: limited join tokens, the API on a TCP port with the unmodified `docker` CLI, and the
+//! dashboard.
 
 use crate::support::{self, Host, state};
 use api::{JoinOptions, Swarm as _, SwarmError};
@@ -15,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::oneshot;
 use tokio_rustls::TlsConnector;
 
-/// Makes a token as the API does, and gives its text.
+/// Creates a join token as the API does, and returns its text.
 async fn token(host: &Host, id: &str, uses: Option<u32>, expires_at: Option<Timestamp>) -> String {
     let mut cluster = model::Cluster::clone(state(host).await.cluster().expect("a cluster"));
     let text = format!("{}-{id:0>25}", cluster.join_tokens.worker.rsplit_once('-').expect("a token").0);
@@ -49,7 +50,7 @@ async fn join(host: &Host, manager: &Host, token: &str) -> Result<(), SwarmError
 async fn join_token_enforces_limits_and_sets_labels() {
     let mut hosts = support::cluster(1, 0).await;
     let manager = hosts.remove(0);
-    // Whoever writes the cluster object forgets the tokens that have expired.
+    // Waits for the leader's first write, because any write of the cluster object prunes expired tokens.
     let has_key = async || state(&manager).await.cluster()?.tunnel_keys.keys.first().map(drop);
     support::until("the leader to have made its first key", has_key).await;
     let (mut one, mut two) = (Host::start(240, 2).await, Host::start(240, 3).await);
@@ -62,7 +63,7 @@ async fn join_token_enforces_limits_and_sets_labels() {
     let expired = token(&manager, "over", None, Some(Timestamp(2))).await;
     let error = join(&two, &manager, &expired).await.expect_err("its time is over").to_string();
     assert!(error.contains("the join token has expired"), "{error}");
-    // What a user sees who mistypes it.
+    // The error for a mistyped token.
     let wrong = single.replace("single", "simple");
     let error = join(&two, &manager, &wrong).await.expect_err("it is none").to_string();
     assert!(error.contains("A valid join token is necessary to join this cluster"), "{error}");
@@ -71,7 +72,7 @@ async fn join_token_enforces_limits_and_sets_labels() {
     two.halt().await;
 }
 
-/// An operator's certificates, in files as dockerd and docker want them.
+/// An operator's certificates, in the files that dockerd and docker expect.
 struct Pki {
     dir: tempfile::TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -97,7 +98,7 @@ impl Pki {
         seams::real::FileDisk.write_atomic(&self.path(name), text.into(), 0o600).await.expect("written");
     }
 
-    /// `NAME.pem` and `NAME.key`.
+    /// Writes `NAME.pem` and `NAME.key`.
     async fn sign(&self, name: &str, unit: &str, address: &str) {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(vec![address.to_owned()]).expect("a name");
@@ -108,7 +109,7 @@ impl Pki {
     }
 }
 
-/// The `docker` CLI towards the port: whether it worked, and what it said.
+/// Runs the `docker` CLI against the port. Returns whether it succeeded, and its output.
 async fn docker(pki: &Pki, host: &str, user: &str, args: &str) -> (bool, String) {
     let file = |name: String| pki.path(&name).display().to_string();
     let run = tokio::process::Command::new("docker")
@@ -139,7 +140,7 @@ fn config(dir: &Path, ip: &str, access: ApiAccess) -> DaemonConfig {
     }
 }
 
-/// Runs a daemon for as long as `asking` takes, which begins when it is ready.
+/// Runs a daemon, starts `test` once it is ready, and stops the daemon afterward.
 async fn with_daemon(config: DaemonConfig, driver: impl Future<Output = ()>) {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready_tx, ready) = oneshot::channel();
@@ -181,7 +182,7 @@ async fn attack_29_tcp_api_requires_a_client_certificate() {
             ("viewer", "service ls".into(), true, "web"),
             ("viewer", "service rm web".into(), false, "permission denied"),
             ("viewer", "service logs web".into(), false, "permission denied"),
-            // What it sees of the swarm has no tokens in it.
+            // A viewer's view of the swarm contains no tokens.
             ("viewer", "swarm join-token -q manager".into(), true, "\n"),
             ("admin", "service rm web".into(), true, "web"),
         ] {
@@ -189,7 +190,7 @@ async fn attack_29_tcp_api_requires_a_client_certificate() {
             assert!(worked == works && text.contains(part), "{user}: {args}: {text}");
             assert!(user == "admin" || !text.contains("SWMTKN"), "{user}: {args}: {text}");
         }
-        // Another authority's certificate, and none.
+        // A certificate from another CA, and no certificate.
         let foreign = tokio::process::Command::new("docker")
             .args(["-H", &host, "--tlsverify", "--tlscacert", &pki.path("ca.pem").display().to_string()])
             .args(["--tlscert", &foreign_pki.path("admin.pem").display().to_string()])
@@ -205,7 +206,7 @@ async fn attack_29_tcp_api_requires_a_client_certificate() {
     .await;
 }
 
-/// A browser's request to the dashboard.
+/// Sends a browser's request to the dashboard.
 async fn send_request(pki: &Pki, addr: SocketAddr, head: &str) -> impl AsyncRead + Unpin {
     let roots = seams::real::FileDisk.read(&pki.path("ca.pem")).await.expect("readable").expect("there");
     let config = ca::web_client_config(&roots, Arc::new(seams::real::SystemClock)).expect("an authority");
@@ -217,11 +218,11 @@ async fn send_request(pki: &Pki, addr: SocketAddr, head: &str) -> impl AsyncRead
     stream
 }
 
-/// The status of an answer to it, and what came until the server had no more to say.
+/// Sends a request, and returns the status and the whole response.
 async fn browse(pki: &Pki, addr: SocketAddr, head: &str) -> (u16, String) {
     let mut stream = send_request(pki, addr, head).await;
     let mut text = Vec::new();
-    // Some servers end without a word.
+    // Some servers close without a TLS close_notify.
     let _end = stream.read_to_end(&mut text).await;
     let text = String::from_utf8_lossy(&text).into_owned();
     let status = text.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
@@ -268,7 +269,7 @@ async fn dashboard_requires_an_unrevoked_login() {
             let (actual, text) = browse(&pki, addr, &head).await;
             assert!(actual == status && text.contains(part), "{head}: {text}");
         }
-        // Who has a certificate needs no word, and says so.
+        // A client with a certificate sends an empty token.
         let file = |name: &str| pki.path(name).display().to_string();
         let output = tokio::process::Command::new("curl")
             .args(["--silent", "--cacert", &file("ca.pem"), "--cert", &file("eve.pem"), "--key", &file("eve.key")])
@@ -276,7 +277,7 @@ async fn dashboard_requires_an_unrevoked_login() {
             .output();
         let output = String::from_utf8_lossy(&output.await.expect("this test needs curl").stdout).into_owned();
         assert!(output.contains("\"Name\":\"eve\"") && output.contains("\"Viewer\":true"), "{output}");
-        // What goes on ends with the login.
+        // Revoking the login ends its open streams.
         let follow = with("GET /api/swarmlite/watch", login);
         let mut following = send_request(&pki, addr, &follow).await;
         let mut seen = Vec::new();

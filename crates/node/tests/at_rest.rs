@@ -1,4 +1,4 @@
-//! What lies on a node's disk, and who can read it: data keys, autolock, unlocking.
+//! Encryption at rest: data keys, autolock and unlocking.
 #![allow(clippy::disallowed_methods)] // looks at the files behind the nodes' backs
 
 use crate::support::{self, Host, new_net, until};
@@ -37,7 +37,7 @@ impl Host {
         self.join(to, &token).await.expect("join");
     }
 
-    /// Id, process and phase of each container: another process is another start.
+    /// Returns each container's ID, PID and phase. A different PID means a restart.
     fn containers(&self) -> Vec<(String, i64, ContainerPhase)> {
         self.engine.containers().into_iter().map(|c| (c.id, c.pid, c.phase)).collect()
     }
@@ -50,7 +50,7 @@ impl Host {
         self.key_file().contains("\"Locked\"")
     }
 
-    /// The files that show these bytes.
+    /// Returns the files that contain these bytes.
     fn files_with(&self, marker: &[u8]) -> Vec<PathBuf> {
         let contains_marker = |file: &PathBuf| {
             let bytes = std::fs::read(file).unwrap_or_default();
@@ -69,7 +69,7 @@ async fn state(host: &Host) -> Snapshot {
     until("a linearizable read", async || host.node().store().ok()?.current().await.ok()).await
 }
 
-/// A manager, the only one.
+/// Starts a single-manager swarm.
 async fn init_manager(net: u8, autolock: bool) -> Host {
     let host = Host::start(net, 1).await;
     let spec = ClusterSpec { autolock, ..ClusterSpec::default() };
@@ -93,7 +93,8 @@ fn label(cluster: &mut Cluster) {
     cluster.spec.labels.insert("marker".into(), MARKER.into());
 }
 
-/// The marker wherever users put what nobody else may read: a label, a secret, the environment of a task that runs here.
+/// Puts the marker everywhere that users store confidential data: a label, a secret and the environment of a local
+/// task.
 async fn plant_marker(host: &Host) {
     change(host, label).await;
     let id = || seams::real::OsRand.id25();
@@ -118,7 +119,7 @@ async fn plant_marker(host: &Host) {
     .await;
     let assignments = Layout::new(host.dir.path()).agent().join("assignments");
     until("the agent to remember it", async || assignments.exists().then_some(())).await;
-    // Into a snapshot, too: a new unlock key brings a new data key, and that a snapshot.
+    // Also puts it into a snapshot: a new unlock key rotates the data key, which triggers one.
     let was = state(host).await.cluster().expect("a cluster").clone();
     new_unlock_key(host, 9).await;
     let snapshots = Layout::new(host.dir.path()).raft().join("snapshots");
@@ -141,7 +142,7 @@ fn key(key: &UnlockKey) -> Key {
     Key::from_bytes(key.key)
 }
 
-/// As the API does when autolock is turned on, or the key is rotated.
+/// Sets a new unlock key, as the API does when autolock is enabled or the key is rotated.
 async fn new_unlock_key(host: &Host, generation: u64) -> UnlockKey {
     let new = UnlockKey { generation, key: *Key::generate(&seams::real::OsRand).as_bytes() };
     change(host, |c| {
@@ -186,7 +187,7 @@ async fn attack_25_disk_is_unreadable_without_key_file() {
         assert_eq!(mode(&path), 0o600, "{}", path.display());
     }
 
-    // Without the key file, or with another node's, the rest is worth nothing; and that is said.
+    // With a missing key file, or another node's, the rest is unreadable, and the error says so.
     let other = init_manager(new_net(), false).await;
     let own = host.key_file();
     std::fs::write(layout.key_file(), other.key_file()).expect("it is written");
@@ -242,7 +243,7 @@ async fn containers_keep_running_while_locked() {
         state(&host).await.nodes().all(|n| n.status.state == NodeState::Ready).then_some(())
     })
     .await;
-    // The agent works: it starts a second task. What it found runs on beside that.
+    // The agent works: it starts a second task, and the adopted one keeps running.
     let mut service = {
         let state = state(&host).await;
         Service::clone(state.services().next().expect("a service"))
@@ -284,7 +285,7 @@ async fn managers_follow_autolock_even_after_downtime() {
     }
     assert!(!worker.is_locked_on_disk(), "workers are not locked");
 
-    // Away while the key changes: it opens with the old key once more, and follows.
+    // A manager that is offline during the rotation unlocks with the old key once more, and then adopts the new one.
     second.halt().await;
     let new = new_unlock_key(&first, 2).await;
     second.boot().await;
@@ -296,7 +297,7 @@ async fn managers_follow_autolock_even_after_downtime() {
     assert_eq!(second.node().unlock(key(&old)).await, Err(SwarmError::WrongUnlockKey));
     second.node().unlock(key(&new)).await.expect("the new key");
 
-    // A manager that joins a locked swarm locks itself; one that is demoted needs no key any more.
+    // A node that is promoted in a locked swarm locks itself, and a demoted one no longer needs a key.
     let id = worker.node().local().node_id.expect("an id");
     let set_role = async |role: Role| {
         until("the role to be written", async || {
@@ -324,8 +325,8 @@ async fn managers_follow_autolock_even_after_downtime() {
     }
 }
 
-/// The certificate is a worker's already, and the daemon died before the rest: it would keep all secrets, and a later promotion
-/// would go on from a log that nobody wants any more.
+/// The daemon crashed after saving the worker certificate but before removing the log. The log would retain all
+/// secrets, and a later promotion would resume from it.
 // Promise: rest-demoted
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn next_start_completes_an_interrupted_demotion() {
@@ -361,7 +362,7 @@ async fn data_key_rotation_survives_writes_and_restarts() {
     };
     for generation in 2..5 {
         count(&hosts[0], generation).await;
-        // A new unlock key brings a new data key; the restart comes wherever it comes.
+        // A new unlock key rotates the data key. The restart interrupts that at an arbitrary point.
         let key_now = new_unlock_key(&hosts[0], generation).await;
         let generation_field = format!("\"Generation\":{generation}");
         until("it to be locked anew", async || hosts[0].key_file().contains(&generation_field).then_some(())).await;
@@ -370,7 +371,7 @@ async fn data_key_rotation_survives_writes_and_restarts() {
         let labels = state(&hosts[0]).await.cluster().expect("a cluster").spec.labels.clone();
         assert_eq!(labels["count"], generation.to_string());
     }
-    // By age: a key is too old after a second.
+    // Rotation by age, with a maximum age of one second.
     for host in &mut hosts {
         host.data_key_max_age = Duration::from_secs(1);
     }
@@ -421,7 +422,7 @@ async fn rotation_reencrypts_old_snapshots() {
     }
 }
 
-/// The machine's disk, which remembers every key file that was ever on it.
+/// A disk that records every version of the key file.
 struct RecordingDisk {
     inner: Arc<dyn Disk>,
     key_files: Mutex<Vec<String>>,

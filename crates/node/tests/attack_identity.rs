@@ -1,5 +1,5 @@
-//! Somebody with a worker's certificate who wants to be more (CVE-2026-115539 is how that went elsewhere): he says so in the
-//! metadata of his calls, to managers that lead and to managers that do not, also while the leader changes.
+//! Privilege escalation attempts with a worker's certificate, like CVE-2026-115539 elsewhere. The attacker claims to be
+//! a manager in the call metadata, to the leader and to followers, including during a leader change.
 
 use crate::support::{Host, cluster, state, until};
 use ca::{NodeKey, Peer};
@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-/// What SwarmKit's proxy believed, and what others might.
+/// The metadata that SwarmKit's proxy trusted, and similar keys.
 const CLAIMS: [(&str, &str); 5] = [
     ("tls-cert-organizational-unit", "swarm-manager"),
     ("forwarded-org-unit", "swarm-manager"),
@@ -24,7 +24,7 @@ const CLAIMS: [(&str, &str); 5] = [
     ("redirect", ""),
 ];
 
-/// Channels of whoever has copied this node's key and certificate.
+/// Returns the channels of an attacker who has copied this node's key and certificate.
 fn stolen_channels(of: &Host) -> Channels {
     let identity = of.node().watch_identity().expect("it is in a swarm");
     let (_, watch) = watch::channel(Some(identity));
@@ -66,7 +66,7 @@ async fn attack_10_metadata_claims_grant_no_rights() {
     }
 }
 
-/// A certificate for whoever asks, as the manager sees him; `None` while it cannot sign.
+/// Renews the certificate and returns the identity in it, or `None` while the manager cannot sign.
 async fn renew(channels: &Channels, at: &Host, manager: &NodeId) -> Option<Peer> {
     let key = NodeKey::generate().expect("a key");
     let request = RenewNodeCertificateRequest { csr_pem: key.csr_pem().expect("a request") };
@@ -91,12 +91,12 @@ async fn root_pem(at: &Host) -> String {
 async fn attack_11_stale_leader_cannot_promote_a_worker() {
     let mut hosts = cluster(3, 1).await;
     let (worker, victim, manager) = (stolen_channels(&hosts[3]), hosts[3].id(), hosts[0].id());
-    // Through the leader and through managers that do not lead: always the same certificate.
+    // The leader and the followers all issue a worker certificate.
     for at in &hosts[..3] {
         let got = renew(&worker, at, &manager).await.expect("nothing is broken");
         assert_eq!((got.node_id, got.role), (victim.clone(), Role::Worker), "at {}", at.ip);
     }
-    // While the leader goes away, and from managers that still take him for the leader.
+    // Renews while the leader stops, through managers that still consider it the leader.
     let (renewing, halting) = {
         let (founder, rest) = hosts.split_at_mut(1);
         let rest = &*rest;
@@ -114,7 +114,7 @@ async fn attack_11_stale_leader_cannot_promote_a_worker() {
     };
     let ((), signed) = (halting, renewing);
     assert!(signed > 0, "somebody signed something");
-    // Nothing of it has left a trace: the worker is a worker.
+    // The node is still a worker.
     until("a leader", async || hosts[1].store().current().await.ok().map(|_| ())).await;
     let state = state(&hosts[1]).await;
     let node = state.node(&victim).expect("it is still a node");

@@ -1,5 +1,5 @@
-//! What a real cluster does by itself where its policy says so: a spare takes the place of a lost manager, and a node that joins
-//! gets its share of the tasks.
+//! Automatic actions enabled by policy: a spare replaces a lost manager, and a joining node gets its share of the
+//! tasks.
 
 use crate::support::{Host, cluster, running, service, state, until, until_running};
 use api::Swarm as _;
@@ -14,7 +14,7 @@ fn now(host: &Host) -> Timestamp {
     Timestamp::from_unix(host.env().clock.unix_now())
 }
 
-/// Changes what is written of the cluster or of a node, whatever else changes meanwhile.
+/// Commits a change to the cluster or a node, retrying on conflicts.
 async fn change(host: &Host, what: &str, make: impl Fn(&store::Snapshot, &mut Transaction) -> Option<()>) {
     until(what, async || {
         let mut tx = Transaction::new(Timestamp(1));
@@ -24,7 +24,7 @@ async fn change(host: &Host, what: &str, make: impl Fn(&store::Snapshot, &mut Tr
     .await;
 }
 
-/// Three managers and two workers, of which the last is a spare; a manager counts as lost after a second.
+/// Starts three managers and two workers, the last of which is a spare. A manager is considered lost after one second.
 async fn swarm() -> Vec<Host> {
     let hosts = cluster(3, 2).await;
     let spare = hosts[4].id();
@@ -49,7 +49,7 @@ async fn set_autopilot(host: &Host, on: bool) {
     .await;
 }
 
-/// What a node in the swarm should be.
+/// Returns a node's desired role.
 async fn role(host: &Host, id: &NodeId) -> Option<Role> {
     state(host).await.node(id).map(|n| n.spec.role)
 }
@@ -81,7 +81,7 @@ async fn spare_replaces_a_lost_manager() {
     let found = state(&hosts[0]).await;
     assert!(found.nodes().all(|n| n.status.stands_in_for.is_none()), "nothing is left to do");
     until("the spare to serve reads", async || hosts[4].node().store().ok()?.current().await.ok()).await;
-    // It comes back as a worker.
+    // The lost manager returns as a worker.
     hosts[2].boot().await;
     until("the lost one to be a worker", async || {
         let found = state(&hosts[0]).await;

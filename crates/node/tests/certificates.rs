@@ -1,5 +1,5 @@
-//! Certificates that are renewed, roots that are changed, and certificates that must not be worth anything any more: whole
-//! nodes in one process, on loopback addresses, with a clock that tests can set.
+//! Certificate renewal, CA rotation and revocation, with whole nodes in one process on loopback addresses and an
+//! adjustable clock.
 
 use crate::support::{
     self, Host, OffsetClock, WAIT_TIMEOUT, all_ready, new_net, state, try_create, until, until_running,
@@ -33,7 +33,7 @@ async fn cluster_of(host: &Host) -> Arc<Cluster> {
     state(host).await.cluster().expect("a cluster").clone()
 }
 
-/// A cluster with one clock and certificates that are valid for so long.
+/// Starts a cluster with a shared clock and the given certificate validity.
 async fn cluster(managers: u8, workers: u8, clock: &OffsetClock, expiry: Duration) -> Vec<Host> {
     let spec = model::ClusterSpec { node_cert_expiry: expiry, ..Default::default() };
     support::cluster_with(managers, workers, clock, InitOptions { spec, ..Default::default() }).await
@@ -59,7 +59,7 @@ async fn rotate(host: &Host) {
     .await;
 }
 
-/// As the API promotes and demotes.
+/// Promotes or demotes a node as the API does.
 async fn set_role(by: &Host, id: &NodeId, role: Role) {
     until("the role to be written", async || {
         let state = state(by).await;
@@ -77,7 +77,7 @@ async fn set_role(by: &Host, id: &NodeId, role: Role) {
     .await;
 }
 
-/// Nodes that were ever seen down, from now on.
+/// Collects the nodes that are marked down from now on.
 fn watch_for_down(host: &Host, tasks: &Tasks) -> watch::Receiver<BTreeSet<NodeId>> {
     let (seen, receiver) = watch::channel(BTreeSet::new());
     let mut changes = host.store().changes();
@@ -111,7 +111,7 @@ async fn renewal_drops_no_session_or_task() {
     let sessions: Vec<String> = hosts.iter().map(Host::session_id).collect();
     let old: Vec<Arc<Identity>> = hosts.iter().map(Host::identity).collect();
 
-    // Past the last point at which they may renew, and before their end. A change of the cluster makes the nodes look.
+    // Moves past the latest renewal time but not past expiry. A change to the cluster makes the nodes check.
     clock.set_offset(50 * HOUR / 60);
     change(&hosts[0], |cluster| {
         let mut cluster = cluster.clone();
@@ -128,14 +128,14 @@ async fn renewal_drops_no_session_or_task() {
         assert_eq!((host.identity().node_id.clone(), host.identity().role), (old.node_id.clone(), old.role));
         assert_ne!(host.identity().key_pem, old.key_pem, "a new certificate is for a new key");
     }
-    // A newcomer meets the renewed manager, and by then nothing has happened to anybody.
+    // A new node joins through the renewed manager, and no existing node has been disturbed.
     let newcomer = Host::start_with(new_net(), 9, &clock).await;
     newcomer.join(&hosts[0], &cluster_of(&hosts[0]).await.join_tokens.worker).await.expect("join");
     all_ready(&hosts[0], 3).await;
     assert_eq!(hosts.iter().map(Host::session_id).collect::<Vec<_>>(), sessions, "no session was dropped");
     assert_eq!(until_running(&hosts[0], &id, 4).await, before, "no task was restarted");
 
-    // What was renewed is on the disk.
+    // The renewed certificate is on disk.
     let serial = hosts[1].identity().cert_chain_pem.clone();
     hosts[1].halt().await;
     hosts[1].boot().await;
@@ -164,7 +164,7 @@ async fn new_validity_applies_and_old_one_is_tracked() {
         })
         .await;
     }
-    // A certificate of the ninety days may be in somebody's hands.
+    // A 90-day certificate may still exist somewhere.
     let cluster = cluster_of(&hosts[0]).await;
     assert!(cluster.certificates_expire_by(now) >= now.plus(90 * DAY));
     for host in &mut hosts {
@@ -221,7 +221,7 @@ async fn ca_rotation_during_writes_loses_nothing() {
     assert_eq!(lost, [], "an acknowledged write is lost");
     assert_eq!(until_running(&hosts[0], &id, 4).await, before, "a task was restarted");
     assert_eq!(*down.borrow(), BTreeSet::new(), "a node was called down");
-    // The nodes say so, as `node ls` shows it.
+    // The nodes report the new root CA, as `node ls` shows.
     until("every node to say so", async || {
         let state = hosts[0].store().local();
         let reported_root =
@@ -230,12 +230,12 @@ async fn ca_rotation_during_writes_loses_nothing() {
     })
     .await;
 
-    // The old tokens name a root that is no more; the new ones admit.
+    // The old tokens name the removed root CA, so only the new ones work.
     let newcomer = Host::start_with(new_net(), 9, &clock).await;
     let error = newcomer.join(&hosts[0], &old.join_tokens.worker).await.unwrap_err();
     assert!(error.to_string().contains("remote CA does not match fingerprint"), "{error}");
     newcomer.join(&hosts[0], &new.join_tokens.manager).await.expect("join");
-    // And a daemon that starts again is back.
+    // A restarted daemon rejoins.
     hosts[1].halt().await;
     hosts[1].boot().await;
     hosts.push(newcomer);
@@ -261,7 +261,7 @@ async fn ca_rotation_waits_for_an_offline_node() {
         })
         .await;
     }
-    // Joiners come in by the old token, and have the new root's certificate at once.
+    // A node joins with the old token and immediately gets a certificate from the new root CA.
     let newcomer = Host::start_with(new_net(), 9, &clock).await;
     newcomer.join(&hosts[0], &rotating.join_tokens.worker).await.expect("join");
     assert_eq!(newcomer.identity().root_pem, rotating.trusted_roots_pem());
@@ -302,7 +302,7 @@ async fn expired_worker_errors_and_sole_manager_renews() {
         "{message}"
     );
     assert!(message.contains(&format!("the certificate of this node ({worker}) has expired at 20")), "{message}");
-    // As the words say.
+    // Follows the advice in the message.
     hosts[1].node().leave(true).await.expect("it leaves");
     hosts[1].join(&hosts[0], &cluster_of(&hosts[0]).await.join_tokens.worker).await.expect("it joins again");
     until("both to be ready", async || {
@@ -358,13 +358,13 @@ async fn join_reports_clock_skew() {
     hosts[0].halt().await;
 }
 
-/// Channels of whoever holds this identity.
+/// Returns channels that present this identity.
 fn channels(host: &Host, identity: Identity) -> Channels {
     let (_, identity) = watch::channel(Some(Arc::new(identity)));
     Channels::new(host.env(), identity, ChannelTimings::default())
 }
 
-/// What comes of a question at a manager's doors: of the state, and of Raft.
+/// Calls three manager-only RPCs (read index, pre-vote and report) and returns their status codes.
 async fn call_manager_rpcs(channels: &Channels, at: &Host) -> (Code, Code, Code) {
     let code = |r: Result<(), tonic::Status>| r.map_or_else(|s| s.code(), |()| Code::Ok);
     let channel = channels.manager(&format!("{}:2377", at.ip)).expect("an address");
@@ -393,7 +393,7 @@ async fn attack_08_demoted_certificate_is_denied() {
         .await;
     }
     until("it to know", async || (hosts[2].node().local().state == LocalState::Worker).then_some(())).await;
-    // Made a manager again: with its new certificate it is one, and with the old one nobody is.
+    // After a new promotion, only the new certificate has manager rights.
     set_role(&hosts[0], &id, Role::Manager).await;
     until("it to be back in the group", async || {
         let view = hosts[0].node().raft()?;
@@ -420,7 +420,7 @@ async fn promotion_retries_until_the_port_is_free() {
         tokio::net::TcpListener::bind((hosts[1].ip.as_str(), 2377)).await.expect("a worker leaves the port alone");
     set_role(&hosts[0], &hosts[1].id(), Role::Manager).await;
     until("it to have the certificate", async || (hosts[1].identity().role == Role::Manager).then_some(())).await;
-    // The next renewal comes after the try to start: both are the same task's.
+    // One task does both, so the next renewal proves that the start was attempted.
     let before = hosts[1].identity().cert_chain_pem.clone();
     change(&hosts[0], |cluster| {
         let mut cluster = cluster.clone();
@@ -440,7 +440,7 @@ async fn promotion_retries_until_the_port_is_free() {
     }
 }
 
-/// A demoted manager's sessions reach no leader through it any more.
+/// Sessions with a demoted manager can no longer reach the leader through it.
 // Promise: manager-demoted
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demotion_marks_no_node_down() {
@@ -476,7 +476,7 @@ async fn attack_08_removed_certificate_is_denied() {
     let mut hosts = cluster(1, 1, &clock, 90 * DAY).await;
     let id = hosts[1].id();
     let worker = Identity::clone(&hosts[1].identity());
-    // As a manager's, too: whoever got hold of the authority once would have had it made so.
+    // Also tests a manager certificate, which an attacker with past access to the CA key could have issued.
     let cluster = cluster_of(&hosts[0]).await;
     let key = NodeKey::generate().expect("a key");
     let csr = Csr::parse(&key.csr_pem().expect("a request")).expect("a request");
@@ -496,7 +496,7 @@ async fn attack_08_removed_certificate_is_denied() {
         hosts[0].store().propose(tx).await.ok()
     })
     .await;
-    // Not even noted as removed: the state is newer than the certificates, and does not know their node.
+    // The removal is not even recorded: the state is newer than the certificates and does not contain their node.
     for (what, identity) in [("worker", worker), ("manager", manager)] {
         let channels = channels(&hosts[0], identity);
         let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);
@@ -516,7 +516,7 @@ async fn attack_12_another_nodes_raft_id_is_rejected() {
     let mut hosts = cluster(2, 1, &clock, 90 * DAY).await;
     let raft_id_of = |state: &Snapshot, id: &NodeId| state.node(id).and_then(|n| n.manager.as_ref()).map(|m| m.raft_id);
     let taken = raft_id_of(&state(&hosts[0]).await, &hosts[1].id()).expect("a manager");
-    // One of the managers wants to be the other.
+    // One manager requests the other's Raft ID.
     let channels = channels(&hosts[0], Identity::clone(&hosts[0].identity()));
     let try_join = async |raft_id: u64| {
         let request = rpc::proto::cluster::JoinRequest { raft_id, addr: format!("{}:2377", hosts[0].ip) };
@@ -531,7 +531,7 @@ async fn attack_12_another_nodes_raft_id_is_rejected() {
     };
     let reason = try_join(taken).await.expect("it is refused");
     assert!(reason.contains("another node's; an id is never used again"), "{reason}");
-    // And after the other has left the group.
+    // The ID stays reserved after its owner has left the group.
     let id = hosts[1].id();
     set_role(&hosts[0], &id, Role::Worker).await;
     until("it to be out", async || state(&hosts[0]).await.node(&id).is_some_and(|n| n.manager.is_none()).then_some(()))

@@ -1,5 +1,5 @@
-//! Whole nodes in one process, on loopback addresses, each with an embedded engine: membership from the first manager to the
-//! last, and what happens to tasks meanwhile.
+//! Membership changes and their effect on tasks, with whole nodes in one process on loopback addresses, each with an
+//! embedded engine.
 
 use crate::support::{Host, cluster, create, service, state, until, until_running};
 use api::{LocalState, NotManager, Swarm as _};
@@ -24,10 +24,10 @@ async fn service_survives_a_leader_restart() {
     assert_eq!(nodes.len(), 5, "five replicas spread over five nodes");
 
     let gone = leader(&hosts).expect("a leader");
-    // Its containers run on; only the daemon is gone.
+    // Only the daemon stops; its containers keep running.
     hosts[gone].halt().await;
     let other = (gone + 1) % 3;
-    // Back before it counts as down, as after an upgrade: a write in between needs another leader.
+    // The node returns before it is marked down, as in an upgrade. A write in between needs a new leader.
     let second = create(&hosts[other], "second", 2).await;
     hosts[gone].boot().await;
     until_running(&hosts[other], &second, 2).await;
@@ -76,10 +76,10 @@ async fn nodes_are_promoted_and_demoted_and_leave() {
     until("the demoted node to know", async || (hosts[1].node().local().state == LocalState::Worker).then_some(()))
         .await;
     assert!(hosts[1].node().store().is_err(), "a worker has no store");
-    // And again: it joins as a new Raft member.
+    // Promoted again, it joins as a new Raft member.
     set_role(&hosts, 1, Role::Manager).await;
     voters(&hosts, 3).await;
-    // Out of the group and wanted back before it noticed: it comes back all the same.
+    // A node that is removed from the group and promoted again before it notices still rejoins.
     let id = hosts[1].id();
     set_role(&hosts, 1, Role::Worker).await;
     until("it to be out of the group", async || {
@@ -113,7 +113,7 @@ async fn leave_stops_containers_concurrently() {
     let (left, error) = tokio::join!(hosts[0].node().leave(true), error());
     left.expect("it leaves");
     assert_eq!(error, NotManager::Leaving);
-    // Each takes its whole grace period of 10 s.
+    // Each container uses its whole 10 s grace period.
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
     assert_eq!(hosts[0].node().local().state, LocalState::Inactive);
     assert_eq!(hosts[0].engine.containers(), []);

@@ -1,5 +1,5 @@
-//! Authorities elsewhere, which sign nodes' certificates in the managers' place: whole nodes in one process, on loopback addresses,
-//! and a signing service that does what the test says.
+//! External CAs, which sign node certificates instead of the managers. The tests run whole nodes in one process on
+//! loopback addresses, with a scriptable signing service.
 
 use crate::support::cfssl::{CaBehavior, Cfssl, new_root, sign};
 use crate::support::{self, Host, OffsetClock, all_ready, ip, new_net, state, until};
@@ -36,7 +36,7 @@ async fn change(host: &Host, mut by: impl FnMut(&mut Cluster)) {
     .await;
 }
 
-/// The cluster with these authorities elsewhere, as the API makes it.
+/// Returns the cluster with these external CAs, as the API would set them.
 fn with_external_cas(mut cluster: Cluster, cas: &[ExternalCa]) -> Cluster {
     cluster.spec.external_cas = cas.to_vec();
     if cluster.security.attestation.is_none() {
@@ -45,7 +45,7 @@ fn with_external_cas(mut cluster: Cluster, cas: &[ExternalCa]) -> Cluster {
     cluster
 }
 
-/// `swarm ca --rotate`, until every node has moved over.
+/// Runs `swarm ca --rotate` and waits until every node has switched.
 async fn rotate(host: &Host, cas: &[ExternalCa], to: impl Fn() -> NewRoot) -> Result<(), SwarmError> {
     until("the change to be begun", async || {
         let cluster = with_external_cas(cluster_of(host).await, cas);
@@ -75,7 +75,7 @@ async fn until_attestations_required(host: &Host) {
     .await;
 }
 
-/// A cluster whose root is an authority's elsewhere from here on.
+/// Starts a cluster and rotates its root to an external CA.
 async fn cluster_with_external_ca(managers: u8, workers: u8, clock: &OffsetClock) -> (Vec<Host>, Cfssl) {
     let hosts = support::cluster_with(managers, workers, clock, InitOptions::default()).await;
     let old = cluster_of(&hosts[0]).await.root_ca.cert_pem;
@@ -85,7 +85,7 @@ async fn cluster_with_external_ca(managers: u8, workers: u8, clock: &OffsetClock
     (hosts, ca)
 }
 
-/// As the API promotes and demotes.
+/// Promotes or demotes a node as the API does.
 async fn set_role(by: &Host, id: &NodeId, role: Role) {
     until("the role to be written", async || {
         let state = state(by).await;
@@ -103,7 +103,7 @@ async fn set_role(by: &Host, id: &NodeId, role: Role) {
     .await;
 }
 
-/// What comes of a question at a manager's doors: of the state, and of Raft.
+/// Calls two manager-only RPCs (read index and pre-vote) and returns their status codes.
 async fn call_manager_rpcs(identity: &Identity, at: &Host) -> (Code, Code) {
     let (_, identity) = watch::channel(Some(Arc::new(identity.clone())));
     let channels = Channels::new(at.env(), identity, ChannelTimings::default());
@@ -155,7 +155,7 @@ async fn external_ca_signs_joins_renewals_and_promotions() {
         assert!(host.identity().issuance().is_attested());
     }
 
-    // Renewed in time, however long the authority makes them.
+    // Certificates are renewed in time, whatever validity the CA gives them.
     ca.valid_for(50 * HOUR);
     clock.set_offset(25 * 24 * HOUR);
     change(&hosts[0], |cluster| drop(cluster.spec.labels.insert("look".into(), "now".into()))).await;
@@ -167,7 +167,7 @@ async fn external_ca_signs_joins_renewals_and_promotions() {
         .await;
     }
 
-    // Promoted, demoted, and promoted again: the second time it is a manager, too, and its first certificate a worker's.
+    // After promotion, demotion and another promotion, only the newest certificate has manager rights.
     let id = hosts[1].id();
     set_role(&hosts[0], &id, Role::Manager).await;
     until_role(&hosts[1], Role::Manager).await;
@@ -193,7 +193,7 @@ async fn external_ca_signs_joins_renewals_and_promotions() {
 async fn ca_failure_is_reported_and_keeps_the_token() {
     let clock = OffsetClock::default();
     let (mut hosts, ca) = cluster_with_external_ca(1, 0, &clock).await;
-    // A token for one node.
+    // A single-use token.
     let standing = cluster_of(&hosts[0]).await.join_tokens.worker;
     let token = format!("{}-{:0>25}", standing.rsplit_once('-').expect("a token").0, "once");
     let made = CustomJoinToken {
@@ -240,7 +240,7 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
         assert_eq!(state.nodes().len(), 1, "{mood:?}: nothing is left behind");
         assert_eq!(state.cluster().expect("a cluster").security.tokens["once"].uses_left, Some(1), "{mood:?}");
     }
-    // A joiner that hangs up while the authority takes its time leaves nothing behind either.
+    // A joining node that disconnects while the CA is slow leaves nothing behind either.
     ca.set_behavior(CaBehavior::Slow);
     let before = ca.requests().len();
     tokio::select! {
@@ -254,7 +254,7 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
         (state.nodes().len() == 1 && left == Some(1)).then_some(())
     })
     .await;
-    // The same as a user sees it; then a second authority helps out.
+    // The same error as a user sees it. A second CA then takes over.
     ca.set_behavior(CaBehavior::Rejects);
     let joiner = Host::start_with(new_net(), 1, &clock).await;
     let error = joiner.join(&hosts[0], &token).await.expect_err("no certificate");
@@ -291,7 +291,8 @@ async fn attack_09_unrequested_certificate_is_denied() {
     };
     let honest = ca.requests().into_iter().map(|(request, _)| request);
     let manager = honest.clone().find(|r| r["hosts"][0] == "swarm-manager").expect("a manager's request");
-    // As a manager that there is, as one that there is not, with and without a mark that was for somebody else.
+    // Forges certificates for an existing and a nonexistent manager, with and without an attestation copied from
+    // another certificate.
     let mut unknown = manager.clone();
     unknown["subject"]["CN"] = json!("x".repeat(25));
     unknown["hosts"][1] = json!("x".repeat(25));
@@ -309,7 +310,7 @@ async fn attack_09_unrequested_certificate_is_denied() {
             }
         }
     }
-    // And a worker's mark makes no manager of the worker.
+    // A worker's attestation does not work in a manager certificate.
     let worker = hosts[2].identity();
     let key = NodeKey::generate().expect("a key");
     let csr_pem = key.csr_pem().expect("a request");
@@ -336,13 +337,13 @@ async fn adding_an_external_ca_requires_attestations() {
     let unattested = Identity::clone(&hosts[0].identity());
     assert_ne!(call_manager_rpcs(&unattested, &hosts[0]).await, DENIED, "the control");
     let ca = Cfssl::start(&hosts[0].ip, root.clone(), &[], &clock).await;
-    // `swarm update --external-ca`: no other root, and the root's key stays where it is.
+    // `swarm update --external-ca` keeps the root CA and its key.
     change(&hosts[0], |cluster| *cluster = with_external_cas(cluster.clone(), &[ca.spec()])).await;
     until_attestations_required(&hosts[0]).await;
     assert!(hosts.iter().all(|host| host.identity().issuance().is_attested()));
     assert_eq!(call_manager_rpcs(&unattested, &hosts[0]).await, DENIED);
     assert_eq!(cluster_of(&hosts[0]).await.root_ca, root);
-    // The authority goes; managers sign again, with marks.
+    // Without the external CA, the managers sign again, still with attestations.
     change(&hosts[0], |cluster| cluster.spec.external_cas.clear()).await;
     let requests = ca.requests().len();
     ca.stop().await;
@@ -363,14 +364,14 @@ async fn adding_an_external_ca_requires_attestations() {
 async fn init_with_external_ca_attests_first_certificate() {
     let clock = OffsetClock::default();
     let ca = Cfssl::start(&ip(new_net(), 1), new_root(), &[], &clock).await;
-    // Of a root that the swarm does not have (yet): managers sign.
+    // The external CA has a root that the swarm does not use yet, so the managers sign.
     let spec = model::ClusterSpec { external_cas: vec![ca.spec()], ..Default::default() };
     let options = InitOptions { spec, ..Default::default() };
     let mut hosts = support::cluster_with(1, 1, &clock, options).await;
     assert!(hosts.iter().all(|host| host.identity().issuance().is_attested()));
     assert!(cluster_of(&hosts[0]).await.security.attestation.is_some_and(|g| g.required));
     assert!(ca.requests().is_empty());
-    // Without a root's certificate it is the swarm's own root, under which this one does not sign.
+    // An external CA without a root certificate is assumed to use the swarm's root, which this one does not.
     change(&hosts[0], |cluster| cluster.spec.external_cas[0].ca_cert_pem.clear()).await;
     let late = Host::start_with(new_net(), 1, &clock).await;
     let token = cluster_of(&hosts[0]).await.join_tokens.worker;
@@ -452,14 +453,14 @@ async fn root_rotates_to_an_external_ca_and_back() {
         .await
         .expect("one of them is there");
     assert!(!cluster_of(&hosts[0]).await.root_ca.has_key());
-    // It cannot be taken away, nor be followed by another one, nor be asked in vain.
+    // The current external CA cannot be removed or replaced by another, and a rotation needs it to be reachable.
     let without = with_external_cas(cluster_of(&hosts[0]).await, std::slice::from_ref(&unreachable));
     let Err(SwarmError::Invalid(reason)) = hosts[0].node().check_external_cas(&without).await else {
         panic!("refused")
     };
     assert_eq!(reason, no_ca_error("current"));
     assert_eq!(rejection(&[], NewRoot::Generated).await, no_ca_error("current"));
-    // One that is silent does not hide one that answers.
+    // An unresponsive CA does not hide a working one.
     let silent = hosts[0].env().net.listen(format!("{}:0", hosts[0].ip).parse().expect("an address")).await;
     let silent = silent.expect("a port");
     let mute = ExternalCa { url: format!("https://{}/sign", silent.local_addr().expect("an address")), ..ca.spec() };
@@ -472,13 +473,13 @@ async fn root_rotates_to_an_external_ca_and_back() {
         "rotating from one external CA to a different external CA is not supported"
     );
 
-    // A service whose profile makes no authorities vouches for nobody, whatever the request says.
+    // A service whose profile cannot issue CA certificates cannot cross-sign, whatever the request says.
     ca.set_behavior(CaBehavior::Unconstrained);
     let cluster = with_external_cas(cluster_of(&hosts[0]).await, &[ca.spec()]);
     let reason = hosts[0].node().begin_rotation(&cluster, NewRoot::Generated).await.unwrap_err().to_string();
     assert!(reason.contains("needs `\"ca_constraint\": {\"is_ca\": true}`"), "{reason}");
     ca.set_behavior(CaBehavior::Honest);
-    // A root of the swarm's own, for which the authority vouches.
+    // Rotates to a generated root CA, which the external CA cross-signs.
     rotate(&hosts[0], &[ca.spec()], || NewRoot::Generated).await.expect("the root is the swarm's own");
     let cluster = cluster_of(&hosts[0]).await;
     assert!(
@@ -490,11 +491,11 @@ async fn root_rotates_to_an_external_ca_and_back() {
     host.join(&hosts[0], &cluster.join_tokens.manager).await.expect("join");
     hosts.push(host);
     until_voters(&hosts[0], 2).await;
-    // And with its key the authority's root is the swarm's own as it is.
+    // Supplying the external root's key makes that same root the swarm's own.
     rotate(&hosts[0], &[ca.spec()], || external_root(&ca.root)).await.expect("to the authority");
     let bring = || NewRoot::Given { cert_pem: ca.root.cert_pem.clone(), key_pem: ca.root.key_pem.clone() };
     ca.stop().await;
-    // (As clients send it: they leave the authorities as they are.)
+    // Clients leave the external CAs unchanged in this request.
     rotate(&hosts[0], &[ca.spec()], bring).await.expect("the key is here now");
     let cluster = cluster_of(&hosts[0]).await;
     assert!(

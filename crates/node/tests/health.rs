@@ -1,4 +1,4 @@
-//! What whole nodes say on their health ports, as load balancers and Prometheus ask.
+//! The health port of whole nodes, as load balancers and Prometheus query it.
 
 use crate::support::{Host, cluster, create, ip, new_net, state, until, until_running};
 use agent::NodeNetworks;
@@ -12,7 +12,7 @@ use swarmlite_node::{HealthPort, NodeConfig, NodeContext};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
-/// A host's port.
+/// A host's health port.
 struct Port {
     addr: SocketAddr,
     port: HealthPort,
@@ -34,7 +34,7 @@ impl Port {
         port
     }
 
-    /// The status and the body.
+    /// Returns the status and the body.
     async fn get(&self, path: &str) -> (u16, String) {
         let mut stream = seams::real::env().net.connect(self.addr).await.expect("a connection");
         stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.expect("sent");
@@ -59,7 +59,7 @@ async fn set_availability(manager: &Host, of: &Host, availability: Availability)
         node.spec.availability = availability;
         let mut tx = Transaction::new(Timestamp(1));
         tx.update(node);
-        // The leader may have noted something in it meanwhile.
+        // The leader may have updated the node in the meantime.
         manager.store().propose(tx).await.ok()
     })
     .await;

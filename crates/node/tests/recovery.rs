@@ -1,4 +1,4 @@
-//! Keys that change, and clusters that come back: from a backup, and from one manager of a lost majority.
+//! Key rotation and disaster recovery, from a backup or from one manager after quorum loss.
 #![allow(clippy::disallowed_methods)] // looks at the nodes' directories behind their backs
 
 use crate::support::{self, Host, cluster, create, state, until, until_running};
@@ -69,11 +69,11 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     let key = new_key();
     let file = back_up(&hosts[0], &key).await;
     let tokens = state(&hosts[0]).await.cluster().unwrap().join_tokens.clone();
-    // The cluster goes on: what the workers have seen is newer than the backup.
+    // The cluster keeps running, so the workers have seen state that is newer than the backup.
     let late = create(&hosts[0], "late", 4).await;
     until_running(&hosts[0], &late, 4).await;
 
-    // The manager is gone with its disk. On another machine with its address:
+    // The manager is lost with its disk. Restores on another host with the same address.
     let mut gone = hosts.remove(0);
     gone.halt().await;
     let mut new = Host::stopped(&gone.ip);
@@ -91,7 +91,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
         hosts.iter().all(back).then_some(())
     })
     .await;
-    // Two tasks were on nodes that live: they are not restarted. The third runs elsewhere now.
+    // The two tasks on surviving nodes are not restarted. The third now runs elsewhere.
     let after = until_running(&new, &web, 3).await;
     for task in before.iter().filter(|(_, node)| *node != old_manager) {
         assert!(after.contains(task), "{task:?} was restarted: {after:?}");
@@ -99,7 +99,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     let now = state(&new).await;
     assert_eq!(now.services().count(), 1, "what came after the backup is gone");
     assert_eq!(now.node(&old_manager).unwrap().spec.role, Role::Worker);
-    // It lives: writes, joins by the old token, restarts.
+    // The cluster works: it accepts writes, joins with the old token, and restarts.
     let more = create(&new, "more", 2).await;
     until_running(&new, &more, 2).await;
     let mut joined = Host::stopped(&support::ip(250, 9));
@@ -111,13 +111,13 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     new.boot().await;
     until_ready(&new, 4).await;
 
-    // And once more from the same file, which is older than all that the workers have seen from the first one.
+    // Restores again from the same file, which is older than everything the workers saw from the first restore.
     new.halt().await;
     let mut again = Host::stopped(&new.ip);
     let config = NodeConfig { listen_addr: format!("{}:2377", again.ip), ..NodeConfig::new(again.dir.path()) };
     restore(&file, &key, &config, &again.context()).await.expect("restored again");
     again.boot().await;
-    // Until they are heard of, nothing new is put there.
+    // Workers get no new tasks until they have a session.
     until_ready(&again, 3).await;
     let third = create(&again, "third", 5).await;
     until("the workers run what the third cluster says", async || {
@@ -184,7 +184,7 @@ async fn locked_swarm_is_restored_locked() {
     put_secret(&old).await;
     let key = new_key();
     let file = back_up(&old, &key).await;
-    // Forced anew it needs no key, as it is not locked while it runs.
+    // Forcing a new cluster needs no unlock key, because a running manager is unlocked.
     old.node().init(InitOptions { force_new_cluster: true, ..Default::default() }).await.expect("a new cluster");
     old.halt().await;
 
@@ -216,14 +216,14 @@ async fn force_new_cluster_recovers_from_quorum_loss() {
     assert!(matches!(&error, SwarmError::Invalid(text) if text.contains("not a manager")), "{error}");
     assert_eq!(hosts[1].node().local().state, LocalState::Manager);
 
-    // Two at once, so that the one that is left knows no leader.
+    // Stops two managers at the same time, so that the survivor knows no leader.
     let (left, right) = hosts.split_at_mut(2);
     let (first, third) = (&mut left[0], &mut right[0]);
     tokio::join!(first.halt(), third.halt());
     let survivor = hosts[1].id();
     let forced = until("the new cluster", async || match hosts[1].node().init(force()).await {
         Ok(id) => Some(id),
-        // The others were still going down.
+        // The other managers were still stopping.
         Err(SwarmError::Invalid(_)) => None,
         Err(e) => panic!("{e}"),
     })
@@ -247,7 +247,7 @@ async fn force_new_cluster_recovers_from_quorum_loss() {
     hosts[1].boot().await;
     until_running(&hosts[1], &more, 2).await;
 
-    // One of the former managers alone is no majority of the old group; it finds that it is a worker now.
+    // A single former manager is not a majority of the old group, and learns that it is now a worker.
     hosts[0].boot().await;
     until("the former manager is a worker", async || {
         let ready = state(&hosts[1]).await.node(&hosts[0].id())?.status.state == NodeState::Ready;
@@ -260,7 +260,7 @@ async fn force_new_cluster_recovers_from_quorum_loss() {
     }
 }
 
-/// An encrypted network, and a service with a container there on each node.
+/// Creates an encrypted network and a service with a container on it on each node.
 async fn encrypted_network(hosts: &[Host]) {
     let network: NetworkId = "e".repeat(25).parse().unwrap();
     let mut spec = NetworkSpec::named("secret".parse().unwrap());
@@ -308,7 +308,7 @@ async fn shared_keys_rotate_and_offline_node_catches_up() {
     let down = state(&hosts[0]).await.nodes().filter(|n| n.status.state != NodeState::Ready).count();
     assert_eq!(down, 0, "a rotation put a node down");
 
-    // Away for two rotations: it has none of the keys then, and gets them with its session.
+    // A node that misses two rotations has none of the keys, and receives them with its session.
     hosts[2].halt().await;
     until("it is down", async || {
         let state = state(&hosts[0]).await;

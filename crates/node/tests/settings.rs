@@ -1,4 +1,4 @@
-//! What `swarm init`, `join` and `update` say of addresses and of the log, on whole nodes.
+//! The address and Raft log settings of `swarm init`, `join` and `update`, on whole nodes.
 
 use crate::support::{self, Host, create, new_net, state, until, until_running};
 use api::{InitOptions, JoinOptions, Swarm as _, SwarmError};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use store::Transaction;
 use swarmlite_node::{DiskKeys, FoundKeys, Interfaces, Layout, Membership, Node, NodeConfig, NodeContext};
 
-/// The machine's network, with the names that the test gives to addresses.
+/// The host's network with a fake DNS.
 struct FakeDns {
     inner: Arc<dyn Net>,
     known: Vec<(&'static str, Vec<String>)>,
@@ -49,7 +49,7 @@ async fn init_manager(net: u8, options: InitOptions) -> Host {
     host
 }
 
-/// A machine that knows these names.
+/// Starts a node that resolves the given names.
 async fn with_names(ip: &str, known: Vec<(&'static str, Vec<String>)>) -> (Host, Node) {
     let host = Host::stopped(ip);
     let names = FakeDns { inner: host.env().net, known };
@@ -65,7 +65,7 @@ async fn join_resolves_a_manager_host_name() {
     let net = new_net();
     let mut manager = init_manager(net, InitOptions::default()).await;
     let token = state(&manager).await.cluster().expect("a cluster").join_tokens.worker.clone();
-    // Nobody listens on the first of its addresses.
+    // Nothing listens on the name's first address.
     let known = vec![("m1.example.org", vec![support::ip(net, 9), manager.ip.clone()]), ("nowhere", vec![])];
     let (_disk, node) = with_names(&support::ip(net, 2), known).await;
     let join = async |remote: &str| {
@@ -138,7 +138,7 @@ fn view(host: &Host) -> RaftView {
     host.node().watch_manager().expect("a manager").raft.borrow().clone()
 }
 
-/// The snapshots on its disk, oldest first.
+/// Returns the snapshots on the host's disk, oldest first.
 async fn snapshots(host: &Host) -> Vec<PathBuf> {
     let dir = Layout::new(host.dir.path()).raft().join("snapshots");
     let mut files = host.env().disk.list(&dir).await.expect("the snapshots");
@@ -147,7 +147,7 @@ async fn snapshots(host: &Host) -> Vec<PathBuf> {
     files
 }
 
-/// Writes, once each time, until its disk has so many snapshots.
+/// Writes one entry at a time until the disk has `count` snapshots.
 async fn until_snapshots(host: &Host, count: usize) -> Vec<PathBuf> {
     let mut n = 0;
     until(&format!("{count} snapshots"), async || {
@@ -167,7 +167,7 @@ async fn keep_old_snapshots_setting_is_applied() {
     until("others in their place", async || {
         change(&manager, &|c| c.spec.task_history_retention_limit += 1).await;
         let now = snapshots(&manager).await;
-        // A new one is there before the oldest is gone.
+        // A new snapshot is written before the oldest is removed.
         assert!((3..=4).contains(&now.len()), "{now:?}");
         now.iter().all(|file| !three.contains(file)).then_some(())
     })
@@ -179,7 +179,8 @@ async fn keep_old_snapshots_setting_is_applied() {
     manager.halt().await;
 }
 
-/// Stops it when its log has one entry of those that its newest snapshot covers. Another snapshot may be under way meanwhile.
+/// Stops the host when its log is purged up to the last entry of its newest snapshot. Retries if another snapshot was
+/// in progress.
 async fn halt_with_a_purged_log(host: &mut Host) {
     for _ in 0..10 {
         let all_but_one = |v: RaftView| v.snapshot.filter(|last| v.purged.is_some_and(|purged| purged + 1 >= *last));
@@ -217,7 +218,7 @@ async fn old_snapshot_is_used_only_manually() {
     assert!(error.contains("a snapshot is missing"), "{error}");
     assert!(error.contains("if it is the only manager, restore the swarm"), "{error}");
 
-    // As the operator's guide has it.
+    // Follows the procedure in the manual.
     disk.remove_dir(&Layout::new(manager.dir.path()).raft().join("log")).await.expect("removed");
     manager.boot().await;
     manager.node().init(InitOptions { force_new_cluster: true, ..Default::default() }).await.expect("a new cluster");
@@ -248,7 +249,7 @@ async fn slow_follower_entries_setting_is_applied() {
         behind(&view(&manager)).filter(|b| *b == 25)
     })
     .await;
-    // A start changes nothing of it.
+    // A restart changes nothing.
     manager.halt().await;
     manager.boot().await;
     until("the same", async || behind(&view(&manager)).filter(|b| (25..36).contains(b))).await;
@@ -270,7 +271,7 @@ async fn raft_ticks_apply_when_a_manager_starts() {
         until("it to have heard", async || (saved_membership(host).await.raft_ticks == ticks).then_some(())).await;
     }
     assert_eq!([heartbeat(&hosts[0]), heartbeat(&hosts[1])], [one, one], "they run on as they are");
-    // The worker that becomes a manager, and the one that comes as one, need no second start.
+    // A promoted worker and a joining manager need no restart.
     let token = state(&hosts[0]).await.cluster().expect("a cluster").join_tokens.manager.clone();
     let worker = hosts[2].id();
     until("the promotion", async || {
@@ -289,7 +290,7 @@ async fn raft_ticks_apply_when_a_manager_starts() {
     until("a fourth manager", async || view(&hosts[0]).voters.len().eq(&4).then_some(())).await;
     assert_eq!(heartbeat(&newcomer), three);
     hosts.push(newcomer);
-    // One after the other, and the swarm works with some of each.
+    // Restarts the managers one by one. The swarm works with mixed timeouts.
     for host in &mut hosts[..2] {
         host.halt().await;
         host.boot().await;
@@ -319,7 +320,7 @@ async fn snapshot_interval_setting_is_applied() {
         change(&manager, &|c| c.spec.task_history_retention_limit = n).await;
     }
     until("another snapshot", async || snapshot(&manager).filter(|next| *next >= first + 20)).await;
-    // And what was compacted is what it starts from.
+    // The manager restarts from the snapshot.
     manager.halt().await;
     manager.boot().await;
     let limit = async || Some(state(&manager).await.cluster()?.spec.task_history_retention_limit);
@@ -347,7 +348,7 @@ async fn node_starts_with_the_requested_availability() {
     let of = |host: &Host| nodes.node(&host.id()).expect("a node").spec.availability;
     assert_eq!(of(&manager), Availability::Drain);
     assert_eq!([of(&hosts[0]), of(&hosts[1])], [Availability::Pause, Availability::Active]);
-    // From the first moment: nothing is placed on the other two.
+    // The availability applies from the start: no task is placed on the other two nodes.
     let service = create(&manager, "web", 3).await;
     let placed = until_running(&manager, &service, 3).await;
     assert!(placed.iter().all(|(_, node)| *node == hosts[1].id()), "{placed:?}");
@@ -368,7 +369,7 @@ async fn init_is_ready_immediately_with_its_address() {
     let mut worker = Host::start(net, 2).await;
     worker.join(&manager, &token).await.expect("join");
     support::all_ready(&manager, 2).await;
-    // By now the leader has heard of the founder's session, too, as it has of the worker's, which came later.
+    // By now the leader has processed the first manager's session, because it has processed the worker's later one.
     let nodes = state(&manager).await;
     assert_eq!(nodes.node(&manager.id()).expect("a node").meta.version, initial.meta.version);
     assert_eq!(nodes.node(&worker.id()).expect("a node").status.addr, worker.ip);
@@ -380,7 +381,7 @@ async fn init_is_ready_immediately_with_its_address() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn manager_behind_nat_runs_tasks() {
     let net = new_net();
-    // Nobody listens there, and the machine has no such address: a router's, say.
+    // The host does not have this address and nothing listens on it, as with a NAT router's address.
     let advertise_addr = format!("{}:2377", support::ip(net, 99));
     let mut manager = init_manager(net, InitOptions { advertise_addr, ..Default::default() }).await;
     let service = create(&manager, "web", 2).await;
@@ -389,7 +390,7 @@ async fn manager_behind_nat_runs_tasks() {
     manager.halt().await;
 }
 
-/// A machine with these addresses on these links.
+/// A fixed list of interfaces and their addresses.
 struct FakeInterfaces(Vec<(String, IpAddr)>);
 
 // === impl FakeInterfaces ===
@@ -443,7 +444,7 @@ async fn address_in_use_error_matches_docker() {
     let host = Host::start(new_net(), 1).await;
     let addr: SocketAddr = format!("{}:2377", host.ip).parse().expect("an address");
     let taken = host.env().net.listen(addr).await.expect("the port is free");
-    // As another swarm has them.
+    // Another swarm would hold the gossip port too.
     let gossip = host.env().net.bind_udp(SocketAddr::new(addr.ip(), 7946)).await.expect("the port is free");
     let Err(SwarmError::Internal(reason)) = host.node().init(InitOptions::default()).await else {
         panic!("it is taken")

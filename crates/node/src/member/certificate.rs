@@ -1,4 +1,4 @@
-//! The member's certificate: it becomes what the managers say and the clock asks for, and the node what it says.
+//! Renews the member's certificate when the managers or its age require it, and switches the node to the role in it.
 
 use super::{Member, RETRY_DELAY};
 use crate::join::new_raft_id;
@@ -14,15 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient;
 
-/// Between two tries to start the manager's part.
+/// The delay between attempts to start the manager.
 const START_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Keeps the certificate: what is remembered between two looks.
+/// The certificate renewal state between two checks.
 pub(super) struct RenewalState {
     renewal: RenewalSchedule,
-    /// Log index of the cluster whose roots are trusted: what is said of an older one is out of date.
+    /// The log index of the cluster object whose root CAs are trusted. Updates from an older one are stale.
     cluster_version: u64,
-    /// The manager's part could not be started (its port was taken, say): it is tried again.
+    /// Whether the manager failed to start, for example because its port was in use, and must be retried.
     manager_is_missing: bool,
 }
 
@@ -47,8 +47,8 @@ impl RenewalState {
 // === impl Member ===
 
 impl Member {
-    /// Brings certificate and trust to what the managers say and the clock asks for, as far as that can be done now. Returns
-    /// how long to wait before the next look.
+    /// Updates the certificate and the trusted root CAs, as far as is possible now. Returns the delay until the next
+    /// check.
     pub(super) async fn maintain_certificate(
         self: &Arc<Self>,
         session_info: &SessionInfo,
@@ -80,7 +80,7 @@ impl Member {
         if still_needed { state.renewal.renewal_was_ineffective(trigger, &identity, now) } else { RETRY_DELAY }
     }
 
-    /// That the certificate has run out, in Docker's words and with the times; `None` when it has not.
+    /// Returns Docker's error message, with the times, if the certificate has expired.
     pub(crate) fn expiry_error(&self) -> Option<String> {
         let ((_, until), now) = (self.identity().validity(), self.context.env.clock.unix_now());
         let subject = format!("this node ({})", self.identity().node_id);
@@ -88,7 +88,7 @@ impl Member {
         Some(format!("{} ({details})", docker_api::errors::CERTIFICATES_EXPIRED))
     }
 
-    /// Says that there is no new certificate yet, the louder the more it matters.
+    /// Logs a failed renewal, at a level that depends on its urgency.
     fn log_renewal_failure(&self, trigger: RenewalReason, reason: &str) {
         let ((_, until), now) = (self.identity().validity(), self.context.env.clock.unix_now());
         let (until, clock) = (ca::format_utc(until), ca::format_utc(now));
@@ -108,8 +108,8 @@ impl Member {
         }
     }
 
-    /// Trusts the roots that the managers name, as far as this node's own certificate leads to one of them; if it does not, a
-    /// new certificate brings them along.
+    /// Trusts the root CAs that the managers name, provided that this node's certificate chains to one of them.
+    /// Otherwise they arrive with the next certificate.
     async fn update_trust(self: &Arc<Self>, session_info: &SessionInfo, state: &mut RenewalState) {
         let (roots, version) = (&session_info.root_certificate_pem, session_info.cluster_version);
         let identity = self.identity();
@@ -133,11 +133,12 @@ impl Member {
         }
     }
 
-    /// Gets a certificate as the managers think it should be, and becomes what it says.
+    /// Obtains the desired certificate and switches to its role.
     async fn renew(self: &Arc<Self>, desired: &DesiredCertificate, state: &mut RenewalState) -> Result<(), String> {
         let renewed = self.request_renewal(desired).await?;
         self.adopt(renewed.identity, renewed.unlock_key, state).await?;
-        // Not the greater of the two: the answer is from the state of now, which may be that of a backup.
+        // Does not take the maximum, because the response reflects the current state, which may have been restored from
+        // a backup.
         state.cluster_version = renewed.cluster_version;
         let identity = self.identity();
         state.renewal.renewed(&identity, &*self.context.env.rand);
@@ -153,7 +154,7 @@ impl Member {
         managers.renew(&self.identity(), desired).await
     }
 
-    /// Saves an identity, and acts on it from then on: new connections use it, those that stand go on.
+    /// Saves an identity and starts using it. New connections use it, and existing ones continue.
     async fn adopt(
         self: &Arc<Self>,
         identity: Identity,
@@ -166,7 +167,7 @@ impl Member {
         match (before, now) {
             (Role::Worker, Role::Manager) => {
                 self.identity.send_replace(Some(identity));
-                // Before there is a log. When that fails, it follows as soon as the manager has read the state.
+                // Locks the keys before a log exists. If this fails, it is retried once the manager has read the state.
                 if unlock_key.is_some()
                     && let Err(reason) = self.apply_lock(unlock_key).await
                 {
@@ -177,7 +178,8 @@ impl Member {
             (Role::Manager, Role::Worker) => {
                 state.manager_is_missing = false;
                 self.stop_manager().await;
-                // Before anybody hears of it: a worker's data keys are not locked, and the log has the swarm's secrets.
+                // Removes the log before publishing the new role, because a worker's data keys are not locked and the
+                // log contains the swarm's secrets.
                 self.discard_raft_state().await;
                 self.identity.send_replace(Some(identity));
             }
@@ -188,8 +190,8 @@ impl Member {
         Ok(())
     }
 
-    /// A worker has no Raft log, unless a crash came between a demotion's certificate and the rest of it. It would keep the
-    /// group's secrets, and a later promotion would go on from it.
+    /// Removes a Raft log left by a crash in the middle of a demotion. It would retain the swarm's secrets, and a later
+    /// promotion would resume from it.
     pub(super) async fn finish_demotion(&self) {
         let left = self.context.env.disk.list(&self.layout.raft()).await;
         if left.is_ok_and(|files| !files.is_empty()) {
@@ -206,7 +208,7 @@ impl Member {
         started.is_ok()
     }
 
-    /// A demoted manager's log and Raft id are of no use to anybody; should it be promoted again, it joins as a new one.
+    /// Discards a demoted manager's log and Raft ID. If the node is promoted again, it joins as a new member.
     async fn discard_raft_state(&self) {
         let raft_id = new_raft_id(&*self.context.env.rand);
         self.membership.send_modify(|m| m.raft_id = raft_id);

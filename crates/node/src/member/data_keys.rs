@@ -1,4 +1,4 @@
-//! The member's data keys: locked as the cluster says, changed before they get old.
+//! Maintains the member's data keys: applies autolock and rotates them by age.
 
 use super::Member;
 use crate::manager::Manager;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Event, Snapshot, StoreClient as _};
 
-/// How often the age of the data key is looked at, when nothing else happens.
+/// The maximum interval between two checks of the data key's age.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// And at most.
+/// The minimum interval between two checks.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// After something went wrong.
+/// The delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The unlock key of a state; `None` when it has no cluster yet.
+/// Returns the state's optional unlock key, or `None` if it has no cluster yet.
 fn desired_unlock_key(state: &Snapshot) -> Option<Option<UnlockKey>> {
     state.cluster().map(|c| c.security.unlock_key.clone())
 }
@@ -22,8 +22,8 @@ fn desired_unlock_key(state: &Snapshot) -> Option<Option<UnlockKey>> {
 // === impl Member ===
 
 impl Member {
-    /// Changes the data key when it is old, and brings every change of it to its end: those that a crash interrupted, too. Runs to
-    /// its own end: a write of the key file must not be left alone half-way.
+    /// Rotates the data key when it is old, and completes every rotation, including those that a crash interrupted. It
+    /// must not be canceled, because a write of the key file must not be abandoned halfway.
     pub(super) async fn maintain_data_keys(self: Arc<Self>) {
         let (mut changes, mut identity) = (self.keys.store().changes(), self.identity.subscribe());
         loop {
@@ -46,11 +46,11 @@ impl Member {
         }
     }
 
-    /// Gives when to look again.
+    /// Returns the delay until the next check.
     async fn check_data_keys(&self) -> Result<Duration, String> {
         let (store, now) = (self.keys.store(), self.context.env.clock.unix_now());
         let is_manager = self.identity().role == Role::Manager;
-        // Only managers are locked; this one was demoted.
+        // Only managers are locked, so this node was demoted.
         if !is_manager && !self.keys.matches_lock(None).await {
             self.keys.unlock_worker(now, &self.tasks).await.map_err(|e| e.to_string())?;
             tracing::info!("this node is no manager any more: its data keys need no unlock key from now on");
@@ -66,8 +66,8 @@ impl Member {
         Ok(self.data_key_max_age.saturating_sub(age).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL))
     }
 
-    /// Keeps the key file locked under the cluster's unlock key, or in the clear when there is none: also when that changed while
-    /// this manager was away. Runs to its own end, as [`Member::maintain_data_keys`].
+    /// Keeps the key file locked with the cluster's unlock key, or unlocked if there is none, including changes made
+    /// while this manager was offline. Like [`Member::maintain_data_keys`], it must not be canceled.
     pub(super) async fn follow_autolock(self: Arc<Self>, manager: Arc<Manager>) {
         let (mut state, mut keys) = (manager.client.changes(), self.keys.store().changes());
         loop {
@@ -99,14 +99,14 @@ impl Member {
         }
     }
 
-    /// What the key file should be locked under; `None` when it is.
+    /// Returns the lock that the key file should have, or `None` if it already has it.
     async fn pending_lock_change(&self, manager: &Manager) -> Result<Option<Option<UnlockKey>>, String> {
         let Some(local) = desired_unlock_key(&manager.client.local()) else { return Ok(None) };
         if self.keys.matches_lock(local.as_ref()).await {
             return Ok(None);
         }
-        // A copy that is behind tells of yesterday's key, or of a time without one: the data keys must not be written in the
-        // clear for that.
+        // A stale local state may show an old key or none at all. A linearizable read ensures that the data keys are
+        // not written in plaintext because of that.
         let current = manager.client.current().await.map_err(|e| e.to_string())?;
         Ok(desired_unlock_key(&current))
     }

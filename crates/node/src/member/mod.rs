@@ -1,4 +1,5 @@
-//! A node as a member of a swarm: identity, gossip and agent always, the manager's part while its certificate says so.
+//! A node as a member of a swarm. It always has an identity, gossip and an agent, and runs a manager while its
+//! certificate has that role.
 
 mod certificate;
 mod data_keys;
@@ -33,26 +34,27 @@ use store::{StoreClient as _, Transaction};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Between two tries to get a certificate, or to get into the Raft group.
+/// The delay between attempts to get a certificate or to join the Raft group.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// For one question to one manager.
+/// The timeout for one request to one manager.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// For a founder's engine.
+/// How long `init` waits for the engine to describe the node.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a founder waits to lead itself.
+/// How long `init` waits for this node to become the leader.
 const INIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks at the engine for the node's facts (SwarmKit's agent refreshes its description as often).
+/// The interval for refreshing the node's metadata from the engine, the same as in SwarmKit's agent.
 const METADATA_INTERVAL: Duration = Duration::from_secs(20);
-/// How long gossip must miss a node until a manager that does not lead calls it unreachable: time to be heard of at first.
+/// How long a node must be missing from gossip before a follower reports it as unreachable. This gives a new node time
+/// to appear.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
-/// How long the member's tasks have to end.
+/// How long the member's background tasks may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a member is made of.
+/// The components of a member.
 pub(crate) struct MemberParts {
     pub(crate) membership: Membership,
     pub(crate) identity: Identity,
-    /// Sealed.
+    /// The context with encryption at rest.
     pub(crate) context: NodeContext,
     pub(crate) keys: DiskKeys,
     pub(crate) data_key_max_age: Duration,
@@ -65,7 +67,7 @@ pub(crate) struct MemberParts {
 
 /// A running member.
 pub struct Member {
-    /// Sealed: what goes through its disk and its Raft logs lies there encrypted.
+    /// The context whose disk and Raft logs are encrypted.
     context: NodeContext,
     keys: DiskKeys,
     data_key_max_age: Duration,
@@ -81,23 +83,23 @@ pub struct Member {
     agent_config: AgentConfig,
     session: watch::Receiver<SessionInfo>,
     manager: RwLock<Option<Arc<Manager>>>,
-    /// How long the engine took to say what it is; `None` when it did not.
+    /// The duration of the last engine info call, or `None` if it failed.
     engine_latency: Mutex<Option<Duration>>,
-    /// Since when somebody asked for a node that gossip did not hear.
+    /// For each node missing from gossip, when a caller first asked about it.
     missing_since: Mutex<BTreeMap<NodeId, Instant>>,
     tasks: Tasks,
 }
 
-/// A member that cannot start.
+/// An error from starting a member.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
-    /// The manager's part.
+    /// The manager failed to start.
     #[error(transparent)]
     Manager(#[from] ManagerError),
-    /// Gossip.
+    /// Gossip failed to start.
     #[error(transparent)]
     Gossip(#[from] GossipError),
-    /// The agent.
+    /// The agent failed to start.
     #[error(transparent)]
     Agent(#[from] StateFileError),
 }
@@ -134,7 +136,7 @@ impl Member {
         let channels = Channels::new(context.env.clone(), identity.subscribe(), ChannelTimings::default());
         let (membership, _) = watch::channel(membership);
         let (gossip_members, members) = watch::channel(BTreeSet::new());
-        // A worker is told by its first session whether it takes part.
+        // A worker learns from its first session whether it takes part.
         let gossip = start_gossip(&membership, &context, members, is_manager, tasks).await?;
         let tls = derive(identity.subscribe(), tasks, "certificate told", |i| i.as_ref().map(|i| i.tls()));
         let (interfaces, env) = (context.interfaces.clone(), context.env.clone());
@@ -204,9 +206,9 @@ impl Member {
         Ok(member)
     }
 
-    // --- what others ask ---
+    // --- accessors ---
 
-    /// The manager's part, while there is one.
+    /// Returns the manager, if this node is running one.
     pub(crate) fn manager(&self) -> Option<Arc<Manager>> {
         self.manager.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -227,7 +229,7 @@ impl Member {
         self.session.clone()
     }
 
-    /// What the agent has in memory of secrets and configs; `None` when it has stopped.
+    /// Returns the secret and config payloads in the agent's memory, or `None` if it has stopped.
     pub(crate) fn cached_payloads(&self) -> Option<Vec<model::PayloadId>> {
         self.agent.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Agent::payload_ids)
     }
@@ -236,7 +238,7 @@ impl Member {
         *self.engine_latency.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// HTTP requests for routes that were answered on this node; `None` where it takes none.
+    /// Returns the counts of HTTP route requests served on this node, or `None` if it serves none.
     pub(crate) fn route_requests(&self) -> Option<[u64; 5]> {
         *self.context.networks.route_requests.borrow()
     }
@@ -245,8 +247,8 @@ impl Member {
         self.identity.borrow().clone().expect("a member has an identity from its first moment")
     }
 
-    /// Whether gossip hears each of these nodes; `None` where that cannot be said yet, because a node that is not heard may
-    /// have come a moment ago.
+    /// Returns whether gossip sees each of these nodes as alive. The result is `None` for a missing node that may have
+    /// only just joined.
     pub(crate) fn gossip_liveness<'a>(
         &self,
         nodes: impl Iterator<Item = &'a NodeId>,
@@ -280,7 +282,7 @@ impl Member {
         }
     }
 
-    /// Resolves when the node is what its certificate says: a manager in the Raft group, a worker with a session.
+    /// Resolves when the node has a session and, if it is a manager, is a voter in the Raft group.
     pub(crate) async fn wait_until_ready(&self) {
         let mut session = self.session.clone();
         if session.wait_for(|s| s.connected).await.is_err() {
@@ -294,7 +296,7 @@ impl Member {
         }
     }
 
-    // --- the manager's part ---
+    // --- manager ---
 
     async fn start_manager(self: &Arc<Self>) -> Result<(), ManagerError> {
         let (raft_id, listen_addr, ticks) = {
@@ -334,7 +336,7 @@ impl Member {
         }
     }
 
-    /// Makes this manager the founder of a new cluster.
+    /// Initializes a new cluster with this node as its first manager.
     pub(crate) async fn init_cluster(&self, new_cluster: &NewCluster) -> Result<(), SwarmError> {
         let manager = self.manager().ok_or_else(|| internal("the founder is no manager"))?;
         let me = raft::Member {
@@ -358,7 +360,7 @@ impl Member {
         ingress.into_iter().for_each(|network| _ = tx.create(network));
         let mut node = new_cluster.node.clone();
         if let Some(description) = self.describe_node().await {
-            // What its first session says in a moment, and so no change then.
+            // Matches what the first session is about to report, which then causes no change.
             node.description = Some(description);
             node.status.state = NodeState::Ready;
             node.status.addr = new_cluster.membership.advertise_addr.ip().to_string();
@@ -368,7 +370,7 @@ impl Member {
         manager.client.propose(tx).await.map(drop).map_err(internal)
     }
 
-    /// What the node's agent says of it; `None` while the engine does not answer.
+    /// Returns the node's description as the agent reports it, or `None` if the engine does not respond.
     async fn describe_node(&self) -> Option<NodeDescription> {
         let response = tokio::time::timeout(DESCRIBE_TIMEOUT, self.context.engine.describe()).await;
         let described = self.agent_config.describe(response.ok()?.ok()?, Some(self.identity().tls()));
@@ -377,7 +379,7 @@ impl Member {
 
     // --- gossip ---
 
-    /// Tells everybody what this node is: addresses, resources, engine, version.
+    /// Publishes this node's metadata through gossip: address, resources, engine and version.
     async fn publish_metadata(self: Arc<Self>) {
         let addr = self.membership.borrow().advertise_addr.to_string();
         let version = env!("CARGO_PKG_VERSION").to_owned();
@@ -408,14 +410,14 @@ impl Member {
         }
     }
 
-    // --- the end ---
+    // --- shutdown ---
 
-    /// After the member has stopped for good: no container of this node is left.
+    /// Removes all of this node's containers, after the member has stopped permanently.
     pub(crate) async fn remove_containers(&self) -> Result<(), engine::EngineError> {
         agent::remove_everything(&self.agent_config, &self.context.env, &*self.context.engine).await
     }
 
-    /// Stops: leadership is handed over, containers run on.
+    /// Stops the member. Leadership is transferred, and containers keep running.
     pub(crate) async fn stop(&self) {
         self.stop_manager().await;
         let agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -431,7 +433,7 @@ impl Member {
     }
 }
 
-/// Tells the node's networks whom gossip does not hear at the moment.
+/// Forwards the set of nodes that are unresponsive in gossip to the node's networks.
 async fn forward_unresponsive(mut silent: watch::Receiver<BTreeSet<NodeId>>, networks: Arc<NodeNetworks>) {
     loop {
         let now = silent.borrow_and_update().clone();
@@ -465,13 +467,13 @@ async fn start_gossip(
     Gossip::start(config, context.env.clone(), tasks).await
 }
 
-/// Where the managers gossip: on the same port everywhere, as Docker's nodes do.
+/// Returns the managers' gossip addresses. All nodes use the same port, as in Docker.
 fn seeds(m: &Membership) -> BTreeSet<SocketAddr> {
     let others = m.managers.iter().filter(|k| k.addr != m.advertise_addr);
     others.map(|k| SocketAddr::new(k.addr.ip(), m.gossip_port)).collect()
 }
 
-/// A watch of something that follows from another watch.
+/// Returns a watch whose value is derived from another watch.
 fn derive<A: Send + Sync + 'static, B: PartialEq + Send + Sync + 'static>(
     mut source: watch::Receiver<A>,
     tasks: &Tasks,

@@ -1,4 +1,4 @@
-//! The member's way into the Raft group, and out of it.
+//! Joining and leaving the Raft group.
 
 use super::{Member, REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::manager::Manager;
@@ -9,17 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The leader works on an admission for up to 15 s.
+/// Exceeds the 15 s that the leader may spend on a join.
 const JOIN_GROUP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long who leaves waits for a leader. Patient managers take some seconds to elect one.
+/// How long a leaving manager waits for a leader. With long timeouts, an election takes several seconds.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two questions of a manager whether it still is in the group.
+/// The interval at which a manager confirms that it is still in the group.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A manager did not take this node into the Raft group.
+/// A failed attempt to join the Raft group.
 struct JoinFailure {
     reason: String,
-    /// Who leads, when it named somebody.
+    /// The leader's address, if the manager reported one.
     leader_addr: Option<String>,
 }
 
@@ -34,8 +34,9 @@ impl From<String> for JoinFailure {
 // === impl Member ===
 
 impl Member {
-    /// Asks to be taken into the Raft group until it is, and goes on asking now and then: a member that was removed is not
-    /// told so, and one that was demoted and promoted again before it noticed would wait for a leader for ever.
+    /// Requests to join the Raft group until that succeeds, and repeats the request periodically. A removed member is
+    /// not notified, so a node that was demoted and promoted again before it noticed would otherwise wait for a leader
+    /// forever.
     pub(super) async fn stay_in_group(self: Arc<Self>, manager: Arc<Manager>) {
         loop {
             let view = manager.raft.view();
@@ -51,7 +52,7 @@ impl Member {
         }
     }
 
-    /// The leader first, as far as known, then every other manager: one of them knows it. Itself it need not ask.
+    /// Tries the known leader first, then every other manager, since one of them knows the leader.
     async fn join_via_any(&self, view: &raft::RaftView) -> Result<(), String> {
         let me = self.membership.borrow().advertise_addr.to_string();
         let mut tried = BTreeSet::from([me]);
@@ -68,7 +69,7 @@ impl Member {
                 Ok(()) => return Ok(()),
                 Err(JoinFailure { reason, leader_addr }) => {
                     last = format!("{addr}: {reason}");
-                    // It may be one that this node has not heard of.
+                    // The leader may be a manager that this node does not know yet.
                     queue.extend(leader_addr);
                 }
             }
@@ -95,7 +96,7 @@ impl Member {
         }
     }
 
-    /// The managers' addresses, other nodes' first: this node may be the one with the trouble.
+    /// Returns the managers' addresses, with this node's last, because it may be the one that has the problem.
     pub(super) fn manager_addrs(&self) -> Vec<String> {
         let membership = self.membership.borrow();
         let mut addrs: Vec<SocketAddr> = membership.managers.iter().map(|m| m.addr).collect();
@@ -122,7 +123,7 @@ impl Member {
         if view.voters.iter().all(|v| *v == view.raft_id) {
             return Ok(());
         }
-        // The leader has to be another one: this one is about to be gone.
+        // Another manager must be the leader, because this one is about to leave.
         if view.role == raft::Role::Leader {
             manager.raft.transfer_leadership(REQUEST_TIMEOUT).await.map_err(|e| e.to_string())?;
         }

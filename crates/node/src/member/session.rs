@@ -1,4 +1,4 @@
-//! What a member learns from its sessions: who the managers are, the gossip keys, and the certificate that it should have.
+//! Applies session updates: the list of managers, the gossip keys and the desired certificate.
 
 use super::certificate::RenewalState;
 use super::{Member, seeds};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 // === impl Member ===
 
 impl Member {
-    /// Follows what managers say: who they are, the gossip keys, and the certificate that this node should have.
+    /// Applies every session update until the session watch closes.
     pub(super) async fn follow_session(self: Arc<Self>) {
         let mut session = self.session.clone();
         let mut renewal = RenewalState::new(&self.identity(), &*self.context.env.rand);
@@ -56,14 +56,14 @@ impl Member {
         }
     }
 
-    /// Goes on to its end when the caller is dropped, and whoever stops the member awaits it: a file that comes back after a
-    /// `leave` has removed it would be a membership without its keys.
+    /// Saves the membership. The write completes even if the caller is dropped, and stopping the member waits for it.
+    /// Otherwise the file could reappear after `leave` has removed it, as a membership without keys.
     pub(crate) async fn save(&self) {
         let (layout, disk) = (self.layout.clone(), self.context.env.disk.clone());
         let membership = self.membership.borrow().clone();
         let saved = self.tasks.spawn_graceful("save membership", async move {
             if let Err(e) = membership.save(&layout, &*disk).await {
-                // The node goes on with what it knows; after a restart it starts from older addresses.
+                // The node continues with its in-memory state. After a restart it uses older addresses.
                 tracing::error!(error = %e, "what this node knows of its swarm could not be saved");
             }
         });

@@ -1,4 +1,4 @@
-//! `init --force-new-cluster`: one manager of a lost majority becomes a cluster of its own, with the state that it has.
+//! `init --force-new-cluster`: after quorum loss, one manager becomes a new cluster with its current state.
 
 use super::{Node, OpenError, State};
 use crate::addr;
@@ -14,15 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient as _;
 
-/// How long a majority may take to show itself. It would be two clusters with the same nodes otherwise.
+/// How long to wait for a majority to respond. If one exists, forcing would create two clusters with the same nodes.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the only manager waits to lead itself.
+/// How long the only manager waits to become the leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 // === impl Node (force new cluster) ===
 
 impl Node {
-    /// With `changing` held by the caller.
+    /// Forces a new cluster. The caller must hold `changing`.
     pub(super) async fn force_new_cluster(
         &self,
         member: Arc<Member>,
@@ -37,7 +37,7 @@ impl Node {
         self.set_state(State::Pending(intent.advertise_addr.ip().to_string()));
         member.stop().await;
         drop(member);
-        // Carries out what it finds.
+        // Resuming carries out the saved intent.
         let failed = match self.resume_with(keys.clone()).await {
             Ok(member) => {
                 self.set_state(State::Active(member.clone()));
@@ -48,7 +48,7 @@ impl Node {
         if !left_disk_unchanged(&failed) {
             return self.finish(keys, &failed).await;
         }
-        // Back to what it was.
+        // Rolls back to the previous membership.
         let removed = ForceNewIntent::remove(layout, &*disk).await;
         let resumed = match removed {
             Ok(()) => self.resume_with(keys).await.map_err(|e| e.to_string()),
@@ -66,8 +66,8 @@ impl Node {
         Err(SwarmError::Internal(text))
     }
 
-    /// The new group is on the disk, or may be, and with it this node has another Raft id: there is no way back, only on. The
-    /// intent is still there, or was carried out; either way the next start makes a running cluster of it.
+    /// Retries the start. The new group may already be on disk, with a new Raft ID, so a rollback is impossible.
+    /// Whether the intent is still pending or was carried out, the next start produces a running cluster.
     async fn finish(&self, keys: DiskKeys, failed: &OpenError) -> Result<NodeId, SwarmError> {
         match self.resume_with(keys).await {
             Ok(member) => {
@@ -85,8 +85,8 @@ impl Node {
         text
     }
 
-    /// An address that this machine does not have would be remembered, and no later start could listen on it. One that is taken
-    /// may be taken by this very manager, which is about to let go of it.
+    /// Rejects an address that this host does not have, because it would be saved and no later start could bind it. An
+    /// address in use is accepted, because this manager may be the one using it and is about to release it.
     async fn check_listen_addr(&self, listen_addr: SocketAddr) -> Result<(), SwarmError> {
         match self.inner.context.env.net.listen(listen_addr).await {
             Err(e) if e.kind() != io::ErrorKind::AddrInUse => {
@@ -99,7 +99,7 @@ impl Node {
     fn intent(&self, member: &Member, options: &InitOptions) -> Result<ForceNewIntent, SwarmError> {
         let now = member.membership();
         let (old_listen, old_advertise) = (now.listen_addr.to_string(), now.advertise_addr.to_string());
-        // What is not said stays as it is. Docker's client always says its default to listen on.
+        // Unspecified addresses stay unchanged. Docker's client always sends its default listen address.
         let listen = if addr::is_default_listen(&options.listen_addr) { &old_listen } else { &options.listen_addr };
         let advertise = if options.advertise_addr.is_empty() { &old_advertise } else { &options.advertise_addr };
         let (config, context) = (&self.inner.config, &self.inner.context);
@@ -113,7 +113,7 @@ fn left_disk_unchanged(error: &OpenError) -> bool {
     matches!(error, OpenError::ForceNew(e) if e.left_disk_unchanged())
 }
 
-/// A worker has nothing to make a cluster of, and a majority that is alive needs none.
+/// Rejects the request on a worker, which has no state, and while a majority is alive, which needs no new cluster.
 async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
     let Some(manager) = member.manager() else {
         return Err(SwarmError::Invalid(
@@ -152,7 +152,7 @@ mod tests {
     use std::sync::atomic::Ordering;
     use store::Store;
 
-    /// When the new group is on the disk and the rest of it cannot be written, there is no way back to the old one.
+    /// Once the new group is on disk, a failure to write the rest cannot be rolled back.
     // Promise: force-new-crash
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn partial_force_new_completes_after_restart() {
@@ -170,7 +170,7 @@ mod tests {
         assert!(message.contains("cannot listen on 192.0.2.1:2377"), "{message}");
         assert_eq!(node.local().state, LocalState::Manager, "nothing has begun");
 
-        // It goes on by itself when that helps.
+        // A transient failure is retried automatically.
         disk.failures.store(1, Ordering::SeqCst);
         assert_eq!(node.init(force()).await, Ok(id.clone()));
 
@@ -180,7 +180,7 @@ mod tests {
             message.contains("could not be brought to its end") && message.contains("restart this daemon"),
             "{message}"
         );
-        // Nobody can make or join another swarm over what is left of this one, and its state says what is the matter.
+        // No other swarm can be created or joined over the partial one, and the node's state reports the problem.
         assert_eq!(node.local().state, LocalState::Error(message.clone()));
         assert_eq!(node.init(InitOptions::default()).await, Err(SwarmError::AlreadyInSwarm));
         assert_eq!(node.leave(true).await, Err(SwarmError::Unavailable(message)));
@@ -194,7 +194,7 @@ mod tests {
         node.shutdown().await;
     }
 
-    /// Wherever the daemon dies on the way, its next start makes the new cluster.
+    /// Wherever the daemon crashes, its next start completes the new cluster.
     // Promise: force-new-crash
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn next_start_completes_a_crashed_force_new() {

@@ -1,8 +1,8 @@
-//! The node's HTTP proxy, for services that have routes: a process of its own, so that requests are answered while the daemon is
-//! upgraded, killed, or alone.
+//! The node's HTTP proxy for services with routes. It is a separate process, so that it keeps serving while the daemon
+//! is upgraded, killed or partitioned.
 //!
-//! The daemon starts it when managers say that this node takes requests, and tells it what has changed. One of another program is
-//! followed by a new one, which takes over its ports: no connection is refused in between.
+//! The daemon starts it when the managers assign routes to this node, and sends it every change. A proxy from a
+//! different build is replaced by a new one that takes over its ports, so no connection is refused in between.
 
 mod ports;
 mod privileges;
@@ -33,34 +33,34 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wire::{ProxyCommand, ResponseCounts, Welcome};
 
-/// For one that was started to answer.
+/// How long a newly started proxy may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two tries to reach it.
+/// The delay between attempts to connect to it.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Between two starts.
+/// The minimum interval between two starts.
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
-/// Between two looks at how many requests were answered.
+/// The interval for polling the request counts.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a new proxy may take to open its socket before the daemon checks whether the ports are free.
 const CHECK_PORTS_AFTER: Duration = Duration::from_secs(1);
 
-/// Where a machine's proxy is. Nodes that share a machine share it.
+/// The location of a host's proxy. Nodes that share a host also share the proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyConfig {
-    /// How it is kept.
+    /// The options of the proxy process.
     pub options: ProxyOptions,
-    /// What starts it.
+    /// The command that starts it.
     pub command: Vec<OsString>,
 }
 
-/// Ends the proxy of a directory whose daemons are gone for good.
+/// Stops the proxy of a directory whose daemons are permanently gone.
 pub async fn retire_proxy(dir: &Path) {
     if let Err(error) = leave(&Layout::new(dir).proxy_socket()).await {
         tracing::warn!(%error, "the proxy does not listen");
     }
 }
 
-/// Tells a proxy, where there is one, that a node needs it no more. It ends unless another node of this machine does.
+/// Tells the proxy, if there is one, that a node no longer needs it. It exits unless another node on this host does.
 async fn leave(socket: &Path) -> io::Result<()> {
     match handshake(socket).await {
         Ok((mut stream, _)) => frames::write(&mut stream, &ProxyCommand::Leave).await,
@@ -68,20 +68,20 @@ async fn leave(socket: &Path) -> io::Result<()> {
     }
 }
 
-/// A daemon's part: follows what it hears of managers.
+/// The daemon's side: keeps the proxy running and forwards the managers' updates to it.
 struct ProxySupervisor {
     config: ProxyConfig,
     socket: PathBuf,
-    /// Whether this node takes requests.
+    /// Whether this node serves routes.
     routing: watch::Receiver<Routing>,
     desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
-    /// The data that the node has, that of certificates among it.
+    /// The secret and config data on this node, which includes the certificates.
     payloads: watch::Receiver<Option<Arc<BTreeMap<PayloadId, Data>>>>,
     /// The reason why the proxy does not start, which the agent reports to the managers.
     error: watch::Sender<Option<String>>,
 }
 
-/// Has a proxy there while this node takes requests for routes, until `tasks` stop. It goes on without the daemon.
+/// Keeps a proxy running while this node serves routes, until `tasks` stops. The proxy outlives the daemon.
 pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) {
     let socket = Layout::new(&config.options.dir).proxy_socket();
     let supervisor = ProxySupervisor {
@@ -99,7 +99,7 @@ pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Ta
     );
 }
 
-/// Asks now and then how many requests were answered.
+/// Periodically polls the proxy's request counts.
 async fn poll_request_counts(
     counts: watch::Sender<Option<[u64; 5]>>,
     socket: PathBuf,
@@ -123,18 +123,19 @@ async fn poll_request_counts(
     }
 }
 
-/// The network of published ports, where the node has a part in it.
+/// Returns the ingress network, if the node is attached to it.
 fn ingress(desired: &DesiredNetworks) -> Option<&NetworkId> {
     desired.networks.values().find(|network| network.spec.ingress).map(|network| &network.id)
 }
 
-/// The containers there, until they have ended or their nodes are down; `None` while that cannot be known.
+/// Returns the addresses of the containers on the ingress network, excluding those that have exited or whose node is
+/// down. Returns `None` while this is unknown.
 fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
     let endpoints = desired.endpoints_on(ingress(desired)?).filter(|endpoint| !endpoint.is_yet_to_start);
     Some(endpoints.flat_map(|endpoint| endpoint.addresses.iter().copied()).collect())
 }
 
-/// The services that have something to say of requests, and their tasks that take some.
+/// Returns the services with routing labels and their ready tasks.
 fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> Vec<Service> {
     let ingress = ingress(desired);
     let mut ready: BTreeMap<&ServiceId, Vec<&EndpointRecord>> = BTreeMap::new();
@@ -162,22 +163,22 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> Vec<Service>
     services.collect()
 }
 
-/// The newest data of these secrets.
+/// Returns the newest data of the given secrets.
 fn certificates(secrets: &BTreeSet<SecretId>, payloads: &BTreeMap<PayloadId, Data>) -> Vec<Pem> {
     let mut newest = BTreeMap::new();
     for (id, data) in payloads {
         if let DependencyId::Secret(secret) = &id.of
             && secrets.contains(secret)
         {
-            // In the order of their versions.
+            // The map is ordered by version, so the newest wins.
             newest.insert(secret, data);
         }
     }
     newest.into_values().map(|data| Pem(String::from_utf8_lossy(data.expose()).into_owned())).collect()
 }
 
-/// What a proxy has yet to hear that was `told` something before. Containers come and go all the time, and the rest is
-/// long.
+/// Returns the message that updates a proxy from `sent` to `config`, if they differ. Containers change constantly and
+/// the rest is large, so they can be sent alone.
 fn next_update(sent: &mut Option<Config>, config: Config) -> Option<ProxyCommand> {
     let before = sent.as_mut().map(|sent| std::mem::replace(&mut sent.containers, config.containers.clone()));
     if sent.as_ref() != Some(&config) {
@@ -200,7 +201,7 @@ impl ProxySupervisor {
             };
             if let Err(error) = done {
                 tracing::warn!(%error, "the proxy for services' routes is started again");
-                // One that was there for long is missed at once.
+                // Limits the restart rate. A proxy that ran for a long time is restarted immediately.
                 sleep_until(since + RESTART_INTERVAL).await;
             } else if self.routing.changed().await.is_err() {
                 return;
@@ -208,7 +209,7 @@ impl ProxySupervisor {
         }
     }
 
-    /// Tells the proxy of each change, while this node is to have one.
+    /// Sends every change to the proxy while this node serves routes.
     async fn sync(&mut self) -> io::Result<()> {
         let connected = self.connect().await;
         self.report(connected.as_ref().err().map(ToString::to_string));
@@ -218,7 +219,7 @@ impl ProxySupervisor {
         loop {
             tokio::select! {
                 biased;
-                // It says nothing more: this is its end.
+                // The proxy sends nothing more, so a completed read means that it has exited.
                 _ = stream.read_u8() => return Err(io::Error::other("the proxy has ended")),
                 Ok(()) = self.routing.changed() => {}
                 Ok(()) = self.desired.changed() => {}
@@ -236,7 +237,7 @@ impl ProxySupervisor {
             else {
                 return frames::write(&mut stream, &ProxyCommand::Leave).await;
             };
-            // What managers have yet to say is no news.
+            // Sends nothing until the managers have provided the data.
             let (desired, payloads) =
                 (self.desired.borrow_and_update().clone(), self.payloads.borrow_and_update().clone());
             let Some((desired, payloads)) = desired.zip(payloads) else { continue };
@@ -257,7 +258,7 @@ impl ProxySupervisor {
         }
     }
 
-    /// The proxy of this program, which is started where it is not there.
+    /// Connects to a proxy of this build, starting one if necessary.
     async fn connect(&self) -> io::Result<UnixStream> {
         let connecting = async {
             let (mut is_started, since) = (false, Instant::now());

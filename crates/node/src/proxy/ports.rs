@@ -1,4 +1,5 @@
-//! The proxy's ports: open, or taken over from the one before with all connections that wait there.
+//! The proxy's listening sockets, either newly bound or taken over from the previous proxy with their pending
+//! connections.
 
 use crate::tcp_port::TcpPort;
 use rustix::net::{
@@ -13,33 +14,33 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::{TcpListener, UnixStream};
 
-/// Connections that wait to be taken; the kernel may allow fewer.
+/// The listen backlog. The kernel may cap it.
 const BACKLOG: i32 = 4096;
-/// When a client that says nothing is asked whether it is there: a phone may have lost its network.
+/// The idle time before TCP keepalive probes a client. A phone may have lost its network.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-/// Sockets that one proxy hands to the next.
+/// The maximum number of sockets in a handover.
 const MAX_PORTS: usize = 8;
 
-/// Opens a port at all addresses of the machine.
+/// Listens on a port at all of the host's addresses.
 pub(super) fn open(number: u16) -> io::Result<TcpPort> {
-    // One that has no IPv6 has no such socket.
+    // Falls back to IPv4 on a host without IPv6.
     let opened = listen(Domain::IPV6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, number)));
     from_fd(opened.or_else(|_| listen(Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, number))))?.into())
 }
 
-/// The port of a socket that listens.
+/// Wraps a listening socket.
 pub(super) fn from_fd(socket: OwnedFd) -> io::Result<TcpPort> {
     let listener = StdListener::from(socket);
     listener.set_nonblocking(true)?;
     TcpPort::new(TcpListener::from_std(listener)?, &TcpKeepalive::new().with_time(KEEPALIVE_IDLE))
 }
 
-/// Its number.
+/// Returns the port number.
 pub(super) fn number(port: &TcpPort) -> io::Result<u16> {
     Ok(port.0.local_addr()?.port())
 }
 
-/// The same socket, for another runtime.
+/// Duplicates the socket for another runtime.
 pub(super) fn duplicate(port: &TcpPort) -> io::Result<StdListener> {
     Ok(port.0.as_fd().try_clone_to_owned()?.into())
 }
@@ -66,7 +67,7 @@ fn bind(domain: Domain, at: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Hands ports to another process.
+/// Sends listening sockets to another process.
 pub(super) async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Result<()> {
     let sockets: Vec<_> = ports.iter().map(|port| port.0.as_fd()).collect();
     let send = || {
@@ -75,13 +76,13 @@ pub(super) async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Res
         if !control.push(SendAncillaryMessage::ScmRights(&sockets)) {
             return Err(io::Error::other("more ports than can be handed over"));
         }
-        // Sockets travel with at least one byte.
+        // File descriptors must accompany at least one byte of data.
         rustix::net::sendmsg(stream, &[IoSlice::new(&[1])], &mut control, SendFlags::empty()).map_err(io::Error::from)
     };
     stream.async_io(Interest::WRITABLE, send).await.map(drop)
 }
 
-/// Takes ports from another process.
+/// Receives listening sockets from another process.
 pub(super) async fn take_over(stream: &UnixStream) -> io::Result<Vec<TcpPort>> {
     let receive = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_PORTS))];

@@ -1,4 +1,4 @@
-//! What the proxy's process may do to its machine. It reads what strangers send, so it is nobody there.
+//! Drops the proxy process's privileges. It parses untrusted input, so it runs as `nobody`.
 
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{
@@ -7,14 +7,14 @@ use rustix::thread::{
 };
 use std::io;
 
-/// `nobody`, everywhere.
+/// The conventional UID and GID of `nobody`.
 const NOBODY: u32 = 65534;
 
-/// Leaves this thread, and all that it starts from now on, nothing but the marking of packets: that leads to containers. Does nothing for
-/// who is not root.
+/// Drops all privileges of this thread and the threads that it later starts, except `CAP_NET_ADMIN`, which is needed to
+/// mark packets for containers. Does nothing unless the process is root.
 ///
 /// # Errors
-/// The kernel does not let it.
+/// Fails if the kernel rejects the change.
 pub fn drop_privileges() -> io::Result<()> {
     if !geteuid().is_root() {
         return Ok(());
@@ -39,7 +39,7 @@ mod tests {
     #[allow(clippy::disallowed_methods)] // privileges are a thread's own
     fn only_cap_net_admin_is_kept() {
         if !geteuid().is_root() {
-            // It has none to lose, and loses none.
+            // An unprivileged process has nothing to drop.
             return drop_privileges().unwrap();
         }
         let left = std::thread::spawn(|| {

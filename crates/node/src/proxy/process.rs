@@ -1,4 +1,4 @@
-//! The proxy's own process.
+//! The proxy process.
 
 use super::wire::{ProxyCommand, ResponseCounts, Welcome};
 use super::{POLL_INTERVAL, ports};
@@ -26,19 +26,20 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-/// For connections that are there when another proxy takes over: downloads and WebSockets may go on for long.
+/// How long existing connections may continue after another proxy takes over. Downloads and WebSockets can be
+/// long-lived.
 const TAKEOVER_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
-/// The same when there is no other.
+/// How long existing connections may continue if no proxy takes over.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// For another proxy that is being opened.
+/// How long to wait for another proxy that is starting.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-/// For whoever is just being told something.
+/// How long a control message in flight may take at shutdown.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a proxy is kept.
+/// The options of the proxy process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyOptions {
-    /// Where it is reached by daemons.
+    /// The directory of the socket that daemons connect to.
     pub dir: PathBuf,
     /// The port for plain HTTP.
     pub http_port: u16,
@@ -49,57 +50,58 @@ pub struct ProxyOptions {
 // === impl ProxyOptions ===
 
 impl ProxyOptions {
-    /// What tells a proxy from others: another program's, or one with other ports, gives way to it.
+    /// Returns a string that identifies the proxy's build and ports. A proxy with a different one is replaced.
     pub(super) fn name(&self) -> String {
         format!("{} {} {}", ipc::build_id(), self.http_port, self.https_port)
     }
 }
 
-/// What a proxy is at the moment.
+/// The state of a running proxy.
 struct ProxyState {
     proxy: Proxy,
-    /// The one for plain HTTP, and the one for TLS.
+    /// The HTTP port and the TLS port.
     ports: parking_lot::Mutex<Vec<TcpPort>>,
-    /// What tells it from others.
+    /// Identifies the proxy's build and ports.
     name: String,
-    /// What it was told last.
+    /// The latest configuration.
     config: Mutex<Config>,
-    /// There is something new in that.
+    /// Signals a change of the configuration.
     config_changed: Notify,
-    /// The one that has taken over. It goes on to say whose containers there are.
+    /// The connection to the proxy that took over, which keeps sending the set of live containers.
     next: parking_lot::Mutex<Option<UnixStream>>,
-    /// Daemons that want it there.
+    /// The number of daemons that need this proxy.
     daemon_count: AtomicUsize,
     exit: watch::Sender<Option<ProxyExit>>,
 }
 
-/// Why it ends.
+/// The reason why the proxy exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProxyExit {
-    /// No node of this machine takes requests any more.
+    /// No node on this host serves routes any longer.
     Unneeded,
-    /// Another one has the ports.
+    /// Another proxy has taken over the ports.
     TakenOver,
 }
 
-/// A proxy whose ports are open, and which answers nobody yet.
+/// A proxy that has bound its ports but is not serving yet.
 pub struct BoundProxy {
-    /// What tells it from others: whoever has no privileges cannot read its own program's file.
+    /// Identifies the proxy's build and ports. It is computed early, because an unprivileged process cannot read its
+    /// own executable.
     name: String,
     https_port: u16,
     ports: Vec<TcpListener>,
     control: UnixSocket,
     socket: PathBuf,
-    /// The one that has given its ports, and may have something under way for long.
+    /// The connection to the previous proxy, which handed over its ports and may still have long-running requests.
     former: Option<StdUnixStream>,
     config: Config,
 }
 
-/// Opens a machine's proxy. One that is there with another program, or other ports, gives its ports to this one; `None` when there is one
-/// already that is as it should be.
+/// Opens the host's proxy. An existing proxy with a different build or different ports hands its ports over. Returns
+/// `None` if a matching proxy is already running.
 ///
 /// # Errors
-/// Its ports are not to be had, or daemons could not reach it.
+/// Fails if the ports or the control socket cannot be bound.
 pub async fn open_proxy(options: &ProxyOptions) -> Result<Option<BoundProxy>, DaemonError> {
     let layout = Layout::new(&options.dir);
     let socket = layout.proxy_socket();
@@ -112,13 +114,14 @@ pub async fn open_proxy(options: &ProxyOptions) -> Result<Option<BoundProxy>, Da
         }
         Ok((mut former, _)) => {
             let (ports, config) = take_over(&mut former).await.map_err(failed)?;
-            // It ends, but may still accept connections for a moment, as if the socket were in use.
+            // The old proxy is exiting but may still accept connections briefly, which would make the socket look in
+            // use.
             remove_socket(&socket);
             (ports, config, Some(former.into_std().map_err(failed)?))
         }
         Err(_) => (Vec::new(), Config::default(), None),
     };
-    // For root alone: whoever speaks to it decides where requests go.
+    // Only root may connect, because a client decides where requests go.
     let control: UnixListener = bind_socket(&socket, Some("0")).await?.into();
     let port = |number| {
         let known = before.iter().find(|port| ports::number(port).is_ok_and(|known| known == number));
@@ -134,11 +137,11 @@ pub async fn open_proxy(options: &ProxyOptions) -> Result<Option<BoundProxy>, Da
 // === impl BoundProxy ===
 
 impl BoundProxy {
-    /// Answers requests for services' routes until `stop` resolves, or until no daemon of this machine wants it any more. It needs no
-    /// privilege but `CAP_NET_ADMIN`.
+    /// Serves HTTP routes until `stop` resolves, or until no daemon on this host needs the proxy. The only privilege
+    /// required is `CAP_NET_ADMIN`.
     ///
     /// # Errors
-    /// The system gives no randomness, or no threads.
+    /// Fails if the system cannot provide randomness or threads.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), DaemonError> {
         let BoundProxy { name, https_port, ports, control, socket, former, config } = self;
         let failed = |source| DaemonError::Socket { path: socket.clone(), source };
@@ -171,15 +174,16 @@ impl BoundProxy {
             end = exit.wait_for(Option::is_some) => end.is_ok_and(|end| *end == Some(ProxyExit::TakenOver)),
         };
         tracing::info!(is_taken_over, "this proxy ends");
-        // Its socket stays, and answers nobody: the next one takes its place.
+        // The control socket's file stays until the next proxy replaces it.
         entry_points.stop();
         daemons.shutdown(CONTROL_TIMEOUT).await;
-        // Whoever comes from now on is the next one's, or refused at once.
+        // From now on, new connections go to the next proxy or are refused immediately.
         state.ports.lock().clear();
         entry_points.shutdown(CONTROL_TIMEOUT).await;
         others.spawn("the next proxy heard", Arc::clone(&state).follow_next(others.clone()));
         let limit = if is_taken_over { TAKEOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
-        // The one before hears of the next one through this one alone, which may have nothing else to do.
+        // The previous proxy receives the next one's updates only through this one, so this one must stay even if it is
+        // otherwise idle.
         let forwarded = timeout(limit, OptionFuture::from(forwarding.filter(|_| is_taken_over)));
         let ((), _elapsed) = tokio::join!(state.proxy.stop(limit), forwarded);
         others.stop();
@@ -187,7 +191,8 @@ impl BoundProxy {
     }
 }
 
-/// Has proxies open one after the other: the one that is there gives its ports to the first that asks, and the next one finds that one.
+/// Acquires the lock that serializes proxy starts. The running proxy hands its ports to the first new one, and the next
+/// new one then finds that one.
 async fn acquire_lock(layout: &Layout) -> Result<File, DaemonError> {
     let (file, since) = (lock_file(layout.root(), &layout.proxy_lock())?, Instant::now());
     let failed = |source| DaemonError::DataDir { path: layout.root().to_owned(), source };
@@ -200,7 +205,7 @@ async fn acquire_lock(layout: &Layout) -> Result<File, DaemonError> {
     }
 }
 
-/// Takes the ports of the one before, and what it knew.
+/// Receives the previous proxy's ports and configuration.
 async fn take_over(former: &mut UnixStream) -> io::Result<(Vec<TcpPort>, Config)> {
     frames::write(former, &ProxyCommand::TakeOver).await?;
     let ports = ports::take_over(former).await?;
@@ -210,18 +215,18 @@ async fn take_over(former: &mut UnixStream) -> io::Result<(Vec<TcpPort>, Config)
 // === impl ProxyState ===
 
 impl ProxyState {
-    /// Answers daemons, and whoever takes over.
+    /// Serves daemons and any proxy that takes over.
     async fn listen(self: Arc<Self>, listener: UnixListener, tasks: Tasks) {
         let mut exit = self.exit.subscribe();
         loop {
             let (stream, _) = tokio::select! {
                 biased;
-                // Whoever takes over listens in its place.
+                // After a takeover, the new proxy listens instead.
                 _ = exit.wait_for(Option::is_some) => return,
                 accepted = accept_with_retry("a daemon's connection", || listener.accept()) => accepted,
             };
             let (state, stops) = (Arc::clone(&self), tasks.clone());
-            // What it is telling somebody it tells to the end.
+            // A message that is being written is always completed.
             tasks.spawn_graceful("a daemon followed", async move {
                 if let Err(error) = state.handle_connection(stream, stops).await {
                     tracing::debug!(%error, "a daemon is gone");
@@ -268,7 +273,7 @@ impl ProxyState {
                     frames::write(&mut stream, &ResponseCounts { answered: self.proxy.response_counts() }).await?
                 }
                 ProxyCommand::TakeOver => {
-                    // Nothing is told to this one that the next would not hear of.
+                    // Holds the lock, so that no update reaches this proxy that the next one would miss.
                     let message = self.config.lock().await;
                     self.exit.send_replace(Some(ProxyExit::TakenOver));
                     let ports = self.ports.lock().clone();
@@ -281,12 +286,13 @@ impl ProxyState {
         }
     }
 
-    /// Tells the one before whose containers there are, until it has ended: it cuts off what is under way with others.
+    /// Sends the set of live containers to the previous proxy until it exits, so that it can abort requests to
+    /// containers that are gone.
     async fn update_former(self: Arc<Self>, mut former: UnixStream) {
         loop {
             tokio::select! {
                 biased;
-                // It says nothing more: this is its end.
+                // The previous proxy sends nothing more, so a completed read means that it has exited.
                 _ = former.read_u8() => return,
                 () = self.config_changed.notified() => {}
             }
@@ -297,7 +303,7 @@ impl ProxyState {
         }
     }
 
-    /// Hears the same from the one that has taken over.
+    /// Receives the same updates from the proxy that took over.
     async fn follow_next(self: Arc<Self>, stops: Tasks) {
         let next = self.next.lock().take();
         if let Some(next) = next {
@@ -306,7 +312,7 @@ impl ProxyState {
     }
 }
 
-/// A daemon that wants the proxy, as long as it is there.
+/// Counts a daemon as needing the proxy until dropped.
 struct DaemonRegistration<'a>(&'a AtomicUsize);
 
 // === impl DaemonRegistration ===
@@ -372,9 +378,9 @@ mod tests {
         let second = Tasks::new().spawn_graceful("the second one", serving);
         let (mut third, _) = super::super::handshake(&socket).await.unwrap();
         take_over(&mut third).await.unwrap();
-        // Longer than any stall. Without the first one's end it would stay for twice as long.
+        // Longer than any stall. If the first proxy did not exit, the second would stay twice as long.
         let limit = TAKEOVER_DRAIN_TIMEOUT / 2;
-        // It has nothing under way: if it did not stay for the first one, it would have ended before the last of these.
+        // The second proxy is idle, so it would exit before the last update unless it stayed for the first.
         for number in 1..=100 {
             let containers = Some(BTreeSet::from([IpAddr::from([10, 0, 0, number])]));
             frames::write(&mut third, &ProxyCommand::Containers(containers.clone())).await.unwrap();

@@ -1,36 +1,36 @@
-//! What is said to a proxy. Fields are only ever added, as either side may be older for a moment.
+//! The proxy's control protocol. Fields are only ever added, because either side may briefly run an older release.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// What a proxy says first to whoever comes, and all that it says to daemons.
+/// The proxy's first message on every connection.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Welcome {
-    /// What tells it from others.
+    /// Identifies the proxy's build and ports.
     pub(super) name: String,
 }
 
-/// Requests that a proxy has answered, by the first digit of their status.
+/// The number of responses that a proxy has sent, by status class.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ResponseCounts {
     pub(super) answered: [u64; 5],
 }
 
-/// What it is told.
+/// A message to the proxy.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ProxyCommand {
-    /// All that it has to know, in place of what it knew.
+    /// Replaces the whole configuration.
     #[serde(rename = "Tell")]
     Configure(proxy::Config),
-    /// Whose containers there are, where nothing else has changed. Only for a proxy of the same program, and for one
-    /// that was taken over: an older one would not understand it, and has hung up by then.
+    /// Replaces only the set of live containers. It is sent only to a proxy of the same build or to one that was taken
+    /// over. An older release would not understand it, but has disconnected by then.
     Containers(Option<BTreeSet<IpAddr>>),
-    /// A node takes no requests any more.
+    /// A node no longer serves routes.
     Leave,
-    /// How many requests were answered? A [`Count`] comes back.
+    /// Requests the [`ResponseCounts`].
     Count,
-    /// Another one takes over: it is sent the sockets, and then a [`proxy::Config`].
+    /// A new proxy takes over. It receives the sockets and then a [`proxy::Config`].
     TakeOver,
 }

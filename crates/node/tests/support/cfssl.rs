@@ -1,4 +1,4 @@
-//! An authority elsewhere: cfssl's signing service over HTTPS, under a root of its own, which does what the test says.
+//! A fake external CA: cfssl's signing service over HTTPS, with its own root and scriptable behavior.
 
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
@@ -22,25 +22,25 @@ use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
 use super::OffsetClock;
 
-/// What it does when it is asked.
+/// How the service responds to requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CaBehavior {
     Honest,
-    /// Says no, and why.
+    /// Rejects the request with a reason.
     Rejects,
-    /// Answers something else.
+    /// Returns a response in another format.
     Garbage,
-    /// More than anybody should read.
+    /// Returns an oversized response.
     Oversized,
-    /// Not in this test's time.
+    /// Never responds.
     Slow,
-    /// Signs for a key of its own.
+    /// Signs a different key.
     OtherKey,
     /// Signs under another root.
     OtherRoot,
-    /// Makes a manager of everybody.
+    /// Issues a manager certificate for every request.
     Promotes,
-    /// Leaves the managers' mark out.
+    /// Omits the managers' attestation.
     Unattested,
     /// Its profile `CA` has no `ca_constraint`.
     Unconstrained,
@@ -58,13 +58,13 @@ struct Shared {
     other: RootCa,
     clock: OffsetClock,
     behavior: Mutex<CaBehavior>,
-    /// What it was asked, and whether a client's certificate was shown.
+    /// The requests received, and whether each came with a client certificate.
     requests: Mutex<Vec<(Value, bool)>>,
-    /// How long its certificates are valid.
+    /// The validity of the certificates that it issues.
     validity: Mutex<Duration>,
 }
 
-/// The test's time, for the certificates that it is shown.
+/// The test's clock, for verifying client certificates.
 struct TestTime(OffsetClock);
 
 impl TimeProvider for TestTime {
@@ -84,8 +84,9 @@ pub fn new_root() -> RootCa {
     ca::generate_root(env.clock.unix_now(), &*env.rand).expect("a root")
 }
 
-/// Signs a request as cfssl does (api/signhandler, signer/local): the profile alone says what kind of certificate it is, and the
-/// `extensions` of a request are read over. `authorities`: the profile `CA` has `"ca_constraint": {"is_ca": true}`.
+/// Signs a request as cfssl does (api/signhandler, signer/local): only the profile determines the kind of certificate,
+/// and the request's `extensions` are ignored. `allow_ca` means that the profile `CA` has `"ca_constraint": {"is_ca":
+/// true}`.
 pub fn sign(root: &RootCa, request: &Value, now: Duration, validity: Duration, allow_ca: bool) -> String {
     let csr = request["certificate_request"].as_str().expect("a request");
     let csr = CertificateSigningRequestParams::from_pem(csr).expect("a PKCS#10 request");
@@ -123,7 +124,7 @@ pub fn sign(root: &RootCa, request: &Value, now: Duration, validity: Duration, a
 // === impl Cfssl ===
 
 impl Cfssl {
-    /// It takes managers for managers by certificates of its own root and of `also_trusts`.
+    /// Starts the service. It accepts client certificates from its own root and from `also_trusts`.
     pub async fn start(ip: &str, root: RootCa, also_trusts: &[&str], clock: &OffsetClock) -> Cfssl {
         let addr = SocketAddr::new(ip.parse().expect("an address"), 0);
         let listener = seams::real::env().net.listen(addr).await.expect("a port");
@@ -167,7 +168,7 @@ impl Cfssl {
         *self.shared.validity.lock().expect("no poison") = validity;
     }
 
-    /// What it was asked so far, with whether the asking manager showed its certificate.
+    /// Returns the requests so far, and whether each came with a client certificate.
     pub fn requests(&self) -> Vec<(Value, bool)> {
         self.shared.requests.lock().expect("no poison").clone()
     }
@@ -220,7 +221,7 @@ impl Shared {
     }
 }
 
-/// A server's settings under the root, with a client's certificate if there is one.
+/// Returns a server configuration with a certificate from `root` and optional client authentication.
 fn server_config(ip: &str, root: &RootCa, also_trusts: &[&str], clock: &OffsetClock) -> Arc<ServerConfig> {
     let key = KeyPair::generate().expect("a key");
     let mut params = CertificateParams::default();

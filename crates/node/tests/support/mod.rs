@@ -15,7 +15,7 @@ use std::time::Duration;
 use store::{Check, Kind, ProposeError, Snapshot, StoreClient, Transaction};
 use swarmlite_node::{Interfaces, ManagerThreads, Node, NodeConfig, NodeContext, OpenError, SledLogOpener};
 
-/// Generous: a busy machine is slow, and every wait is on a condition.
+/// Generous, because a busy host is slow and every wait ends as soon as its condition holds.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Loopback(IpAddr);
@@ -26,7 +26,7 @@ impl Interfaces for Loopback {
     }
 }
 
-/// The machine's clock, ahead of itself by so many seconds.
+/// The system clock plus an adjustable offset in seconds.
 #[derive(Clone, Default)]
 pub struct OffsetClock(Arc<AtomicU64>);
 
@@ -52,14 +52,14 @@ pub struct Host {
     pub node: Option<Node>,
 }
 
-/// Each test has loopback addresses of its own, so that tests can run at once.
+/// Gives each test its own loopback addresses, so that tests can run concurrently.
 static NEXT_NET: AtomicU8 = AtomicU8::new(10);
 
 pub fn new_net() -> u8 {
     NEXT_NET.fetch_add(1, Ordering::Relaxed)
 }
 
-/// An address of this process: several test binaries can run at once, too.
+/// Returns an address unique to this process, so that several test binaries can run concurrently too.
 pub fn ip(net: u8, n: u8) -> String {
     format!("127.{}.{net}.{n}", 64 + std::process::id() % 128)
 }
@@ -75,9 +75,9 @@ impl Host {
         host
     }
 
-    /// A machine on which no daemon runs yet.
+    /// Creates a host whose daemon is not running yet.
     pub fn stopped(ip: &str) -> Host {
-        // RUST_LOG shows what the nodes say when a test fails.
+        // RUST_LOG shows the nodes' logs when a test fails.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _already_initialized = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let env = seams::real::env();
@@ -156,12 +156,12 @@ pub async fn state(host: &Host) -> Snapshot {
     host.store().current().await.expect("a linearizable read")
 }
 
-/// A cluster of so many managers and workers; the first host is the founder.
+/// Starts a cluster with the given numbers of managers and workers. The first host initializes it.
 pub async fn cluster(managers: u8, workers: u8) -> Vec<Host> {
     cluster_with(managers, workers, &OffsetClock::default(), InitOptions::default()).await
 }
 
-/// The same with one clock, which the test sets, and other settings.
+/// Like [`cluster`], with a shared adjustable clock and custom options.
 pub async fn cluster_with(managers: u8, workers: u8, clock: &OffsetClock, options: InitOptions) -> Vec<Host> {
     let net = new_net();
     let mut hosts = vec![Host::start_with(net, 1, clock).await];
