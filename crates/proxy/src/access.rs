@@ -1,4 +1,4 @@
-//! Clients that do not get through a route, or not this way: what they are told.
+//! Access checks and middlewares that run before a request is forwarded.
 
 use crate::basic_auth::AuthResult;
 use crate::forward::Forwarder;
@@ -28,7 +28,7 @@ impl Forwarder {
         route_request: &RouteRequest<'_>,
     ) -> Option<Response<Body>> {
         if route.is_blocked() {
-            // `service why` says what is not understood.
+            // `service why` shows the details.
             let text = match route.is_active {
                 true => "nobody gets through this route: its service's labels are not understood",
                 false => "this route is not active",
@@ -116,7 +116,7 @@ impl Forwarder {
         limits.body_bytes.is_some_and(|limit| request.body().size_hint().lower() > limit).then(payload_too_large)
     }
 
-    /// Sends a client to the same page with TLS.
+    /// Redirects the client to the same URL with HTTPS.
     pub(crate) fn redirect_to_https(&self, target: &RequestTarget, kind: Redirect) -> Response<Body> {
         let port = if self.https_port == 443 { String::new() } else { format!(":{}", self.https_port) };
         let response =

@@ -1,4 +1,4 @@
-//! One line for each request, for whoever looks for one.
+//! The access log, with one line for each request.
 
 use crate::forward::MatchedService;
 use crate::headers::Client;
@@ -7,7 +7,7 @@ use http::header::HOST;
 use http::{HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
 
-/// What a line says of the request.
+/// The request fields of an access log line.
 pub(crate) struct AccessLogEntry {
     since: Instant,
     client: Client,
@@ -24,15 +24,15 @@ impl AccessLogEntry {
         AccessLogEntry { since: Instant::now(), client, method, host: request.headers().get(HOST).cloned(), uri }
     }
 
-    /// Once the answer's head is there.
+    /// Writes the line once the response head is available.
     pub(crate) fn end(self, response: &Response<Body>) {
         let AccessLogEntry { since, client, method, host, uri } = self;
         let host = host.as_ref().and_then(|host| host.to_str().ok()).or(uri.host()).unwrap_or_default();
-        // What follows a question mark may be a password.
+        // Omit the query, which may contain credentials.
         let path = uri.path();
         let service = response.extensions().get::<MatchedService>().map_or("", |service| &service.0);
         let (status, ms) = (response.status().as_u16(), since.elapsed().as_millis());
-        // What clients have written is quoted.
+        // Client-supplied strings are logged in quotes.
         tracing::info!(client = %client.address.to_canonical(), %method, host, path, status, ms, service, "request");
     }
 }

@@ -1,4 +1,4 @@
-//! A port of a task, and the connections to it.
+//! A backend, which is one port of a task, and its connection pools.
 
 use crate::affinity::{ClientContext, authenticates_connection};
 use crate::backend_connection::{BackendSender, Http1Connection};
@@ -27,55 +27,54 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// For a task to take a connection; then another one is asked.
+/// The timeout for connecting to a backend. After it, the proxy tries another one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection is used again after an answer. Many servers close theirs after 2 s or 5 s, and a request that meets that is
-/// lost; where there are many requests, they follow each other faster.
+/// How long an idle connection stays reusable. Many servers close theirs after 2 s or 5 s, and a request that races
+/// with the close is lost. Under load, requests follow each other faster than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// For the rest of a request that was answered already. A task that reads on is done with it by then; one that does not would hold the
-/// connection, and a client that sends all before it reads the answer. nginx closes it at once, Go's `ReverseProxy` after 50 ms.
+/// How long the rest of an upload may take after the response has ended. A backend that stops reading would otherwise
+/// block the connection, and any client that reads only after sending. nginx closes immediately, and Go's
+/// `ReverseProxy` after 50 ms.
 const UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Connections that wait for the next request.
 const MAX_IDLE_CONNECTIONS: usize = 1024;
-/// Of what stands for a task in a cookie.
+/// The length of the backend ID in a sticky-session cookie.
 const STICKY_ID_BYTES: usize = 8;
-/// The longest head of an answer.
+/// The maximum size of a response head.
 const MAX_HEAD_BYTES: usize = 256 << 10;
 /// Header lines of one HTTP/1 request or response.
 pub(crate) const MAX_HEADERS: usize = 1024;
 
-/// A port of a task.
+/// One port of a task, with its connections and load.
 pub(crate) struct Backend {
     /// Unique in this process, even if a later task gets the same address.
     pub(crate) id: usize,
     pub(crate) address: SocketAddr,
-    /// It runs on this node.
+    /// Whether the task runs on this node.
     pub(crate) is_local: bool,
-    /// Requests that it has not answered to the end.
+    /// The number of requests whose response has not ended.
     in_flight: AtomicUsize,
-    /// The number of its last request, of all that there were.
+    /// The value of `REQUEST_COUNTER` at the most recent request.
     last_request: AtomicUsize,
-    /// Since when its container is gone, as far as the proxy was told.
+    /// The time at which the daemon reported the container as gone.
     pub(crate) missing_since: watch::Sender<Option<Instant>>,
     idle: Mutex<IdlePool>,
-    /// Those for HTTP/2, which take many requests at once.
     http2_pool: Http2Pool,
 }
 
-/// Counts requests.
+/// Numbers all requests, to find the least recently used backend.
 static REQUEST_COUNTER: AtomicUsize = AtomicUsize::new(0);
 
-/// Connections that wait for the next request, the oldest first.
+/// The idle HTTP/1.1 connections, oldest first.
 #[derive(Default)]
 struct IdlePool {
     connections: Vec<IdleConnection>,
-    /// Somebody closes them when none comes.
+    /// Whether a timer is running that closes expired idle connections.
     reaper_running: bool,
 }
 
 struct IdleConnection {
     since: Instant,
-    /// The runtime that its events arrive in.
+    /// The runtime on which the socket is registered.
     runtime: runtime::Id,
     connection: Http1Connection,
 }
@@ -89,29 +88,29 @@ enum ConnectionReuse {
     Never,
 }
 
-/// Counts as a request that a task has not answered to the end, until dropped.
+/// Counts toward a backend's requests in flight until dropped.
 pub(crate) struct LoadGuard(Arc<Backend>);
 
-/// A request that a task has, until its answer has ended.
+/// A request to a backend whose response has not ended.
 struct InFlightRequest {
     task: LoadGuard,
     sender: Option<BackendSender>,
     reuse: ConnectionReuse,
-    /// For a connection that is not free yet.
+    /// Used to wait in the background for a connection that is still sending.
     connections: seams::Tasks,
 }
 
-/// What a task answers.
+/// The body of a backend's response. It releases the connection when it ends.
 pub(crate) struct BackendBody {
     body: Incoming,
     in_flight: Option<InFlightRequest>,
 }
 
-/// Why a task gave no answer.
+/// The reason why a backend did not respond.
 pub(crate) enum SendError {
-    /// Nothing of the request has left: another task may have it.
+    /// No part of the request was sent, so it can go to another backend.
     NotSent(Box<Request<Upload>>, io::Error),
-    /// It may have been carried out.
+    /// The backend may have processed the request.
     ConnectionLost(hyper::Error),
 }
 
@@ -132,13 +131,13 @@ impl Backend {
         }
     }
 
-    /// What stands for it in a cookie, on every node the same. It tells nobody its address.
+    /// Returns the ID for sticky-session cookies. It is a hash of the address, so it is the same on every node.
     pub(crate) fn sticky_id(&self) -> String {
         let digest = digest::digest(&digest::SHA256, self.address.to_string().as_bytes());
         digest.as_ref().iter().take(STICKY_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Says whether its container is there. What is under way with one that is gone ends.
+    /// Records whether the container exists. Requests to a missing container are aborted.
     pub(crate) fn set_container_exists(&self, exists: bool) {
         self.missing_since.send_if_modified(|missing| {
             let changed = missing.is_none() != exists;
@@ -149,23 +148,23 @@ impl Backend {
         });
     }
 
-    /// Has it count as busy with something more.
+    /// Counts one more request in flight until the guard is dropped.
     pub(crate) fn track_request(self: &Arc<Self>) -> LoadGuard {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         LoadGuard(Arc::clone(self))
     }
 
-    /// How many requests it has not answered to the end.
+    /// Returns the number of requests whose response has not ended.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Rises with each request: the task with the lowest was asked longest ago.
+    /// Returns the sequence number of the last request. The least recently used backend has the lowest.
     pub(crate) fn last_used(&self) -> usize {
         self.last_request.load(Ordering::Relaxed)
     }
 
-    /// Sends a request by the protocol that it is for, and returns what comes back once its head is there.
+    /// Sends a request with its HTTP version, and returns the response once its head has arrived.
     pub(crate) async fn send(
         self: &Arc<Self>,
         mut request: Request<Upload>,
@@ -217,12 +216,13 @@ impl Backend {
                     return Ok(response.map(|body| BackendBody::new(body, in_flight)));
                 }
                 Err(mut error) => match error.take_message() {
-                    // The task had closed the connection.
+                    // The backend had closed the pooled connection.
                     Some(unsent) if !is_new => request = unsent,
                     Some(unsent) => {
                         return Err(SendError::NotSent(Box::new(unsent), io::Error::other(error.into_error())));
                     }
-                    // It had closed the connection while the request was on its way: to ask twice does no harm here (RFC 9110, 9.2.2).
+                    // The backend closed the connection while the request was in transit. Retrying a safe method is
+                    // harmless (RFC 9110, 9.2.2).
                     None if retry.is_some() => request = retry.unwrap_or_default(),
                     None => return Err(SendError::ConnectionLost(error.into_error())),
                 },
@@ -230,7 +230,7 @@ impl Backend {
         }
     }
 
-    /// A connection of this runtime that had a request before.
+    /// Takes the newest usable idle connection of the current runtime.
     fn take_idle(&self) -> Option<Http1Connection> {
         let current_runtime = Handle::current().id();
         loop {
@@ -288,7 +288,6 @@ impl Backend {
         Ok(BackendSender::Http1(Http1Connection::new(sender, driver)))
     }
 
-    /// For the next request.
     fn return_to_pool(self: &Arc<Self>, connection: Http1Connection, connections: &seams::Tasks) {
         let mut idle = self.idle.lock();
         if idle.connections.len() < MAX_IDLE_CONNECTIONS {
@@ -303,7 +302,7 @@ impl Backend {
         }
     }
 
-    /// Closes connections that no request comes for, until there is none.
+    /// Closes expired idle connections until the pool is empty.
     async fn close_idle(self: Arc<Self>) {
         loop {
             sleep(IDLE_TIMEOUT).await;
@@ -317,7 +316,7 @@ impl Backend {
     }
 }
 
-/// The same request once more, where it only looks at something and has no body.
+/// Copies a request that can be retried: it has a safe method and no body.
 fn clone_for_retry(request: &Request<Upload>) -> Option<Request<Upload>> {
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     if !is_safe || !request.body().is_end_stream() {
@@ -351,7 +350,8 @@ impl InFlightRequest {
         }
     }
 
-    /// The answer has ended as it should. The request may not have: a task can refuse an upload before it has come.
+    /// Releases the connection after a complete response. The request may still be sending, because a backend can
+    /// reject an upload early.
     fn finish(self) {
         let (LoadGuard(task), connections) = (&self.task, &self.connections);
         let Some(mut sender) = self.sender else { return };
@@ -411,7 +411,7 @@ impl Body for BackendBody {
         match &frame {
             Poll::Ready(None) => self.in_flight.take().into_iter().for_each(InFlightRequest::finish),
             Poll::Ready(Some(Ok(_))) => self.finish_if_complete(),
-            // The connection is of no use any more.
+            // The connection cannot be reused.
             Poll::Ready(Some(Err(_))) => drop(self.in_flight.take()),
             Poll::Pending => {}
         }

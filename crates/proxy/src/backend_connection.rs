@@ -10,20 +10,19 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
 use tokio::task::JoinHandle;
 
-/// A connection for one request after the other. It moves on only while somebody who waits for something of it polls it: a request, its
-/// answer and the client's connection are one task, and no other thread is woken on the way.
+/// An HTTP/1.1 connection to a backend. The request's own task polls it, which avoids waking another thread.
 pub(crate) struct Http1Connection {
     sender: http1::SendRequest<Upload>,
-    /// What moves it on; `None` where it has a task of its own, or has ended.
+    /// The future that drives the connection. `None` once it has been spawned or has finished.
     driver: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// Its own task, where it has one.
+    /// The spawned driver, if any.
     background: Option<AbortOnDrop>,
 }
 
-/// Moves a connection on until dropped.
+/// Aborts a spawned task when dropped.
 struct AbortOnDrop(JoinHandle<()>);
 
-/// A connection for one request.
+/// A backend connection that can send one request.
 pub(crate) enum BackendSender {
     Http1(Http1Connection),
     Http2(Http2Lease),
@@ -46,24 +45,24 @@ impl Http1Connection {
         }
     }
 
-    /// Moves it on as far as it goes now.
+    /// Drives the connection until it would block.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) {
         if self.driver.as_mut().is_some_and(|driver| driver.as_mut().poll(cx).is_ready()) {
             self.driver = None;
         }
     }
 
-    /// Whether it takes a request now.
+    /// Returns true if the connection accepts a request now.
     pub(crate) fn is_ready(&mut self) -> bool {
         self.poll(&mut Context::from_waker(Waker::noop()));
         self.sender.is_ready()
     }
 
-    /// Resolves once it takes a request; false if it never will.
+    /// Waits until the connection accepts a request. Returns false if it has closed.
     pub(crate) async fn ready(&mut self) -> bool {
         poll_fn(|cx| {
             self.poll(cx);
-            // What it has just written to the end it notices the next time.
+            // hyper notices a completed write only on the next poll.
             self.poll(cx);
             self.sender.poll_ready(cx)
         })
@@ -80,7 +79,7 @@ impl Http1Connection {
         .await
     }
 
-    /// Gives it a task of its own.
+    /// Moves the driver to a separate task.
     pub(crate) fn spawn_driver(&mut self, connections: &seams::Tasks) -> Option<JoinHandle<()>> {
         self.driver.take().map(|driver| connections.spawn("connection to a task", driver))
     }

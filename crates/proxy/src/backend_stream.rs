@@ -1,5 +1,5 @@
-//! Connections to tasks, which end when the task's container is gone. Where it is lost with its node, nothing says so on
-//! the connection itself, and the kernel would go on for a quarter of an hour to send what nobody takes.
+//! Backend connections that fail when the task's container is gone. If the container is lost with its node, the
+//! connection gets no reset, and the kernel would retransmit for about 15 minutes.
 
 use seams::BoxStream;
 use std::future::pending;
@@ -11,21 +11,22 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a container has to be missing: a daemon that was started again may yet have to hear that its own node is
-/// back, and one of several that share this proxy what the others know.
+/// How long a container must be missing. A restarted daemon may not know yet that its node is back, and one of several
+/// daemons that share this proxy may lag behind the others.
 const MISSING_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// A connection. What has come is read first, however slow its reader is: only who would wait for more hears of its end.
+/// A backend connection that fails once the task's container is gone. Data already received is still delivered; only a
+/// read that would block sees the failure.
 pub(crate) struct BackendStream {
     stream: BoxStream,
-    /// Resolves once the container counts as gone; `None` from then on.
+    /// Resolves once the container is considered gone. `None` afterward.
     gone: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 // === impl BackendStream ===
 
 impl BackendStream {
-    /// `missing` says since when the container is gone, as far as that is known.
+    /// Wraps a stream. `missing` holds the time at which the container was reported as gone.
     pub(crate) fn new(stream: BoxStream, missing: watch::Receiver<Option<Instant>>) -> BackendStream {
         BackendStream { stream, gone: Some(Box::pin(wait_until_gone(missing))) }
     }
@@ -41,7 +42,7 @@ impl BackendStream {
 async fn wait_until_gone(mut missing: watch::Receiver<Option<Instant>>) {
     loop {
         let since = missing.wait_for(Option::is_some).await.map(|since| *since);
-        // Nothing is under way with a task that nobody speaks of any more.
+        // The backend was dropped, so it has no requests in flight.
         let Ok(Some(since)) = since else { return pending().await };
         let back = timeout_at(since + MISSING_GRACE_PERIOD, missing.wait_for(Option::is_none)).await;
         if !matches!(back, Ok(Ok(_))) {

@@ -1,4 +1,4 @@
-//! Who may in, by name and password (RFC 7617).
+//! HTTP basic authentication (RFC 7617).
 
 use crate::password;
 use base64::Engine as _;
@@ -14,39 +14,39 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
 
-/// Right answers that are remembered; beyond that all are looked at anew.
+/// The maximum number of cached credentials. The cache is cleared when it is full.
 const MAX_CACHED: usize = 10_000;
-/// Passwords that are looked at at once: each takes a core for a while, and who guesses must not have all.
+/// Concurrent password checks. Each occupies a CPU core, and a brute-force attack must not occupy them all.
 const MAX_CONCURRENT_CHECKS: usize = 1;
-/// Of one client, with those that wait.
+/// Running and queued checks for one client.
 const MAX_CHECKS_PER_CLIENT: usize = 8;
-/// How long one waits. Whoever asks again later may have more luck.
+/// How long a request waits for its check before it gets a 429 response.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What becomes of a client.
+/// The result of checking a request's credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AuthResult {
     Accepted,
     Rejected,
-    /// Too many passwords are looked at already.
+    /// Too many password checks are in progress.
     Busy,
 }
 
-/// Looks at names and passwords. Browsers send them with each request, and a good hash takes a tenth of a second: so what was right once is
-/// remembered.
+/// Verifies credentials and caches the valid ones, because browsers send them with every request and a strong hash
+/// takes about 100 ms.
 pub(crate) struct BasicAuthenticator {
-    /// What tells right answers, which are kept nowhere.
+    /// The HMAC key for cache entries, so that no password is stored.
     key: hmac::Key,
     verified: Mutex<BTreeSet<Vec<u8>>>,
     permits: Arc<Semaphore>,
-    /// Whether passwords are right that are looked at, or wait: a browser sends one with many requests at once, and all of
-    /// them wait for one look.
+    /// The running and queued checks. A browser sends the same password with many concurrent requests, which all share
+    /// one check.
     pending_checks: Mutex<BTreeMap<Vec<u8>, Weak<OnceCell<bool>>>>,
-    /// Passwords of each client that are looked at, or wait.
+    /// The number of running and queued checks for each client.
     checks_per_client: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
-/// A client's password, until it has been looked at.
+/// Counts one check toward a client's limit until dropped.
 struct CheckGuard<'a>(&'a BasicAuthenticator, IpAddr);
 
 // === impl BasicAuthenticator ===
@@ -66,7 +66,7 @@ impl BasicAuthenticator {
         }
     }
 
-    /// Whether a client may in, by what its `Authorization` says. `users` are `name:hash`.
+    /// Checks an `Authorization` header against `users`, which are `name:hash` entries.
     pub(crate) async fn authenticate(
         &self,
         users: &[String],
@@ -76,7 +76,7 @@ impl BasicAuthenticator {
         let Some((name, password)) = authorization.and_then(credentials) else { return AuthResult::Rejected };
         let of_user = |user: &&String| user.split_once(':').is_some_and(|(known, _)| known.as_bytes() == name);
         let found = users.iter().find(of_user);
-        // Somebody unknown waits as long as who has a wrong password.
+        // An unknown user must take as long as a wrong password.
         let Some((_, hash)) = found.or(users.first()).and_then(|user| user.split_once(':')) else {
             return AuthResult::Rejected;
         };
@@ -96,7 +96,7 @@ impl BasicAuthenticator {
         }
     }
 
-    /// The look at a password that others may wait for.
+    /// Returns the result cell that concurrent checks of the same credentials share.
     fn shared_check(&self, proof: &[u8]) -> Arc<OnceCell<bool>> {
         let mut checks = self.pending_checks.lock();
         if let Some(check) = checks.get(proof).and_then(Weak::upgrade) {
@@ -108,12 +108,12 @@ impl BasicAuthenticator {
         check
     }
 
-    /// Looks at a password when its turn comes.
+    /// Waits for a permit and verifies the password.
     async fn verify(&self, password: Vec<u8>, hash: String, client: IpAddr) -> Result<bool, AuthResult> {
         let _guard = CheckGuard::begin(self, client).ok_or(AuthResult::Busy)?;
         let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| AuthResult::Busy)?;
         #[allow(clippy::disallowed_methods)]
-        // A pure function: nothing of the world that a simulation would have to know.
+        // This is a pure function, so the simulation does not need to control it.
         let verified = tokio::task::spawn_blocking(move || {
             let is_valid = password::verify(&password, &hash);
             drop(permit);

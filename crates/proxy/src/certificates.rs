@@ -1,4 +1,4 @@
-//! Certificates by the hosts that they are for.
+//! The TLS certificates of routes.
 
 use crate::config::Pem;
 use ca::WebCertificate;
@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Certificates by the hosts that they are for.
+/// Certificates indexed by host name.
 #[derive(Default)]
 pub(crate) struct Certificates {
-    /// Of several for a host, the one that is valid longest.
+    /// The certificate that expires last for each host.
     by_host: BTreeMap<String, WebCertificate>,
-    /// All that were read, by the digest of their text; `None` for what is of no use.
+    /// All parsed certificates by the digest of their PEM text. `None` for invalid ones.
     by_digest: BTreeMap<Vec<u8>, Option<WebCertificate>>,
 }
 
 // === impl Certificates ===
 
 impl Certificates {
-    /// Reads those that were not there `before`.
+    /// Builds the index, parsing only the certificates that `previous` does not contain.
     pub(crate) fn update(previous: &Certificates, all: &[Pem]) -> Certificates {
         let one = |pem: &Pem| {
             let digest = digest::digest(&digest::SHA256, pem.0.as_bytes()).as_ref().to_vec();
@@ -40,12 +40,12 @@ impl Certificates {
         Certificates { by_host, by_digest: read }
     }
 
-    /// The one for a host.
+    /// Returns the certificate and key for a host.
     pub(crate) fn find(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
         self.latest_expiring(host).map(|certificate| &certificate.key)
     }
 
-    /// Whether browsers may trust the one for a host.
+    /// Returns true if the host's certificate has not expired and is not a trial certificate.
     pub(crate) fn is_trusted(&self, host: &str, now: Duration) -> bool {
         self.latest_expiring(host).is_some_and(|certificate| !certificate.is_staging && certificate.validity.1 > now)
     }

@@ -1,4 +1,4 @@
-//! What a proxy is told.
+//! The configuration that the daemon sends to the proxy.
 
 use ipnet::IpNet;
 use routes::Labels;
@@ -7,27 +7,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// All that a proxy has to know. Fields are only ever added, as whoever tells it may be older or newer for a moment.
+/// The proxy's complete configuration. Fields are only ever added, because the daemon may briefly run a different
+/// release.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// The services whose labels say something of requests, the oldest first.
+    /// The services that have routing labels, oldest first.
     pub services: Vec<Service>,
-    /// The addresses of all containers on the network of published ports: also of those that take no more requests, and
-    /// may finish some. What is under way with any other one ends. `None` from who does not know.
+    /// The addresses of all containers on the ingress network, including those that only finish their requests.
+    /// Requests in flight to any other address are aborted. `None` if the sender does not know them.
     pub containers: Option<BTreeSet<IpAddr>>,
-    /// Certificates for their hosts.
+    /// The TLS certificates for the routes' hosts.
     pub certificates: Vec<Pem>,
-    /// What authorities want to hear at hosts: by the last part of the path that they ask for (RFC 8555, 8.3), or by the host's name with `:443`
-    /// (RFC 8737).
+    /// ACME challenge responses, keyed by token for HTTP-01 (RFC 8555, 8.3) or by `HOST:443` for TLS-ALPN-01 (RFC
+    /// 8737).
     #[serde(rename = "answers")]
     pub acme_responses: BTreeMap<String, String>,
-    /// Each request has a line in the log.
+    /// Whether the access log is enabled.
     #[serde(rename = "is_logged")]
     pub access_log: bool,
-    /// Balancers that say by the PROXY protocol who their clients are.
+    /// The load balancers that send the client's address with the PROXY protocol.
     pub balancers: Vec<IpNet>,
-    /// HTTP proxies that say in headers who their clients are.
+    /// The HTTP proxies whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
 }
 
@@ -36,25 +37,25 @@ pub struct Config {
 #[serde(transparent)]
 pub struct Pem(pub String);
 
-/// A service whose labels say something of requests, and who is behind it.
+/// A service with routing labels, and its tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// Its name, for answers and logs.
+    /// The service name, for responses and logs.
     pub name: String,
-    /// What its labels say of requests, for it or for others.
+    /// The labels that define its routes, and middlewares that other services may use.
     pub labels: Labels,
-    /// The port for routes that name none.
+    /// The container port for routes that specify none.
     pub port: u16,
-    /// Its tasks that take requests.
+    /// The tasks that are ready for requests.
     pub tasks: Vec<TaskAddress>,
 }
 
-/// Where a task is.
+/// The location of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskAddress {
-    /// Its address on the network of published ports.
+    /// The task's address on the ingress network.
     pub address: IpAddr,
-    /// It runs on this node.
+    /// Whether the task runs on this node.
     #[serde(rename = "is_here")]
     pub is_local: bool,
 }

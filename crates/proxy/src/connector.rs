@@ -1,4 +1,4 @@
-//! How tasks are reached: as they are, or with TLS where they speak nothing else.
+//! Connections to backends, over plain TCP or TLS.
 
 use async_trait::async_trait;
 use ca::TlsError;
@@ -10,14 +10,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
-/// Opens connections to tasks.
+/// Opens connections to backends.
 pub(crate) struct BackendConnector {
     plain: Arc<dyn Net>,
     http1: TlsNetwork,
     http2: TlsNetwork,
 }
 
-/// A network in which all connections speak TLS. Whose certificate a task shows counts for nothing: the way to it is the swarm's own.
+/// A network whose connections all use TLS. The backend's certificate is not verified, because the path is internal to
+/// the swarm.
 struct TlsNetwork {
     net: Arc<dyn Net>,
     connector: TlsConnector,
@@ -26,7 +27,7 @@ struct TlsNetwork {
 // === impl BackendConnector ===
 
 impl BackendConnector {
-    /// Those through this network.
+    /// Creates a connector that uses this network.
     pub(crate) fn new(net: Arc<dyn Net>, clock: &Arc<dyn Clock>) -> Result<BackendConnector, TlsError> {
         let with_tls = |protocol: &[u8]| -> Result<TlsNetwork, TlsError> {
             let config = ca::unverified_web_config(Arc::clone(clock), protocol)?;
@@ -36,7 +37,7 @@ impl BackendConnector {
         Ok(BackendConnector { plain: net, http1, http2 })
     }
 
-    /// The one to a task that speaks this.
+    /// Returns the network for a backend with this protocol.
     pub(crate) fn for_protocol(&self, protocol: Protocol, use_http2: bool) -> &dyn Net {
         match protocol {
             Protocol::Http | Protocol::H2c => &*self.plain,

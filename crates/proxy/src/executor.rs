@@ -1,9 +1,9 @@
-//! Streams of HTTP/2, which the library wants to have served beside each other.
+//! The executor on which hyper runs HTTP/2 streams.
 
 use hyper::rt::Executor;
 use seams::Tasks;
 
-/// Serves them in tasks of their own.
+/// Spawns an async task for each stream.
 #[derive(Clone)]
 pub(crate) struct StreamExecutor(pub(crate) Tasks);
 

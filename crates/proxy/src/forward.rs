@@ -1,4 +1,4 @@
-//! The way of a request to a task, and of the answer back.
+//! Forwards a request to a backend and returns its response.
 
 use crate::affinity::pinned_task;
 use crate::backend::{Backend, BackendBody, SendError};
@@ -30,55 +30,54 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a request waits for a service that has no task ready, or none that takes a connection: its only one may be replaced at this
-/// moment, and many programs need seconds until they listen.
+/// How long a request waits for a task that is ready and accepts connections. The service's only task may be in the
+/// middle of a replacement, and many applications need seconds until they listen.
 const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Where authorities look for an answer (RFC 8555, 8.3), and how long they wait for one that this node is not told yet.
+/// The path prefix of HTTP-01 challenges (RFC 8555, 8.3).
 const ACME_CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 const CHALLENGE_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two rounds through tasks that take none.
+/// The delay before retrying after every task has refused the connection.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What is needed to answer requests.
+/// The shared state for handling requests.
 pub(crate) struct Forwarder {
     pub(crate) snapshot: watch::Receiver<Arc<RoutingSnapshot>>,
-    /// The port for TLS.
+    /// The port to which HTTPS redirects point.
     pub(crate) https_port: u16,
-    /// Lead to tasks.
     pub(crate) connector: BackendConnector,
-    /// Connections to tasks.
+    /// The async tasks that drive backend connections.
     pub(crate) connections: Tasks,
-    /// What goes on with another protocol, such as WebSockets.
+    /// The async tasks that serve upgraded connections, such as WebSockets.
     pub(crate) tunnels: Tasks,
     pub(crate) basic_auth: BasicAuthenticator,
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// Goes with an answer: the service whose route the request was for.
+/// A response extension with the name of the service whose route matched, for the access log.
 #[derive(Debug, Clone)]
 pub(crate) struct MatchedService(pub(crate) String);
 
-/// Why no task has answered a request.
+/// The reason why no backend responded to a request.
 pub(crate) enum ForwardError {
-    /// Another route means it now.
+    /// The request now matches a different route.
     RouteChanged,
     /// The service has no task that is ready.
     NoTask { service: String },
-    /// None of its tasks takes a connection.
+    /// No task accepted a connection.
     Refused { service: String, error: io::Error },
-    /// A task may have had the request, and ended the connection.
+    /// The backend closed the connection and may have received the request.
     ConnectionLost { service: String, error: hyper::Error },
-    /// The request is longer than its route takes.
+    /// The request body exceeds the route's limit.
     BodyTooLarge,
-    /// Nothing has moved for as long as the route allows.
+    /// The route's timeout expired.
     TimedOut,
 }
 
 // === impl ForwardError ===
 
 impl ForwardError {
-    /// What the client is told.
+    /// Builds the error response for the client.
     pub(crate) fn into_response(self) -> Response<Body> {
         match self {
             ForwardError::ConnectionLost { service, error } => {
@@ -111,7 +110,8 @@ impl ForwardError {
 // === impl Forwarder ===
 
 impl Forwarder {
-    /// Answers a request. `server_name` is the host that the client has named for TLS; `slot` is its connection's.
+    /// Handles a request. `server_name` is the TLS server name (SNI), and `slot` is the connection's share of the
+    /// connection limit.
     pub(crate) async fn handle(
         &self,
         request: Request<Incoming>,
@@ -123,10 +123,10 @@ impl Forwarder {
             Ok(target) => target,
             Err(error) => return text_response(StatusCode::BAD_REQUEST, error.as_str()),
         };
-        // A proxy in front may have one name for all hosts (RFC 9110, 7.4).
+        // A proxy in front may use one server name for all hosts (RFC 9110, 7.4).
         let server_name = server_name.filter(|_| !client.is_behind_proxy);
         if server_name.is_some_and(|named| !self.shares_certificate(named, target.host())) {
-            // The client opens a connection for that host (RFC 9110, 15.5.20).
+            // 421 makes the client open a new connection for that host (RFC 9110, 15.5.20).
             return text_response(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
         }
         if let Some(response) = self.acme_http_response(&target).await {
@@ -137,7 +137,7 @@ impl Forwarder {
         let route_request = RouteRequest { host: target.host(), path: &target.path, method: method.as_str() };
         let Some(found) = snapshot.find_for(client, &route_request) else {
             if !client.with_tls && snapshot.find(true, &route_request).is_some() {
-                // Traefik does it for all of port 80, where people say so in its own settings.
+                // Traefik is usually configured globally to redirect all of port 80.
                 return self.redirect_to_https(&target, Redirect::Temporary);
             }
             return text_response(StatusCode::NOT_FOUND, "no service has a route for this address");
@@ -146,7 +146,7 @@ impl Forwarder {
             && found.route.is_indeterminate()
             && snapshot.find(true, &route_request).is_some_and(|found| found.route.is_open)
         {
-            // What is not understood keeps nobody from a service that is there with TLS.
+            // An unsupported rule on port 80 must not hide a service that is reachable over HTTPS.
             return self.redirect_to_https(&target, Redirect::Temporary);
         }
         let route_of =
@@ -164,7 +164,7 @@ impl Forwarder {
             None => self.forward(request, target, client, &found, slot).await,
         };
         if let Some(cors) = cors {
-            // A page of another site reads the proxy's own words, too.
+            // Scripts from other origins must also be able to read the proxy's own error responses.
             add_cors_headers(response.headers_mut(), cors, origin.as_ref(), Cors::response_headers);
         }
         if snapshot.access_log {
@@ -173,10 +173,10 @@ impl Forwarder {
         response
     }
 
-    /// What an authority wants to hear before it gives a certificate for the host. It may ask a moment before this node is told; others
-    /// are a service's own, which gets its certificates by itself.
+    /// Returns the response to an HTTP-01 challenge. It waits briefly, because the ACME server may be faster than the
+    /// configuration update. Unknown tokens go to the service, which may run its own ACME client.
     async fn acme_http_response(&self, target: &RequestTarget) -> Option<String> {
-        // With TLS, too: it follows whoever in front of this node sends it there.
+        // This also applies over TLS, because the ACME server follows redirects from a proxy in front.
         let token = target.path.strip_prefix(ACME_CHALLENGE_PREFIX)?;
         let mut snapshot = self.snapshot.clone();
         let known = snapshot.wait_for(|snapshot| snapshot.acme_responses.contains_key(token));
@@ -184,7 +184,7 @@ impl Forwarder {
         known.acme_responses.get(token).cloned()
     }
 
-    /// The same for one that looks at port 443: waits until this node knows what to show.
+    /// Waits briefly for the certificate of a TLS-ALPN-01 challenge, if the handshake belongs to one.
     pub(crate) async fn wait_for_tls_challenge(&self, hello: &ClientHello<'_>) {
         let Some(host) = hello.server_name().filter(|_| is_acme_challenge(hello)).map(str::to_ascii_lowercase) else {
             return;
@@ -194,7 +194,8 @@ impl Forwarder {
         let _timed_out = tokio::time::timeout(CHALLENGE_WAIT_TIMEOUT, known).await;
     }
 
-    /// Browsers use a connection for all hosts of its certificate.
+    /// Returns true if both hosts use the same certificate. Browsers reuse a connection for all hosts of its
+    /// certificate.
     fn shares_certificate(&self, named: &str, host: &str) -> bool {
         if named.eq_ignore_ascii_case(host.strip_suffix('.').unwrap_or(host)) {
             return true;
@@ -214,7 +215,7 @@ impl Forwarder {
     ) -> Response<Body> {
         let wants_http2 = route.protocol == Protocol::H2c || is_grpc(&request);
         let protocol = strip_hop_by_hop(request.headers_mut());
-        // Only HTTP/1.1 goes on with another one.
+        // Only HTTP/1.1 supports protocol upgrades.
         let use_http2 = wants_http2 && protocol.is_none();
         let client_upgrade = protocol.map(|protocol| {
             set_upgrade(request.headers_mut(), protocol);
@@ -232,7 +233,7 @@ impl Forwarder {
         if use_http2 {
             request.headers_mut().remove(HOST);
         } else if !request.body().is_end_stream() && request.body().size_hint().exact().is_none() {
-            // Without it, the library leaves out the body of a GET.
+            // Without this header, hyper omits the body of a GET request.
             request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         *request.uri_mut() = target;
@@ -249,7 +250,7 @@ impl Forwarder {
         let sending = self.send_to_backend(request, route.protocol, sticky_id.as_deref(), |snapshot| {
             let route_request =
                 RouteRequest { host: request_target.host(), path: &request_target.path, method: method.as_str() };
-            // The client has passed the door of this one.
+            // The access checks apply only to the route that the request matched originally.
             let found = snapshot.find_for(client, &route_request)?;
             (std::ptr::eq(found.route, route) || found.route == route).then_some((found.service, found.backends))
         });
@@ -276,8 +277,9 @@ impl Forwarder {
         }
     }
 
-    /// Asks one of the tasks that are there for it, which may change, and others only while nothing of the request has left: first the one
-    /// whose mark is `known`. Returns who has answered, too.
+    /// Sends a request to a backend and returns the response with that backend. It prefers the backend with
+    /// `sticky_id`, and tries others only while no part of the request has been sent. `backends_in` selects the
+    /// candidates from each new snapshot.
     pub(crate) async fn send_to_backend(
         &self,
         mut request: Request<Upload>,
@@ -317,7 +319,7 @@ impl Forwarder {
                 });
             }
             if tasks.is_empty() {
-                // Whoever tells may be gone for good.
+                // The daemon may never send another update.
                 let _changed = timeout_at(until, snapshot.changed()).await;
             } else {
                 sleep(RETRY_DELAY).await;
@@ -325,7 +327,7 @@ impl Forwarder {
         }
     }
 
-    /// Gives a task's answer to the client, and what follows where both go on with another protocol.
+    /// Prepares a backend's response for the client, and starts the tunnel if both sides upgrade the protocol.
     pub(crate) fn relay_response(
         &self,
         mut response: Response<BackendBody>,
@@ -357,21 +359,22 @@ impl Forwarder {
     }
 }
 
-/// What needs HTTP/2 on the whole way.
+/// Returns true for a gRPC request, which needs HTTP/2 end to end.
 fn is_grpc(request: &Request<Incoming>) -> bool {
     let kind = request.headers().get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
-    // What goes on as `-web` is for HTTP/1.1, too.
+    // `application/grpc-web` also works over HTTP/1.1.
     let rest = kind.strip_prefix(b"application/grpc");
     request.version() == Version::HTTP_2 && rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// The one with the fewest requests under way; of several this node's, and else any.
+/// Selects the backend with the fewest requests in flight. Ties go to a local backend, then to the least recently used
+/// one.
 fn least_busy(tasks: &[&Arc<Backend>]) -> Option<usize> {
     let busy = |task: &Backend| (task.in_flight(), Reverse(task.is_local), task.last_used());
     tasks.iter().enumerate().min_by_key(|(_, task)| busy(task)).map(|(at, _)| at)
 }
 
-/// Passes on what both say until both have ended.
+/// Copies data in both directions until both sides have closed.
 async fn copy_upgraded(client_upgrade: OnUpgrade, backend_upgrade: OnUpgrade) {
     let ended = match tokio::try_join!(client_upgrade, backend_upgrade) {
         Ok((client, task)) => {

@@ -1,4 +1,4 @@
-//! Services that are asked of each request whether it may pass, as Traefik's `forwardauth` does.
+//! Forward authentication, like Traefik's `forwardauth`: an auth service approves or rejects each request.
 
 use crate::forward::{ForwardError, Forwarder};
 use crate::headers::{FORWARDING_HEADERS, remove_with_aliases, strip_hop_by_hop};
@@ -16,19 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// For an answer, as in Traefik.
+/// The timeout for the auth service's response, as in Traefik.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
-/// What is read of an answer that only says yes, so that its connection can be used again.
+/// How much of an approving response is read so that its connection can be reused.
 const MAX_DRAIN_BYTES: usize = 64 << 10;
-/// What is asked for.
+/// Headers that describe the original request.
 const FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
 // === impl Forwarder ===
 
 impl Forwarder {
-    /// Asks whether a request may pass that says already who its client is. Returns what the client is told if not; else the request says
-    /// what the task has to know.
+    /// Sends an auth request for `request`, which must already have its forwarding headers. Returns the response for
+    /// the client if access is denied. Otherwise, copies the configured response headers to `request`.
     pub(crate) async fn forward_auth(
         &self,
         auth: &ForwardAuth,
@@ -58,7 +58,7 @@ impl Forwarder {
         }
         let (head, body) = response.into_parts();
         for name in auth.response_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok()) {
-            // A client's own word for it would count as the service's.
+            // Remove the client's value, which the task would trust as the auth service's.
             remove_with_aliases(request.headers_mut(), &[name.as_str()]);
             for value in head.headers.get_all(&name) {
                 request.headers_mut().append(name.clone(), value.clone());
@@ -69,7 +69,7 @@ impl Forwarder {
     }
 }
 
-/// The request that asks about another one.
+/// Builds the request to the auth service.
 fn build_auth_request(
     auth: &ForwardAuth,
     target: &RequestTarget,

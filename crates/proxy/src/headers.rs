@@ -1,4 +1,4 @@
-//! What a task is told beside the request, and what neither it nor the client is told, as it was about one connection alone.
+//! Forwarding headers and hop-by-hop headers.
 
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, TE,
@@ -7,8 +7,8 @@ use http::header::{
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 
-/// What is about one connection (RFC 9110, 7.6.1), beside what `Connection` names. How a body is marked off, the library decides anew on
-/// each side.
+/// The hop-by-hop headers (RFC 9110, 7.6.1), in addition to those that `Connection` lists. hyper chooses the body
+/// framing separately for each side.
 const HOP_BY_HOP: [HeaderName; 6] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -17,7 +17,7 @@ const HOP_BY_HOP: [HeaderName; 6] = [
     UPGRADE,
     PROXY_AUTHENTICATE,
 ];
-/// What says who the client is. A client's own word for it would count as ours.
+/// Headers that identify the client. They are removed from requests, because the backend would trust spoofed values.
 const CLIENT_IDENTITY_HEADERS: [&str; 10] = [
     "forwarded",
     "x-forwarded-for",
@@ -30,7 +30,7 @@ const CLIENT_IDENTITY_HEADERS: [&str; 10] = [
     "x-forwarded-uri",
     "x-real-ip",
 ];
-/// What tasks are told of the client.
+/// The headers that the proxy sets to describe the client.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -39,19 +39,19 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const FORWARDING_HEADERS: [HeaderName; 5] =
     [FORWARDED_FOR, REAL_IP, FORWARDED_PROTO, FORWARDED_PORT, FORWARDED_HOST];
 
-/// Where clients speak TLS with a proxy in front.
+/// The port that clients are assumed to use when a proxy in front terminates TLS.
 const HTTPS_PORT: u16 = 443;
 
-/// Who asks, and how.
+/// The client of a request, and how it connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Client {
-    /// Its address.
+    /// The client's IP address.
     pub(crate) address: IpAddr,
-    /// The port that it spoke to.
+    /// The port to which the client connected.
     pub(crate) port: u16,
-    /// Whether it spoke TLS.
+    /// Whether the client used TLS.
     pub(crate) with_tls: bool,
-    /// A proxy in front has passed its request on.
+    /// Whether a trusted proxy forwarded the request.
     pub(crate) is_behind_proxy: bool,
     /// That proxy terminated TLS, and connected to the port without TLS.
     pub(crate) is_offloaded: bool,
@@ -60,8 +60,8 @@ pub(crate) struct Client {
 // === impl Client ===
 
 impl Client {
-    /// The client of a request that came from this one. Where that is a proxy which is trusted, it is the last that none of them is: what
-    /// stands before it, the client may have written.
+    /// Returns the original client if this peer is a trusted proxy. That is the last untrusted address in
+    /// `X-Forwarded-For`, because the client may have forged the earlier ones.
     pub(crate) fn resolve_forwarded(self, trusted: &[IpNet], headers: &HeaderMap) -> Client {
         let is_trusted = |address: IpAddr| trusted.iter().any(|known| known.contains(&address.to_canonical()));
         if !is_trusted(self.address) {
@@ -75,7 +75,7 @@ impl Client {
                 break;
             }
         }
-        // Some say it of WebSockets in their words.
+        // Some proxies send `wss` for WebSockets.
         let is_secure = |scheme: &str| ["https", "wss"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
         if !self.with_tls && list_items_reversed(headers, &FORWARDED_PROTO).next().flatten().is_some_and(is_secure) {
             (client.with_tls, client.port, client.is_offloaded) = (true, HTTPS_PORT, true);
@@ -84,18 +84,19 @@ impl Client {
     }
 }
 
-/// The parts of a list with commas, which may stand in several headers; `None` for what is no text.
+/// Returns the items of a comma-separated header, last first, across all its lines. Items that are not UTF-8 are
+/// `None`.
 fn list_items_reversed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = Option<&'a str>> {
     let parts = headers.get_all(name).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     parts.rev().map(|part| str::from_utf8(part).ok().map(str::trim))
 }
 
-/// Some write the client's port beside it.
+/// Parses an address. Some proxies append the client's port.
 fn parse_address(text: &str) -> Option<IpAddr> {
     text.parse().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()))
 }
 
-/// Takes away what is about one connection alone, and returns the protocol that somebody wants to go on with.
+/// Removes the hop-by-hop headers, and returns the protocol of a requested upgrade.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
@@ -105,7 +106,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
         .filter_map(|name| name.trim().parse().ok())
         .collect();
     let upgrade = named.contains(&UPGRADE).then(|| headers.get(UPGRADE).cloned()).flatten();
-    // By that a client would speak to the task alone, with any path and header.
+    // An h2c upgrade would let the client send any path and header to the task, bypassing the routes.
     let upgrade = upgrade.filter(|protocol| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c"));
     let accepts_trailers = headers.get_all(TE).iter().any(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
     named.into_iter().for_each(|name| drop(headers.remove(name)));
@@ -135,16 +136,16 @@ fn merge_content_lengths(headers: &mut HeaderMap) {
     }
 }
 
-/// Goes on with another protocol on the next connection, too.
+/// Sets the headers that upgrade the next hop to `protocol`.
 pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, protocol);
 }
 
-/// Says who the client is, and nothing that the client said of it.
+/// Sets the forwarding headers, replacing any that the client sent.
 pub(crate) fn set_forwarding_headers(headers: &mut HeaderMap, client: Client, host: Option<HeaderValue>) {
     remove_with_aliases(headers, &CLIENT_IDENTITY_HEADERS);
-    // The answer to it has been given.
+    // The proxy handles `Expect` itself.
     headers.remove(EXPECT);
     join_cookies(headers);
     let address = HeaderValue::from_str(&client.address.to_canonical().to_string()).ok();
@@ -165,27 +166,27 @@ pub(crate) fn set_forwarding_headers(headers: &mut HeaderMap, client: Client, ho
     }
 }
 
-/// Takes away all that a program may take for one of these headers.
+/// Removes these headers, and all spellings that an application may confuse with them.
 pub(crate) fn remove_with_aliases(headers: &mut HeaderMap, names: &[&str]) {
     let is_one = |name: &&HeaderName| names.iter().any(|known| is_alias_of(name.as_str(), known));
     let found: Vec<HeaderName> = headers.keys().filter(is_one).cloned().collect();
     found.into_iter().for_each(|name| drop(headers.remove(name)));
 }
 
-/// Whether a program may take a header for this one: many read an underscore as a hyphen (RFC 3875, 4.1.18).
+/// Returns true if an application may read `name` as `known`. Many treat an underscore as a hyphen (RFC 3875, 4.1.18).
 fn is_alias_of(name: &str, known: &str) -> bool {
     let same = |(one, other): (u8, u8)| one == other || (one, other) == (b'_', b'-');
     name.len() == known.len() && name.bytes().zip(known.bytes()).all(same)
 }
 
-/// The value of a cookie.
+/// Returns the value of a cookie.
 pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let values =
         headers.get_all(COOKIE).iter().filter_map(|values| values.to_str().ok()).flat_map(|values| values.split(';'));
     values.filter_map(|pair| pair.trim().split_once('=')).find(|(known, _)| *known == name).map(|(_, value)| value)
 }
 
-/// HTTP/2 may have them in pieces (RFC 9113, 8.2.3), and HTTP/1.1 may not.
+/// Merges `Cookie` headers. HTTP/2 may split them (RFC 9113, 8.2.3), but HTTP/1.1 allows only one.
 fn join_cookies(headers: &mut HeaderMap) {
     let pieces: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
     if pieces.len() > 1

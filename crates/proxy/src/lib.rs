@@ -1,9 +1,11 @@
-//! The swarm's HTTP proxy: requests come in on any node that has one, and go to a task of the service whose route they are for.
+//! The swarm's HTTP reverse proxy. It accepts requests on any node that runs it, and forwards each to a task of the
+//! service whose route matches.
 //!
-//! **Owns** what happens to a request between its client and a task: which task gets it, what is said of the client, what is answered
-//! when nobody can take it.
+//! **Owns** everything between the client and the task: load balancing, forwarding headers, middlewares and error
+//! responses.
 //!
-//! **Must never** ask anybody who is there: it is told by the node's daemon, and goes on with what it was told last.
+//! **Must never** query other components for backends. The node's daemon pushes the configuration, and the proxy keeps
+//! using the last one that it received.
 
 #![forbid(unsafe_code)]
 

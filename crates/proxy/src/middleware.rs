@@ -1,4 +1,4 @@
-//! What a route does to requests and answers on the way.
+//! The header changes that middlewares apply to requests and responses.
 
 use crate::target::RequestTarget;
 use http::header::{ORIGIN, VARY};
@@ -6,10 +6,10 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use routes::{Cors, MiddlewareStep};
 use std::collections::BTreeMap;
 
-/// Gives headers these values; an empty one takes a header away.
+/// Sets these headers. An empty value removes the header.
 pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String, String>) {
     for (name, value) in desired {
-        // What is none has closed the route already.
+        // An invalid header has already closed the route.
         let (Ok(name), Ok(header)) = (name.parse::<HeaderName>(), HeaderValue::from_bytes(value.as_bytes())) else {
             continue;
         };
@@ -34,7 +34,7 @@ pub(crate) fn normal_target(request_target: &RequestTarget) -> Option<String> {
     Some(target.query().map_or_else(|| path.clone(), |query| format!("{path}?{query}")))
 }
 
-/// Says what a page of this site may do, in the words of [`Cors::before`] or [`Cors::after`].
+/// Adds the CORS headers from [`Cors::preflight_headers`] or [`Cors::response_headers`].
 pub(crate) fn add_cors_headers(
     headers: &mut HeaderMap,
     cors: &Cors,
@@ -46,7 +46,7 @@ pub(crate) fn add_cors_headers(
     }
     let Some(origin) = origin.and_then(|origin| origin.to_str().ok()) else { return };
     for (name, value) in headers_for(cors, origin) {
-        // What is none has been written in a label.
+        // The value comes from a label and may be invalid.
         if let Ok(value) = HeaderValue::from_str(&value) {
             headers.insert(HeaderName::from_static(name), value);
         }

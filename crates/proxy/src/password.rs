@@ -1,18 +1,18 @@
-//! Passwords as `htpasswd` keeps them.
+//! Verifies passwords against `htpasswd` hashes.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest as _, Md5};
 use ring::digest;
 
-/// The letters of `crypt`, which are not those of base64.
+/// The alphabet of `crypt`, which differs from base64.
 const CRYPT_ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// How the sixteen bytes are put together, in threes.
+/// The order in which MD5-crypt encodes the digest, in groups of three bytes.
 const BYTE_ORDER: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
-/// The longest salt of these hashes.
+/// The maximum salt length of MD5-crypt.
 const MAX_SALT_BYTES: usize = 8;
 
-/// Whether this is the password of that hash. Takes a tenth of a second where the hash is a good one.
+/// Returns true if the password matches the hash. A strong hash takes about 100 ms.
 pub(crate) fn verify(password: &[u8], hash: &str) -> bool {
     if let Some(sha) = hash.strip_prefix("{SHA}") {
         let computed = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, password);
@@ -27,7 +27,7 @@ pub(crate) fn verify(password: &[u8], hash: &str) -> bool {
     bcrypt::verify(password, hash).unwrap_or(false)
 }
 
-/// The sum of MD5 that Apache and old systems use, which takes a thousand rounds.
+/// Computes the MD5-crypt checksum (1,000 rounds) that Apache and older systems use.
 fn md5_crypt(password: &[u8], magic: &str, salt: &str) -> String {
     let salt = salt.as_bytes();
     let other = Md5::new().chain_update(password).chain_update(salt).chain_update(password).finalize();
@@ -35,7 +35,7 @@ fn md5_crypt(password: &[u8], magic: &str, salt: &str) -> String {
     first.update(other.iter().copied().cycle().take(password.len()).collect::<Vec<u8>>());
     let mut length = password.len();
     while length > 0 {
-        // Its bits, from the lowest on.
+        // One byte for each bit of the length, least significant first.
         first.update(if length & 1 == 1 { &[0][..] } else { password.get(..1).unwrap_or_default() });
         length >>= 1;
     }
@@ -67,7 +67,7 @@ fn md5_crypt(password: &[u8], magic: &str, salt: &str) -> String {
 mod tests {
     use super::verify;
 
-    /// Made with `htpasswd` and `openssl passwd`.
+    /// The hashes were generated with `htpasswd` and `openssl passwd`.
     #[test]
     fn verifies_every_hash_format() {
         for hash in [

@@ -1,17 +1,17 @@
-//! What a balancer in front says of its client: the PROXY protocol, of either version.
+//! PROXY protocol versions 1 and 2, with which a load balancer passes on the client's address.
 
 use proxy_header::{ParseConfig, ProxyHeader};
 use std::io;
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// How a header of version 2 begins, and how long it is until it says how long it is.
+/// The signature of a version 2 header. The fixed part of the header ends with the length of the rest.
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 const FIXED_BYTES: usize = 16;
-/// The longest line of version 1.
+/// The maximum length of a version 1 header.
 const MAX_V1_LINE_BYTES: usize = 107;
 
-/// Reads the header, and not a byte of what follows. Returns the client; `None` when the balancer speaks for itself.
+/// Reads exactly the header and returns the client's address. Returns `None` for the load balancer's own connections.
 pub(crate) async fn read_client_address(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<IpAddr>> {
     let mut header = vec![0; SIGNATURE.len()];
     stream.read_exact(&mut header).await?;

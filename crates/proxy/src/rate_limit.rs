@@ -1,4 +1,4 @@
-//! How often clients ask, for routes that bound it.
+//! Per-client rate limiting for routes.
 
 use parking_lot::Mutex;
 use routes::Rate;
@@ -6,24 +6,24 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use tokio::time::Instant;
 
-/// Clients that are remembered; who has not asked for long is forgotten before.
+/// The maximum number of tracked clients. Clients whose burst has refilled are evicted first.
 const MAX_CLIENTS: usize = 100_000;
 
-/// By route and source: when a client has its whole burst again.
+/// Stores, for each route and source network, the time at which the client's burst is fully refilled.
 #[derive(Default)]
 pub(crate) struct RateLimiter(Mutex<BTreeMap<(String, IpAddr), Instant>>);
 
 // === impl RateLimiter ===
 
 impl RateLimiter {
-    /// Counts a request, and says whether the client may ask it.
+    /// Counts a request, and returns true if it is within the limit.
     pub(crate) fn try_acquire(&self, route: String, client: IpAddr, rate: Rate) -> bool {
         let now = Instant::now();
         let mut clients = self.0.lock();
         if clients.len() >= MAX_CLIENTS {
             clients.retain(|_, refilled_at| *refilled_at > now);
             if clients.len() >= MAX_CLIENTS {
-                // As many as there is room for are at it: that none is held back for a moment is the smaller evil.
+                // All tracked clients are active. Briefly limiting none is better than unbounded memory use.
                 clients.clear();
             }
         }

@@ -1,4 +1,4 @@
-//! Which certificate a client is shown, by the host that it names.
+//! Selects the TLS certificate by server name (SNI).
 
 use crate::snapshot::RoutingSnapshot;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -7,14 +7,14 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The certificates of the newest state.
+/// Resolves certificates from the current routing snapshot.
 pub(crate) struct CertResolver {
     pub(crate) snapshot: watch::Receiver<Arc<RoutingSnapshot>>,
-    /// For hosts that have none.
+    /// The certificate for hosts that have none.
     pub(crate) fallback: Arc<CertifiedKey>,
 }
 
-/// Whether an authority looks at port 443 before it gives a certificate.
+/// Returns true if the handshake is a TLS-ALPN-01 challenge.
 pub(crate) fn is_acme_challenge(hello: &ClientHello<'_>) -> bool {
     hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ca::ACME_PROTOCOL))
 }

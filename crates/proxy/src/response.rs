@@ -1,4 +1,4 @@
-//! What the proxy itself answers: one sentence, and never anything that the client has sent.
+//! Responses that the proxy generates itself. Their body is one line of text and never echoes client input.
 
 use crate::backend;
 use bytes::Bytes;
@@ -7,16 +7,16 @@ use http::{HeaderValue, Response, StatusCode};
 use http_body_util::{Either, Full};
 use routes::Redirect;
 
-/// A task's answer, or the proxy's own.
+/// The body of a backend's response or of one that the proxy generates.
 pub(crate) type Body = Either<backend::BackendBody, Full<Bytes>>;
 
-/// A sentence.
+/// Builds a plain-text response.
 pub(crate) fn text_response(status: StatusCode, text: &str) -> Response<Body> {
     let mut response = Response::new(Either::Right(Full::new(Bytes::from(format!("{text}\n")))));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    // What is true now may be false in a second.
+    // The cause may be gone a second later.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
         headers.insert(RETRY_AFTER, HeaderValue::from_static("5"));
@@ -24,7 +24,7 @@ pub(crate) fn text_response(status: StatusCode, text: &str) -> Response<Body> {
     response
 }
 
-/// Asks for a name and a password.
+/// Builds a 401 response with a basic auth challenge.
 pub(crate) fn unauthorized() -> Response<Body> {
     let mut response = text_response(StatusCode::UNAUTHORIZED, "this page is for those who have a password");
     response
@@ -33,20 +33,20 @@ pub(crate) fn unauthorized() -> Response<Body> {
     response
 }
 
-/// For a request that is longer than its route takes.
+/// Builds a 413 response.
 pub(crate) fn payload_too_large() -> Response<Body> {
     text_response(StatusCode::PAYLOAD_TOO_LARGE, "the request is longer than this route takes")
 }
 
-/// What HEAD is answered: a task has left out its body itself.
+/// Removes the body of a generated response to a HEAD request. Backends omit the body themselves.
 pub(crate) fn without_body(body: Body) -> Body {
     if let Either::Right(_) = body { Either::Right(Full::default()) } else { body }
 }
 
-/// The same page elsewhere; `None` when that is no address.
+/// Builds a redirect. Returns `None` if `to` is not a valid header value.
 pub(crate) fn redirect(to: &str, kind: Redirect) -> Option<Response<Body>> {
     let to = HeaderValue::from_str(to).ok()?;
-    // The method and what was sent go there, too.
+    // 307 and 308 preserve the method and the body.
     let status = match kind {
         Redirect::Permanent => StatusCode::PERMANENT_REDIRECT,
         Redirect::Temporary => StatusCode::TEMPORARY_REDIRECT,

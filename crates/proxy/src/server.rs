@@ -1,4 +1,4 @@
-//! The ports that clients come to.
+//! The proxy's listeners and client connections.
 
 use crate::access_log::AccessLogEntry;
 use crate::affinity::{ClientContext, PinnedConnections};
@@ -38,57 +38,59 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
-/// Why a connection has ended too early.
+/// An error that ends a client connection.
 type ConnectionError = Box<dyn Error + Send + Sync>;
 
-/// Connections of clients at once. Each may need two files of the 65,536 that the process has.
+/// Concurrent client connections. Each may need two of the process's 65,536 file descriptors.
 const MAX_CONNECTIONS: usize = 30_000;
-/// The same from one source: a whole office, or a balancer that all clients come through.
+/// Concurrent connections from one source, which may be a whole office or a load balancer.
 const MAX_CONNECTIONS_PER_SOURCE: usize = 20_000;
-/// For the head of a request, and between two of them: longer than balancers keep theirs, or they send one that nobody reads.
+/// The timeout for a request head and between two requests. It must exceed the keep-alive timeout of load balancers, or
+/// they would send requests on closed connections.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(90);
-/// For a connection without requests, whatever it says: a browser keeps one of HTTP/2 for as long as it runs.
+/// Closes a connection without requests even if it has other traffic. Browsers keep HTTP/2 connections open
+/// indefinitely.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
-/// For the first request of somebody who had just come when the proxy ends.
+/// How long a new connection may take to send its first request during shutdown.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest head.
+/// The maximum size of a request head.
 const MAX_HEAD_BYTES: usize = 64 << 10;
-/// For connections to tasks to end that nobody needs any more.
+/// How long backend connections may take to close during shutdown.
 const BACKEND_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// For the handshake of TLS.
+/// The timeout for the PROXY protocol header and for each phase of the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Requests at once on a connection of HTTP/2.
+/// Concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 250;
 /// Stalled uploads that one HTTP/2 client can have before its other uploads wait. This bounds the memory that a client can occupy.
 const MAX_STALLED_UPLOADS: u32 = 7;
-/// Whom the certificate is for that hosts without one show.
+/// The name in the certificate for hosts that have none.
 const FALLBACK_HOST: &str = "no-certificate-yet.invalid";
 
-/// A port.
+/// A port on which the proxy accepts clients.
 pub struct EntryPoint {
-    /// Where clients come in.
+    /// The listening socket.
     pub listener: Box<dyn Listener>,
-    /// The port that they speak to.
+    /// The port number that clients connect to.
     pub port: u16,
-    /// Whether they speak TLS.
+    /// Whether the port uses TLS.
     pub with_tls: bool,
 }
 
-/// What each connection needs.
+/// The state that all client connections share.
 #[derive(Clone)]
 struct ConnectionContext {
     forwarder: Arc<Forwarder>,
     tls: Arc<WebServerConfigs>,
-    /// Ends with the ports, and lets go on what is under way.
+    /// The async tasks of client connections. Stopping them closes the listeners and lets requests in flight finish.
     clients: Tasks,
     counts: Arc<StatusCounts>,
 }
 
-/// Answers the requests of one connection.
+/// Handles the requests of one connection.
 struct RequestHandler {
     forwarder: Arc<Forwarder>,
     client: Client,
-    /// The host that the client has named for TLS.
+    /// The TLS server name (SNI).
     server_name: Option<String>,
     slot: Arc<ConnectionSlot>,
     requests: RequestTracker,
@@ -97,40 +99,41 @@ struct RequestHandler {
     stream: Arc<StreamControl>,
 }
 
-/// How many requests were answered, by the first digit of their status.
+/// The number of responses in each status class.
 #[derive(Default)]
 struct StatusCounts([AtomicU64; 5]);
 
-/// The requests of a connection.
+/// Tracks the requests of one connection.
 #[derive(Default)]
 struct RequestTracker {
-    /// How many there were.
+    /// The total number of requests.
     begun: AtomicUsize,
-    /// Those whose answer has not begun.
+    /// The number of requests whose response has not started.
     in_flight: AtomicUsize,
-    /// One has begun.
+    /// Notified when a request starts.
     started: Notify,
 }
 
-/// A request until its answer begins, or its client has gone.
+/// Counts a request as in flight until its response starts or the client disconnects.
 struct InFlightRequest<'a>(&'a RequestTracker);
 
-/// Serves the routes that it is told of.
+/// The HTTP reverse proxy.
 pub struct Proxy {
     snapshot: watch::Sender<Arc<RoutingSnapshot>>,
     slots: ConnectionLimiter,
     connections: ConnectionContext,
-    /// Where clients are served.
+    /// The threads that serve client connections.
     threads: ThreadPerCore,
 }
 
 // === impl Proxy ===
 
 impl Proxy {
-    /// One that knows no route yet. `net` leads to tasks; clients are sent to `https_port` for TLS, and divided among `threads`.
+    /// Creates a proxy without routes. It reaches backends through `net`, redirects to `https_port` for TLS, and
+    /// distributes clients over `threads`.
     ///
     /// # Errors
-    /// The system gives no randomness.
+    /// Fails if the fallback certificate or the TLS configuration cannot be created.
     pub fn new(
         net: Arc<dyn Net>,
         https_port: u16,
@@ -167,25 +170,25 @@ impl Proxy {
         })
     }
 
-    /// Tells it all routes, and who is behind them; one after the other.
+    /// Replaces the configuration. Calls must not overlap.
     pub fn configure(&self, config: Config) {
-        // It takes a while, in which requests find the one before.
+        // Building a snapshot takes time, during which requests use the previous one.
         let before = Arc::clone(&self.snapshot.borrow());
         self.snapshot.send_replace(Arc::new(RoutingSnapshot::update(&before, config)));
     }
 
-    /// Tells it [`Config::containers`] alone, where nothing else has changed.
+    /// Updates only [`Config::containers`].
     pub fn set_containers(&self, containers: Option<&BTreeSet<IpAddr>>) {
         let snapshot = Arc::clone(&self.snapshot.borrow());
         snapshot.set_containers(containers);
     }
 
-    /// How many requests were answered until now, by the first digit of their status: from 1 to 5.
+    /// Returns the number of responses so far in each status class, from 1xx to 5xx.
     pub fn response_counts(&self) -> [u64; 5] {
         self.connections.counts.0.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// Takes clients' connections until it is told to [`stop`](Proxy::stop).
+    /// Accepts client connections until [`stop`](Proxy::stop) is called.
     pub async fn serve(&self, entry_point: EntryPoint) {
         loop {
             let (open, remote) = tokio::select! {
@@ -206,7 +209,7 @@ impl Proxy {
                 is_offloaded: false,
             };
             self.threads.spawn_graceful(&self.connections.clients, "client", async move {
-                // In one piece it is copied each time that it changes hands.
+                // Box the large future, so that it is not copied on every move.
                 let served = async { Box::pin(connections.serve(open()?, client, Arc::new(slot))).await };
                 if let Err(error) = served.await {
                     tracing::debug!(%remote, %error, "a client's connection ended");
@@ -215,8 +218,8 @@ impl Proxy {
         }
     }
 
-    /// Takes no more connections, and ends those that are there after the answers that are under way; what has not ended in `limit` is cut
-    /// off.
+    /// Stops accepting connections, and closes the open ones after their requests in flight. Aborts those that remain
+    /// after `limit`.
     pub async fn stop(&self, limit: Duration) {
         let ConnectionContext { forwarder, clients, .. } = &self.connections;
         let (clients, tunnels) = (clients.shutdown(limit), forwarder.tunnels.shutdown(limit));
@@ -265,13 +268,13 @@ impl ConnectionContext {
         let (_, session) = stream.get_ref();
         handler.server_name = session.server_name().map(str::to_owned);
         if session.alpn_protocol() == Some(ca::ACME_PROTOCOL) {
-            // The authority has seen what it wanted to see.
+            // A TLS-ALPN-01 challenge ends with the handshake.
             return Ok(());
         }
         self.serve_http(stream, Arc::new(handler)).await
     }
 
-    /// Speaks HTTP/2 with whoever begins with it, with TLS or without (RFC 9113, 3.3), and HTTP/1 with all others.
+    /// Serves HTTP/2 if the client sends its preface, with or without TLS (RFC 9113, 3.3), and HTTP/1 otherwise.
     async fn serve_http(self, stream: impl Stream, handler: Arc<RequestHandler>) -> Result<(), ConnectionError> {
         let mut builder = auto::Builder::new(StreamExecutor(self.clients.clone()));
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
@@ -294,7 +297,7 @@ impl ConnectionContext {
             () = handler.requests.idle_for(IDLE_TIMEOUT) => false,
         };
         if is_stopped {
-            // The library would end a connection without an answer that has not said anything yet.
+            // hyper would close a connection that has not sent a request yet, without a response.
             tokio::select! {
                 biased;
                 ended = &mut connection => return ended,
@@ -302,7 +305,7 @@ impl ConnectionContext {
                 () = sleep(FIRST_REQUEST_TIMEOUT) => {}
             }
         }
-        // What is under way ends first.
+        // Requests in flight finish first.
         connection.as_mut().graceful_shutdown();
         connection.await
     }
@@ -338,14 +341,14 @@ impl Drop for InFlightRequest<'_> {
 // === impl RequestTracker ===
 
 impl RequestTracker {
-    /// Resolves once there was one.
+    /// Waits for the first request.
     async fn first(&self) {
         while self.begun.load(Ordering::Relaxed) == 0 {
             self.started.notified().await;
         }
     }
 
-    /// Resolves when none has come for so long, and none is under way.
+    /// Waits until no request has started for `duration` and none is in flight.
     async fn idle_for(&self, duration: Duration) {
         loop {
             let before = self.begun.load(Ordering::Relaxed);

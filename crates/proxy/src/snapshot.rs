@@ -1,4 +1,4 @@
-//! What a proxy was told last, in the form in which requests find their task.
+//! The proxy's configuration, indexed for routing requests to backends.
 
 use crate::backend::Backend;
 use crate::certificates::Certificates;
@@ -11,84 +11,79 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 
-/// What tells tasks apart: their port, what they speak there, and whether they are on this node.
+/// Identifies a backend by its address, its protocol and whether it is on this node.
 type BackendKey = (SocketAddr, Protocol, bool);
 
-/// One state of the routes, and of who is behind them. It never changes: another one takes its place.
+/// An immutable snapshot of the routes and their backends. A configuration update replaces it.
 #[derive(Default)]
 pub(crate) struct RoutingSnapshot {
     routes: Arc<Routes>,
-    /// By their positions in the table.
+    /// The services, in the order of the route table's indexes.
     services: Vec<RoutedService>,
-    /// All tasks, which keep their connections from one state to the next.
+    /// All backends. They are carried over to the next snapshot with their connections.
     backends: BTreeMap<BackendKey, Arc<Backend>>,
-    /// Those of states before, which get no new requests, as long as something is under way with them. They may come
-    /// back.
+    /// Backends of earlier snapshots that get no new requests but still have some in flight. They may return.
     draining: BTreeMap<BackendKey, Weak<Backend>>,
-    /// Who decides on requests: a service's name, and its tasks.
+    /// The service name and backends of each auth service.
     auth_services: BTreeMap<AuthService, (String, Vec<Arc<Backend>>)>,
     pub(crate) certificates: Certificates,
-    /// What authorities want to hear.
+    /// ACME challenge responses, keyed as in [`Config::acme_responses`].
     pub(crate) acme_responses: BTreeMap<String, String>,
-    /// What they want to be shown over TLS, by host.
+    /// The certificates for TLS-ALPN-01 challenges, by host.
     pub(crate) challenge_certs: BTreeMap<String, Arc<CertifiedKey>>,
-    /// Each request has a line in the log.
     pub(crate) access_log: bool,
-    /// Who says by the PROXY protocol who the client is.
+    /// The load balancers that use the PROXY protocol.
     pub(crate) balancers: Vec<IpNet>,
-    /// Who says the same in headers.
+    /// The proxies whose `X-Forwarded-*` headers are trusted.
     pub(crate) trusted_proxies: Vec<IpNet>,
 }
 
-/// What the labels of all services ask for.
+/// The routes parsed from the labels of all services.
 #[derive(Default)]
 struct Routes {
-    /// Those of each service.
+    /// The labels of each service.
     labels: Vec<Labels>,
     table: RouteTable,
-    /// Where the routes of each service end.
+    /// The destinations of each service's routes.
     destinations: Vec<Vec<Destination>>,
-    /// Who decides on requests.
     auth_services: BTreeSet<AuthService>,
-    /// Those that several services have.
+    /// The routes that several services define.
     conflicts: Vec<RouteConflict>,
 }
 
-/// A service that has routes.
+/// A service and its backends.
 struct RoutedService {
-    /// Its name.
     name: String,
-    /// The port for routes that name none.
+    /// The container port for routes that specify none.
     port: u16,
-    /// Its tasks that take requests, by the port that a route names, and what they speak there.
+    /// The backends for each port and protocol that the service's routes use.
     tasks: BTreeMap<(u16, Protocol), Vec<Arc<Backend>>>,
-    /// Its tasks and those of other services, by the routes that they share.
+    /// The combined backends of routes that other services share, by route name.
     shared: BTreeMap<String, Vec<Arc<Backend>>>,
 }
 
-/// Whom a request is for.
+/// The route that matches a request, with its service and backends.
 pub(crate) struct RouteMatch<'a> {
     pub(crate) route: &'a Route,
     /// The service's name.
     pub(crate) service: &'a str,
-    /// Its tasks that take requests.
     pub(crate) backends: &'a [Arc<Backend>],
 }
 
-/// Tasks by their addresses, and those of the state before.
+/// Collects the backends of a new snapshot, reusing those of the previous one.
 struct BackendSetBuilder<'a> {
     previous: &'a RoutingSnapshot,
     all: BTreeMap<BackendKey, Arc<Backend>>,
 }
 
-/// Where a route's requests end.
+/// The port and protocol to which a route sends requests.
 struct Destination {
     route: String,
     port: Option<u16>,
     protocol: Protocol,
 }
 
-/// Has services take the requests of a route together that they share.
+/// Combines the backends of services that share a route.
 fn merge_shared_routes(services: &mut [RoutedService], Routes { destinations, conflicts, .. }: &Routes) {
     for RouteConflict { service, route, by_service, by_route, .. } in
         conflicts.iter().filter(|conflicts| conflicts.is_shared)
@@ -107,7 +102,7 @@ fn merge_shared_routes(services: &mut [RoutedService], Routes { destinations, co
 // === impl BackendSetBuilder ===
 
 impl BackendSetBuilder<'_> {
-    /// Those that there were, and are no more.
+    /// Returns the earlier backends that are not in the new snapshot.
     fn draining(&self) -> BTreeMap<BackendKey, Weak<Backend>> {
         let previous = self.previous.backends.iter().map(|(key, task)| (*key, Arc::downgrade(task)));
         let earlier = self.previous.draining.iter().map(|(key, task)| (*key, Weak::clone(task)));
@@ -115,13 +110,13 @@ impl BackendSetBuilder<'_> {
         known.filter(|(key, _)| !self.all.contains_key(key)).collect()
     }
 
-    /// This port of these tasks.
+    /// Returns the backends for this port of these tasks.
     fn backends_at(&mut self, port: u16, protocol: Protocol, tasks: &[TaskAddress]) -> Vec<Arc<Backend>> {
         let mut one = |at: &TaskAddress| {
             let address = SocketAddr::new(at.address, port);
             let key = (address, protocol, at.is_local);
             let known = self.previous.backends.get(&key).cloned();
-            // Its node may have missed a few pulses: what is under way with it still counts.
+            // The task's node may only have missed a few heartbeats, so its requests in flight still count.
             let known = known.or_else(|| self.previous.draining.get(&key)?.upgrade());
             let task = known.unwrap_or_else(|| Arc::new(Backend::new(address, at.is_local)));
             Arc::clone(self.all.entry(key).or_insert(task))
@@ -133,19 +128,19 @@ impl BackendSetBuilder<'_> {
 // === impl Routes ===
 
 impl Routes {
-    /// Those that these labels ask for. They are the same as `before` where only tasks have come and gone.
+    /// Parses the labels, or reuses `previous` if they are unchanged.
     fn update(previous: &Arc<Routes>, labels: Vec<Labels>) -> Arc<Routes> {
         if labels == previous.labels {
             return Arc::clone(previous);
         }
-        // What is wrong with labels, managers tell users.
+        // The managers report label errors to users.
         let parsed_labels = routes::read(&labels);
         let destinations = |parsed: &ParsedLabels| parsed.routes.iter().map(Destination::from_route).collect();
         let destinations: Vec<Vec<Destination>> = parsed_labels.iter().map(destinations).collect();
         let routes = parsed_labels.iter().flat_map(|parsed| &parsed.routes);
         let auth_services: BTreeSet<AuthService> =
             routes.flat_map(|route| route.middlewares.authenticators()).cloned().collect();
-        // Which routes are an older service's alone, managers tell users.
+        // The managers report route conflicts to users.
         let (table, conflicts) = RouteTable::new(parsed_labels);
         Arc::new(Routes { labels, table, destinations, auth_services, conflicts })
     }
@@ -162,7 +157,7 @@ impl Destination {
 // === impl RoutedService ===
 
 impl RoutedService {
-    /// Its tasks, as a route wants to have them.
+    /// Returns the backends for a route's port and protocol.
     fn tasks(&self, port: Option<u16>, protocol: Protocol) -> &[Arc<Backend>] {
         self.tasks.get(&(port.unwrap_or(self.port), protocol)).map_or(&[], Vec::as_slice)
     }
@@ -171,7 +166,7 @@ impl RoutedService {
 // === impl RoutingSnapshot ===
 
 impl RoutingSnapshot {
-    /// What follows `before`.
+    /// Builds the snapshot that replaces `previous`.
     pub(crate) fn update(previous: &RoutingSnapshot, mut config: Config) -> RoutingSnapshot {
         let labels = config.services.iter_mut().map(|service| std::mem::take(&mut service.labels));
         let routes = Routes::update(&previous.routes, labels.collect());
@@ -238,7 +233,7 @@ impl RoutingSnapshot {
         snapshot
     }
 
-    /// Tells each task whether its container is there: what is under way with others ends.
+    /// Records for each backend whether its container exists. Requests to missing containers are aborted.
     pub(crate) fn set_containers(&self, containers: Option<&BTreeSet<IpAddr>>) {
         let draining = self.draining.values().filter_map(Weak::upgrade);
         for task in self.backends.values().cloned().chain(draining) {
@@ -246,7 +241,7 @@ impl RoutingSnapshot {
         }
     }
 
-    /// The service that a request is for, and its tasks; `None` when no route means the request.
+    /// Returns the route, service and backends for a request, or `None` if no route matches.
     pub(crate) fn find(&self, with_tls: bool, route_request: &RouteRequest<'_>) -> Option<RouteMatch<'_>> {
         let (at, route) = self.routes.table.find(with_tls, route_request)?;
         let service = self.services.get(at)?;
@@ -255,7 +250,8 @@ impl RoutingSnapshot {
         Some(RouteMatch { route, service: &service.name, backends: tasks })
     }
 
-    /// The same for a client. Where a proxy in front has passed its request on, routes without TLS are meant as well: it may have ended there.
+    /// Like `find`, but a request from a trusted proxy can also match plain HTTP routes, because that proxy may have
+    /// terminated TLS.
     pub(crate) fn find_for(&self, client: Client, route_request: &RouteRequest<'_>) -> Option<RouteMatch<'_>> {
         let found = self.find(client.with_tls, route_request);
         let plain = client.is_behind_proxy.then(|| self.find(false, route_request)).flatten();
@@ -273,7 +269,7 @@ impl RoutingSnapshot {
         self.routes.table.stricter_with_tls(plain, route_request).is_some()
     }
 
-    /// Who decides on requests: the service's name, and its tasks.
+    /// Returns the service name and backends of an auth service.
     pub(crate) fn auth_backends(&self, auth_service: &AuthService) -> Option<(&str, &[Arc<Backend>])> {
         self.auth_services.get(auth_service).map(|(service, tasks)| (service.as_str(), tasks.as_slice()))
     }
@@ -284,7 +280,7 @@ mod tests {
     use super::*;
     use crate::config;
 
-    /// A service with these tasks, and who is there at all.
+    /// Builds a configuration with one service and these tasks and containers.
     fn config_with(tasks: &[IpAddr], containers: Option<&[IpAddr]>) -> Config {
         let service = config::Service {
             name: "web".into(),

@@ -1,7 +1,7 @@
-//! What a request asks for, in the one form in which it is compared with routes and in which tasks get it.
+//! The host, path and query of a request, as they are matched against routes and sent to the backend.
 //!
-//! Whoever is in front of the proxy, or behind it, must not read a request in another way than the proxy does: what can be read in two
-//! ways is refused.
+//! Servers in front of and behind the proxy must interpret a request as the proxy does, so ambiguous requests are
+//! rejected.
 
 use http::header::HOST;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -9,32 +9,33 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
 use percent_encoding::percent_decode_str;
 use routes::{PathChange, Protocol};
 
-/// What a task is told of the path that the client has asked for.
+/// Headers that tell the backend which path the client requested.
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const REPLACED_PATH: HeaderName = HeaderName::from_static("x-replaced-path");
 
-/// What is asked for.
+/// The validated host, path and query of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequestTarget {
-    /// The host as the client wrote it, perhaps with a port.
+    /// The host as the client sent it, possibly with a port.
     authority: Authority,
-    /// The path in its normal form, by which a route is found.
+    /// The normalized path, which is used to find the route.
     pub(crate) path: String,
-    /// The path as somebody reads it who takes apart more than he should; `None` when that is the same.
+    /// The path as a server with lenient decoding would read it. `None` if it equals `path`.
     lenient_path: Option<String>,
-    /// The path as a task gets it: as it came (RFC 9110, 7.7), unless it climbs, which would lead around the route.
+    /// The path for the backend. It is unchanged (RFC 9110, 7.7) unless it has dot segments, which could escape the
+    /// route.
     backend_path: String,
     query: Option<String>,
 }
 
-/// Why a request cannot be answered by anybody.
+/// The reason why a request's target is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InvalidTarget {
     /// There is no host, or more than one.
     Host,
-    /// The path is none.
+    /// The path is invalid.
     Path,
-    /// It wants a tunnel.
+    /// The method is `CONNECT`.
     Tunnel,
 }
 
@@ -42,14 +43,16 @@ pub(crate) enum InvalidTarget {
 
 impl RequestTarget {
     pub(crate) fn parse<B>(request: &Request<B>) -> Result<RequestTarget, InvalidTarget> {
-        // `CONNECT host:port` asks for a way to anywhere; with `:protocol`, over HTTP/2, for a WebSocket, which no client does unasked.
+        // `CONNECT host:port` requests a tunnel to any host. The HTTP/2 form for WebSockets (`:protocol`) is not
+        // advertised, so clients do not use it.
         if request.method() == Method::CONNECT {
             return Err(InvalidTarget::Tunnel);
         }
         let mut values =
             request.headers().get_all(HOST).iter().map(|host| host.to_str().ok()?.parse::<Authority>().ok());
         let (named, second) = (values.next(), values.next());
-        // RFC 9112, 3.2: exactly one. With an address in full that one counts, and here both have to say the same.
+        // RFC 9112, 3.2 requires exactly one `Host`. It lets an absolute URI override the header, but the proxy
+        // requires them to agree.
         let authority = match (request.uri().authority(), named, second) {
             (None, Some(Some(named)), None) => named,
             (Some(uri_authority), None, None) if request.version() == Version::HTTP_2 => uri_authority.clone(),
@@ -60,7 +63,7 @@ impl RequestTarget {
             return Err(InvalidTarget::Host);
         }
         let uri = request.uri();
-        // `OPTIONS *` is about the server as a whole.
+        // `OPTIONS *` refers to the server as a whole.
         let raw_path = if uri.path() == "*" { "/" } else { uri.path() };
         let path = routes::normal_path(raw_path).filter(|path| !path.contains("%00")).ok_or(InvalidTarget::Path)?;
         let backend_path = if has_dot_segment(raw_path) { path.clone() } else { raw_path.to_owned() };
@@ -74,17 +77,17 @@ impl RequestTarget {
         self.authority.host()
     }
 
-    /// What the `Host` header says.
+    /// Returns the value for the `Host` header.
     pub(crate) fn host_header(&self) -> Option<HeaderValue> {
         HeaderValue::from_str(self.authority.as_str()).ok()
     }
 
-    /// Whether a route for the request is the same one for whoever reads its path in another way.
+    /// Returns true if `found` gives the same result for the normalized and the leniently decoded path.
     pub(crate) fn is_unambiguous<T: PartialEq>(&self, found: impl Fn(&str) -> T) -> bool {
         self.lenient_path.as_ref().is_none_or(|other| found(other) == found(&self.path))
     }
 
-    /// Changes the path that a task is asked for, and says in `headers` what it was.
+    /// Changes the backend path, and records the original in `headers`.
     pub(crate) fn change(&mut self, changes: &[PathChange], headers: &mut HeaderMap) -> Result<(), InvalidTarget> {
         for change in changes {
             match change {
@@ -98,7 +101,7 @@ impl RequestTarget {
                     // Traefik normalizes the path first, so `//admin` must not evade a rewrite of `/admin`.
                     let normalized = || rewrite.apply(&routes::normal_path(&self.backend_path)?);
                     let Some(path) = rewrite.apply(&self.backend_path).or_else(normalized) else { continue };
-                    // Parts of it could come together to lead elsewhere.
+                    // Captured parts could combine into a dot segment.
                     let path = if has_dot_segment(&path) { None } else { routes::normal_path(&path) }
                         .ok_or(InvalidTarget::Path)?;
                     let before = std::mem::replace(&mut self.backend_path, path);
@@ -109,10 +112,10 @@ impl RequestTarget {
         Ok(())
     }
 
-    /// Takes the first of these that fits from the beginning of the path, and returns it.
+    /// Removes the first matching prefix from the path, and returns it.
     fn strip<'a>(&mut self, prefixes: &'a [String]) -> Option<&'a str> {
         let path = routes::normal_path(&self.backend_path)?;
-        // Whole parts alone: `/api../x` without `/api` would climb.
+        // Match whole segments only: stripping `/api` from `/api../x` would create a dot segment.
         let without = |path: &str, prefix: &str| {
             let rest = path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
             Some(if rest.is_empty() { "/".to_owned() } else { rest.to_owned() })
@@ -120,21 +123,21 @@ impl RequestTarget {
         let mut trimmed =
             prefixes.iter().map(|prefix| prefix.trim_end_matches('/')).filter(|prefix| !prefix.is_empty());
         let prefix = trimmed.find(|prefix| without(&path, prefix).is_some())?;
-        // As it came, where that begins like its normal form.
+        // Keep the original encoding if the raw path has the prefix too.
         self.backend_path = without(&self.backend_path, prefix).or_else(|| without(&path, prefix))?;
         Some(prefix)
     }
 
-    /// The same for a task that speaks HTTP/2, where the host is a part of the address, and how the task is spoken to.
+    /// Returns the absolute URI for an HTTP/2 backend, which includes the scheme and host.
     pub(crate) fn absolute_uri(&self, protocol: Protocol) -> Option<Uri> {
         let mut parts = self.origin_uri()?.into_parts();
-        // Some servers refuse a call that says otherwise than its connection.
+        // Some servers reject a request whose scheme does not match the connection.
         let scheme = if protocol == Protocol::Https { Scheme::HTTPS } else { Scheme::HTTP };
         (parts.scheme, parts.authority) = (Some(scheme), Some(self.authority.clone()));
         Uri::from_parts(parts).ok()
     }
 
-    /// The address as a task is asked for it.
+    /// Returns the path and query for the backend.
     pub(crate) fn origin_uri(&self) -> Option<Uri> {
         let text = match &self.query {
             Some(query) => format!("{}?{query}", self.backend_path),
@@ -144,13 +147,13 @@ impl RequestTarget {
     }
 }
 
-/// Whether a part of it leads upwards, or nowhere.
+/// Returns true if the path has a `.` or `..` segment, even a percent-encoded one.
 fn has_dot_segment(path: &str) -> bool {
     let has_dots = |path: &str| path.split('/').any(|part| matches!(part, "." | ".."));
     has_dots(path) || path.contains('%') && has_dots(&path.replace("%2e", ".").replace("%2E", "."))
 }
 
-/// A path as some servers read it: what stands for a slash or a percent sign is one, a backslash is a slash, and `;` ends a part.
+/// Decodes a path as some servers do: all escapes are decoded, a backslash is a slash, and `;` ends a segment.
 fn decode_leniently(path: &str) -> Option<String> {
     let plain = percent_decode_str(path).decode_utf8_lossy().replace('\\', "/");
     let parts: Vec<&str> = plain.split('/').map(|part| part.split_once(';').map_or(part, |(part, _)| part)).collect();

@@ -1,4 +1,4 @@
-//! The body of a request on its way to a task, and how far it has come.
+//! A request body that is streamed to a backend, with its size limit and progress.
 
 use bytes::Bytes;
 use http::Request;
@@ -16,34 +16,32 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A body; that of a route with limits is watched.
+/// A request body. If its route has limits, its size and progress are tracked.
 #[derive(Default)]
 pub(crate) struct Upload {
     body: Option<Incoming>,
     limits: Option<BodyLimits>,
-    /// Where the rest is read that nobody wants; `None` where there is no body.
+    /// Used to drain an unread body in the background. `None` if the request has no body.
     tasks: Option<Arc<Tasks>>,
 }
 
-/// How long a client may go on sending what nobody wants, and how long it may pause. Who is cut off while he sends does not read the answer
-/// (RFC 9112, 9.6).
+/// The total and idle timeouts for draining an unread body. A client that is disconnected while sending may never read
+/// the response (RFC 9112, 9.6).
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct BodyLimits {
-    /// Bytes that may still come.
     remaining_bytes: Option<u64>,
     progress: Arc<UploadProgress>,
 }
 
-/// What has become of a body.
+/// The progress of an upload.
 pub(crate) struct UploadProgress {
-    /// When something of it came last.
     last_data_at: Mutex<Instant>,
     is_too_large: AtomicBool,
 }
 
-/// Why a body ends early.
+/// The error for a body that exceeds its route's limit.
 #[derive(Debug, thiserror::Error)]
 #[error("the body is longer than its route takes")]
 struct BodyTooLarge;
@@ -55,12 +53,12 @@ impl UploadProgress {
         Arc::new(UploadProgress { last_data_at: Mutex::new(Instant::now()), is_too_large: AtomicBool::new(false) })
     }
 
-    /// Whether there was more of it than the route takes.
+    /// Returns true if the body exceeded the route's limit.
     pub(crate) fn is_too_large(&self) -> bool {
         self.is_too_large.load(Ordering::Relaxed)
     }
 
-    /// Waits for what comes of the request; `None` when nothing of either has moved for so long.
+    /// Waits for `response`. Returns `None` if it does not arrive within `limit` of the last request data.
     pub(crate) async fn with_idle_timeout<T>(&self, limit: Duration, response: impl Future<Output = T>) -> Option<T> {
         let mut response = pin!(response);
         loop {
@@ -77,14 +75,14 @@ impl UploadProgress {
 // === impl Upload ===
 
 impl Upload {
-    /// With the longest that it may be, where its route has limits.
+    /// Wraps a body. `watch` holds the progress tracker and the size limit if the route has limits.
     pub(crate) fn new(body: Incoming, watch: Option<(Arc<UploadProgress>, Option<u64>)>, tasks: &Tasks) -> Upload {
         let watch = watch.map(|(progress, left)| BodyLimits { remaining_bytes: left, progress });
         let tasks = (!body.is_end_stream()).then(|| Arc::new(tasks.clone()));
         Upload { body: Some(body), limits: watch, tasks }
     }
 
-    /// Is there for as long as something of the body may be left to send.
+    /// Returns a handle that stays alive while part of the body may remain to be sent.
     pub(crate) fn pending_handle(&self) -> Weak<Tasks> {
         self.tasks.as_ref().map(Arc::downgrade).unwrap_or_default()
     }
@@ -92,16 +90,16 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        // A task may answer before it has read all.
+        // A backend may respond before it has read the whole body.
         if let Some((body, tasks)) = self.body.take().zip(self.tasks.take()) {
             read_to_end(body, &tasks);
         }
     }
 }
 
-/// Answers a request without its body, which the client may be sending already.
+/// Drains the body of a request that is not forwarded, because the client may already be sending it.
 pub(crate) fn discard(request: Request<Incoming>, tasks: &Tasks) {
-    // This one waits to be asked for it, and is not.
+    // A client that sent `Expect` waits for 100 Continue and sends no body.
     if !request.headers().contains_key(EXPECT) {
         read_to_end(request.into_body(), tasks);
     }

@@ -1,4 +1,4 @@
-//! Connections that end, and those that must not yet.
+//! Reuse and closing of connections.
 
 use crate::{Message, PORT, TestProxy, echo_request, ok_response, send_request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Barrier;
 use tokio::time::Instant;
 
-/// Generous: a busy machine is slow, and every wait is on a condition.
+/// Generous, because a busy host is slow. Every wait ends as soon as its condition holds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: proxy-tasks
@@ -26,7 +26,7 @@ async fn safe_request_is_retried_after_idle_close() {
     world.tasks.spawn("task", async move {
         while let Ok((stream, _)) = listener.accept().await {
             let counted = Arc::clone(&counted);
-            // It answers one request, and is closed when the next one has come.
+            // Respond to one request, and close the connection when the next one arrives.
             tasks.spawn("connection", async move {
                 let mut stream = BufReader::new(stream);
                 if Message::read(&mut stream).await.is_some() {
@@ -54,7 +54,7 @@ async fn client_reads_413_after_sending_whole_body() {
     let world = TestProxy::new().await;
     let task = TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true };
     world.set_service(&[("swarmlite.route", "a.org"), ("swarmlite.route.body-max", "5")], vec![task]);
-    // More than all buffers on the way take.
+    // Larger than all buffers on the path.
     let body = vec![b'x'; 64 << 20];
     let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let head = format!("POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: {}\r\n\r\n", body.len());
@@ -63,7 +63,7 @@ async fn client_reads_413_after_sending_whole_body() {
     assert_eq!(Message::read(&mut client).await.unwrap().status(), "413");
 }
 
-/// A task's part: answers calls of `/together` when all of them have come, and others at once.
+/// Serves a backend connection. Requests for `/together` wait for each other, and others return immediately.
 async fn serve_with_barrier(stream: TcpStream, all: Arc<Barrier>) {
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let (all, waits) = (Arc::clone(&all), request.uri().path() == "/together");
@@ -112,7 +112,7 @@ async fn idle_http2_connections_shrink_to_one() {
     assert_eq!(open.load(Ordering::SeqCst), 1);
 }
 
-/// A call of gRPC, which reaches its task by HTTP/2.
+/// Makes a gRPC call, which reaches the backend over HTTP/2.
 async fn call(mut client: hyper::client::conn::http2::SendRequest<String>, path: &str) {
     let request = http::Request::post(format!("http://a.org{path}")).header("content-type", "application/grpc");
     let response = client.send_request(request.body(String::new()).unwrap()).await.unwrap();

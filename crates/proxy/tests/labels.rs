@@ -1,4 +1,4 @@
-//! What labels ask of the proxy.
+//! Routes and middlewares that labels configure.
 
 use crate::{Message, PORT, TestProxy, call, echo_request, ok_response, serve_grpc};
 use ca::WebCertificate;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-/// A service whose tasks speak TLS alone.
+/// The labels of a service whose tasks serve only HTTPS.
 const WITH_TLS: [(&str, &str); 2] =
     [("traefik.http.routers.a.rule", "Host(`a.org`)"), ("traefik.http.services.a.loadbalancer.server.scheme", "https")];
 
@@ -352,7 +352,7 @@ async fn only_the_resolved_authenticator_is_asked() {
     }
 }
 
-/// A task's TLS, with a certificate that nobody vouches for.
+/// Creates a TLS acceptor with a self-signed certificate for a backend.
 fn tls() -> TlsAcceptor {
     let pem = ca::self_signed("task.invalid", SystemClock.unix_now(), &OsRand).unwrap();
     let key = WebCertificate::parse(pem.as_bytes()).unwrap().key;

@@ -1,6 +1,6 @@
-//! A proxy between clients and tasks, all on this machine's loopback addresses.
+//! Integration tests with a proxy, clients and backends on loopback addresses.
 
-#![allow(clippy::disallowed_methods)] // clients and tasks of its own
+#![allow(clippy::disallowed_methods)] // the tests use real sockets
 
 mod affinity;
 mod connections;
@@ -27,18 +27,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// The port of all tasks; each has an address of its own.
+/// The port of all backends. Each has a separate address.
 const PORT: u16 = 18080;
 
 struct TestProxy {
     proxy: Arc<Proxy>,
     http_address: SocketAddr,
-    /// The port for TLS.
     https_address: SocketAddr,
     tasks: Tasks,
 }
 
-/// A request's or an answer's head, line by line, and its body where it says how long that is.
+/// An HTTP message: the lines of its head, and its body if it has a `Content-Length`.
 struct Message {
     head: Vec<String>,
     body: String,
@@ -59,21 +58,21 @@ impl TestProxy {
         TestProxy { proxy, http_address: at[0], https_address: at[1], tasks }
     }
 
-    /// Routes `a.org` to these tasks, of which the first are on this node.
+    /// Routes `a.org` to these tasks. The first `here` of them are local.
     fn route(&self, here: usize, addresses: &[IpAddr]) {
         let task = |(at, address): (usize, &IpAddr)| TaskAddress { address: *address, is_local: at < here };
         let tasks = addresses.iter().enumerate().map(task).collect();
         self.set_service(&[("swarmlite.route", "a.org")], tasks);
     }
 
-    /// Has a service with these labels and tasks.
+    /// Configures one service with these labels and tasks.
     fn set_service(&self, labels: &[(&str, &str)], tasks: Vec<TaskAddress>) {
         let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let services = vec![Service { name: "web".into(), labels, port: PORT, tasks }];
         self.proxy.configure(Config { services, ..Config::default() });
     }
 
-    /// A connection for a host, by a client that trusts these certificates.
+    /// Opens a TLS connection for `host` that trusts these certificates.
     async fn tls(&self, host: &str, trusted: &[&str], protocol: &str) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         for pem in trusted {
@@ -87,7 +86,7 @@ impl TestProxy {
         TlsConnector::from(Arc::new(config)).connect(host.to_owned().try_into().unwrap(), stream).await
     }
 
-    /// A task that answers each request with its own address, and a header for each line of the request.
+    /// Starts a backend that responds to each request with `respond`, and returns its address.
     async fn spawn_backend(&self, respond: fn(&Message) -> String) -> IpAddr {
         static LAST: AtomicUsize = AtomicUsize::new(0);
         let number = u8::try_from(LAST.fetch_add(1, Ordering::Relaxed)).unwrap();
@@ -238,7 +237,7 @@ async fn trusted_proxy_headers_are_honored() {
     }
 }
 
-/// What a server shows, whoever vouches for it.
+/// Accepts any server certificate and records it.
 #[derive(Debug)]
 struct RecordingVerifier(parking_lot::Mutex<Vec<u8>>);
 
@@ -294,7 +293,7 @@ async fn serves_tls_alpn_challenge() {
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"acme-tls/1"[..]));
     };
     let configuring = async {
-        // The authority may be quicker than the managers.
+        // The ACME server may be faster than the configuration update.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let answers = [("c.org:443".to_owned(), "token.key".to_owned())].into();
         world.proxy.configure(Config { acme_responses: answers, ..Config::default() });
@@ -328,7 +327,7 @@ async fn grpc_trailers_reach_the_client() {
     call(&world, world.tls("a.org", &[&pem], "h2").await.unwrap(), "https", "http").await;
 }
 
-/// A task's part: says what it was asked for.
+/// Serves a gRPC backend connection that echoes the request's URI, version and `TE` header.
 async fn serve_grpc(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
     let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async move {
         let text = format!("{} {:?} {:?}", request.uri(), request.version(), request.headers().get("te"));
@@ -344,7 +343,7 @@ async fn serve_grpc(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static
     drop(serving.serve_connection(TokioIo::new(stream), service).await);
 }
 
-/// Calls a task three times on one connection, which speaks the first scheme; the task is to hear the second.
+/// Makes three gRPC calls with `scheme` on one connection, and checks that the backend sees the scheme `to_task`.
 async fn call(
     world: &TestProxy,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -405,7 +404,7 @@ async fn request_waits_for_replacement_task() {
 #[tokio::test]
 async fn closed_backend_connection_loses_no_request() {
     let world = TestProxy::new().await;
-    // It says that it goes on, and does not.
+    // The backend closes each connection without sending `Connection: close`.
     let listener = TcpListener::bind(("127.80.2.1", PORT)).await.unwrap();
     let address = listener.local_addr().unwrap().ip();
     world.tasks.spawn("task", async move {
@@ -462,12 +461,12 @@ async fn early_response_does_not_block_upload() {
         while stream.read_line(&mut String::new()).await.unwrap() > 2 {}
         stream.write_all(b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 8\r\n\r\ntoo long").await.unwrap();
         answer_read.await.unwrap();
-        // What is in the buffers, and then the end.
+        // Read the buffered data until the proxy closes the connection.
         let _reset = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
         ended.send(()).unwrap();
     });
     world.route(1, &[address]);
-    // More than all buffers on the way take.
+    // Larger than all buffers on the path.
     let body = vec![b'x'; 64 << 20];
     let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let head = format!("POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: {}\r\n\r\n", body.len());
@@ -505,7 +504,7 @@ async fn upgraded_connection_is_bidirectional() {
     let world = TestProxy::new().await;
     let task = world
         .spawn_backend(|request| {
-            // What follows is no head of a request: the next one is what the client says then.
+            // After the upgrade, the backend echoes the client's next message.
             match request.header("upgrade") {
                 Some(protocol) => {
                     format!("HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: {protocol}\r\n\r\n")
@@ -538,7 +537,7 @@ async fn upgraded_connection_counts_as_load() {
     let mut clients = Vec::new();
     for (turn, expected) in ["here", "there", "here", "there", "here", "there"].into_iter().enumerate() {
         if turn == 4 {
-            // Its node has missed a few pulses.
+            // The task's node has missed a few heartbeats.
             world.route(0, &[there]);
             world.route(1, &[here, there]);
         }
