@@ -1,4 +1,5 @@
-//! Committed writes per second, with real disks and gRPC on loopback, unsealed and sealed: `cargo bench -p swarmlite-raft`.
+//! Measures committed writes per second with real disks and gRPC on loopback, with and without encryption: `cargo bench
+//! -p swarmlite-raft`.
 #![allow(clippy::disallowed_methods)] // measures with the real clock
 
 #[path = "../tests/support/mod.rs"]
@@ -11,7 +12,7 @@ use swarmlite_raft::RaftConfig;
 
 const RUN_TIME: Duration = Duration::from_secs(3);
 
-/// User and system time of this process so far.
+/// Returns this process's user and system time so far.
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();

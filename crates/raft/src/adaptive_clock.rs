@@ -1,77 +1,78 @@
-//! How patient a member is: the time that it lives in.
+//! Adaptive Raft timeouts.
 //!
-//! openraft's waits (for a leader's heartbeat, for an answer, for votes) are fixed when it starts. On machines that are short of
-//! CPU no fixed ones are right: short ones depose every leader, long ones let a dead one stand. So the waits stay as they are, and
-//! the clock that they are measured with follows what is seen:
+//! openraft's timeouts (for heartbeats, responses and votes) are fixed at startup. On hosts that are short of CPU, no
+//! fixed value works: short timeouts depose every leader, and long ones tolerate a dead one. This module therefore
+//! leaves the timeouts alone and gives openraft a virtual clock:
 //!
-//! * It stands still while the process does. A process that was stopped, or not given the processor, knows nothing of what the
-//!   others did meanwhile: what they sent lies in its sockets, and is read before any wait is over.
-//! * It goes slower, up to [`MAX_SLOWDOWN`] times, after signs that the others are alive and late. In calm it comes back to life's
-//!   own pace.
+//! * The clock pauses while the process is stalled. A process that was suspended or starved of CPU does not know what
+//!   its peers did meanwhile. Their messages are in its socket buffers, and are read before any timeout fires.
+//! * The clock runs up to [`MAX_SLOWDOWN`] times slower after signs that peers are alive but late. Without such signs,
+//!   it returns to normal speed.
 //!
-//! Nothing that must be right depends on it: a leader is one because a majority voted, and confirms each linearizable read with a
-//! majority. Time decides only when somebody asks for votes, and when he gives up waiting.
+//! This affects liveness only, never safety. A leader is elected by a majority and confirms each linearizable read with
+//! a majority. Time only decides when a member campaigns and when it stops waiting.
 
 use crate::config::RaftConfig;
 use std::time::Duration;
 
-/// The most patient that a member gets.
+/// The maximum slowdown factor.
 const MAX_SLOWDOWN: f64 = 8.0;
-/// The most patient that silence, or a standstill of its own, makes it: who does not answer may be late, but is more often gone.
+/// The maximum slowdown caused by missing responses or a local stall. A peer that does not respond may be late, but is
+/// more often down.
 const MAX_SILENCE_SLOWDOWN: f64 = 4.0;
-/// So much of a life in calm takes one from the factor.
+/// The running time over which the slowdown factor decays by one.
 const DECAY_TIME: Duration = Duration::from_secs(4);
-/// After a silence of so many usual leases a leader was gone, not late.
+/// A leader that was unresponsive for more than this many leases was down, not late.
 const MAX_LATE_LEASES: u32 = 5;
 
-/// A moment of a member's life. openraft measures with its first clock.
+/// An instant on a member's adaptive clock. openraft measures durations with `adaptive`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct AdaptiveInstant {
-    /// What has passed of its patience.
+    /// The adaptive time: the running time divided by the slowdown factor.
     pub(crate) adaptive: Duration,
-    /// How long it has lived.
+    /// The running time: real time, excluding stalls.
     pub(crate) running: Duration,
 }
 
-/// What a member looks like when its patience is looked after.
+/// The part of a member's state that the clock needs for its periodic update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemberStatus {
-    /// Its term.
+    /// The current term.
     pub(crate) term: u64,
-    /// Whether the term has a leader, as far as it knows.
+    /// Whether the member knows a leader for this term.
     pub(crate) has_leader: bool,
-    /// Whether its group needs others for a majority, and it has a vote.
+    /// Whether the member is a voter in a group with other voters.
     pub(crate) needs_others: bool,
-    /// When it sent what a majority has answered, if it leads.
+    /// On the leader, the send time of the last append that a majority acknowledged.
     pub(crate) confirmed: Option<AdaptiveInstant>,
 }
 
-/// The clock, and what was seen.
+/// The virtual clock and the observations that set its speed.
 #[derive(Debug, Clone)]
 pub(crate) struct AdaptiveClock {
-    /// As long as this may pass between two looks at the clock; more is time in which the process stood still.
+    /// The longest expected interval between two readings. Any excess is treated as a stall.
     max_step: Duration,
-    /// The usual lease.
+    /// The configured leader lease.
     lease: Duration,
-    /// A silence of the leader that is well within the usual wait for it.
+    /// A gap between heartbeats that is well within the configured election timeout.
     punctual: Duration,
-    /// How many times as slowly as life its patience passes.
+    /// The slowdown factor: how many times slower than the running time the adaptive time passes.
     factor: f64,
-    /// Before this, as lived, no wait is over: what arrived during a standstill is read first.
+    /// No timeout fires before this running time, so that messages that arrived during a stall are read first.
     grace_until: Duration,
-    /// The machine's clock at the last look.
+    /// The real time of the last reading.
     last_reading: Duration,
     now: AdaptiveInstant,
     term: u64,
     has_leader: bool,
-    /// When it last had a sign that there is a leader, as lived.
+    /// The running time of the last sign of a leader.
     last_leader_contact: Duration,
 }
 
 // === impl AdaptiveInstant ===
 
 impl AdaptiveInstant {
-    /// How much was lived since an earlier one.
+    /// Returns the running time since an earlier instant.
     pub(crate) fn running_since(&self, earlier: &AdaptiveInstant) -> Duration {
         self.running.saturating_sub(earlier.running)
     }
@@ -80,12 +81,12 @@ impl AdaptiveInstant {
 // === impl AdaptiveClock ===
 
 impl AdaptiveClock {
-    /// For a member that is born now.
+    /// Creates a clock that starts now.
     pub(crate) fn new(config: &RaftConfig) -> AdaptiveClock {
-        // Later than anything that is subtracted from a moment.
+        // Starts above any duration that is subtracted from an instant.
         let now = Duration::from_secs(86_400);
         AdaptiveClock {
-            // openraft looks at the clock with each of its ticks, of which there are five for each heartbeat.
+            // openraft reads the clock on every tick, five times per heartbeat.
             max_step: config.heartbeat * 2 / 5,
             lease: config.election_max,
             punctual: (config.election_max + config.election_min) / 2,
@@ -99,12 +100,12 @@ impl AdaptiveClock {
         }
     }
 
-    /// The time that may pass until the clock must be looked at again.
+    /// Returns the time within which the clock must be read again.
     pub(crate) fn max_step(&self) -> Duration {
         self.max_step.mul_f64(self.factor)
     }
 
-    /// The moment, when the machine's clock shows `clock`.
+    /// Advances to the real time `clock` and returns the current instant.
     pub(crate) fn advance(&mut self, clock: Duration) -> AdaptiveInstant {
         let passed = clock.saturating_sub(self.last_reading);
         let running = passed.min(self.max_step());
@@ -115,9 +116,9 @@ impl AdaptiveClock {
         self.factor = (self.factor - running.as_secs_f64() / DECAY_TIME.as_secs_f64()).max(1.0);
         let stalled = passed - running;
         if stalled >= self.lease {
-            // Where one is short of CPU the others probably are, too.
+            // If this host is short of CPU, its peers probably are too.
             self.raise(stalled.as_secs_f64() / self.lease.as_secs_f64(), MAX_SILENCE_SLOWDOWN);
-            // Who is stopped again and again before it has read everything has to go on all the same.
+            // The grace period is not extended, so that a process that stalls repeatedly still makes progress.
             if grace_over {
                 self.grace_until = self.now.running + self.max_step();
             }
@@ -125,13 +126,13 @@ impl AdaptiveClock {
         self.now
     }
 
-    /// What is left to live of a wait until `end`, when the machine's clock shows `clock`.
+    /// Returns the running time that remains until `end`, at the real time `clock`.
     pub(crate) fn remaining(&mut self, clock: Duration, end: AdaptiveInstant) -> Duration {
         let now = self.advance(clock);
         (end - now).mul_f64(self.factor).max(self.grace_until.saturating_sub(now.running))
     }
 
-    /// The leader of a term was heard.
+    /// Records a message from the leader of `term`.
     pub(crate) fn on_leader_message(&mut self, clock: Duration, term: u64) {
         self.advance(clock);
         self.enter_term(term);
@@ -140,23 +141,23 @@ impl AdaptiveClock {
         }
         let silence = self.now.running - self.last_leader_contact;
         if self.has_leader && silence <= self.lease * MAX_LATE_LEASES {
-            // It was alive all the while.
+            // The leader was alive but late.
             self.raise(silence.as_secs_f64() / self.punctual.as_secs_f64(), MAX_SLOWDOWN);
         }
         (self.has_leader, self.last_leader_contact) = (true, self.now.running);
     }
 
-    /// Somebody answered who was asked at `since`, and would not have been waited for longer than `limit`.
+    /// Records a response to a request that was sent at `since` with the timeout `limit`.
     pub(crate) fn on_response(&mut self, clock: Duration, since: AdaptiveInstant, limit: Duration) {
         let waited = self.advance(clock) - since;
-        // What lasted over a standstill of this process tells nothing of others.
+        // A wait that spans a local stall says nothing about the peers.
         if !limit.is_zero() && self.grace_until <= since.running {
             self.raise(self.factor * 1.25 * waited.as_secs_f64() / limit.as_secs_f64(), MAX_SLOWDOWN);
         }
     }
 
-    /// Looks after it, once in a while. True when this member leads and must send heartbeats by itself: openraft's own come by its
-    /// patience, and the followers may have less.
+    /// Performs the periodic update. Returns true if this member is the leader and must trigger extra heartbeats,
+    /// because openraft's follow the slowed clock and the followers' clocks may be faster.
     pub(crate) fn update(&mut self, clock: Duration, status: MemberStatus) -> bool {
         self.advance(clock);
         self.enter_term(status.term);
@@ -173,7 +174,8 @@ impl AdaptiveClock {
         status.confirmed.is_some() && status.needs_others && self.factor > 1.2
     }
 
-    /// A term that had no leader is an election that a majority took part in, and too slowly.
+    /// Moves to a new term. A term without a leader means that a majority took part in an election but responded too
+    /// slowly.
     fn enter_term(&mut self, term: u64) {
         if term > self.term {
             if !self.has_leader && self.term > 0 {
@@ -197,7 +199,7 @@ mod tests {
         Duration::from_millis(n)
     }
 
-    /// A member whose machine gives it the processor in time.
+    /// A member whose host schedules it on time.
     struct TestMember {
         adaptive: AdaptiveClock,
         clock: Duration,
@@ -216,7 +218,7 @@ mod tests {
             }
         }
 
-        /// Hears the leader after a silence.
+        /// Receives a heartbeat after `silence` and returns the slowdown factor.
         fn heartbeat_after(&mut self, silence: Duration) -> f64 {
             self.run_for(silence);
             self.adaptive.on_leader_message(self.clock, 1);

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// Leases without a response from a majority before the first pause. A shorter silence may come from followers that are only late.
 const GRACE_LEASES: u32 = 5;
-/// Leases in a pause. A follower campaigns within two of its own, and its clock is at most twice as slow as that of a leader that has
-/// been without a majority for this long (see `patience`).
+/// The length of a pause, in leases. A follower campaigns within two of its own leases, and its clock is at most twice
+/// as slow as that of a leader that has been without a majority for this long (see `adaptive_clock`).
 const PAUSE_LEASES: u32 = 4;
 /// Leases between two pauses, in which the leader finds its majority again or learns of its successor.
 const PROBE_LEASES: u32 = 2;
@@ -32,7 +32,7 @@ pub(crate) enum Lane {
     Heartbeat,
 }
 
-/// Decides whether the leader may send appends. Times are measured with the member's patient clock.
+/// Decides whether the leader may send appends. Times are measured with the member's adaptive clock.
 #[derive(Debug)]
 pub(crate) struct CheckQuorum {
     lease: Duration,

@@ -1,22 +1,22 @@
-//! Compacting the log on demand.
+//! On-demand log compaction.
 
 use crate::error::WaitError;
 use crate::handle::Raft;
 use openraft_rt::{AsyncRuntime, WatchReceiver as _};
 use std::time::Duration;
 
-/// How often the progress is looked at, and what is missing asked for again.
+/// The interval for checking progress and triggering the next step again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 // === impl Raft (compaction) ===
 
 impl<RT: AsyncRuntime> Raft<RT> {
-    /// Covers the log up to and including `index` by a snapshot, and purges it up to there, at most `limit`. A follower that is behind
-    /// that will need the snapshot.
+    /// Takes a snapshot that covers `index` and purges the log through that entry, waiting up to `limit`. A follower
+    /// that is further behind will need the snapshot.
     ///
     /// # Errors
-    /// When it is not done within `limit` (entries may wait for a majority, a follower may still be reading them), or the member
-    /// stops. Asking again later goes on from there.
+    /// Fails if the member stops or `limit` elapses, for example because entries await a majority or a follower is
+    /// still reading them. A later call resumes the work.
     pub async fn compact_through(&self, index: u64, limit: Duration) -> Result<(), WaitError> {
         let what = || format!("the log to be purged up to entry {index}");
         let compacted = RT::timeout(limit, self.compact(index));

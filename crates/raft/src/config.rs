@@ -1,4 +1,4 @@
-//! Settings, with the reason for each default.
+//! Raft settings and the reasons for their defaults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,42 +6,42 @@ use std::time::Duration;
 /// Settings of one Raft member. All members of a group should use the same ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftConfig {
-    /// How often the leader tells its followers that it lives.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Shortest random wait before a follower whose leader's lease has run out starts an election.
+    /// The minimum random delay before a follower starts an election after the leader's lease has expired.
     pub election_min: Duration,
-    /// Longest such wait. It is also the leader's lease: a follower that heard from its leader within `election_max` neither
-    /// campaigns nor votes. So an election starts between `election_max + election_min` and `2 * election_max` after the
-    /// last heartbeat that arrived.
+    /// The maximum of that delay, and also the leader's lease: a follower that heard from its leader within
+    /// `election_max` neither campaigns nor votes. An election therefore starts between `election_max + election_min`
+    /// and `2 * election_max` after the last heartbeat arrived.
     pub election_max: Duration,
-    /// Applied entries after which the log is compacted into a snapshot.
+    /// The number of applied entries between snapshots.
     pub snapshot_every: u64,
-    /// Entries that stay in the log behind a snapshot, so that a follower which is only a little behind needs no snapshot.
+    /// The number of entries kept in the log behind a snapshot, so that a slightly lagging follower needs no snapshot.
     pub keep_behind_snapshot: u64,
-    /// A follower that owes an answer and gives no sign of life for so long makes the leader drop the stream and start over.
+    /// How long a follower with an outstanding append may show no progress before the leader restarts the stream.
     pub append_timeout: Duration,
-    /// Longest wait for a sign that a snapshot on its way gets on. The whole may take as long as it needs.
+    /// How long a snapshot transfer may show no progress. The transfer as a whole has no time limit.
     pub snapshot_timeout: Duration,
-    /// Largest snapshot that is accepted from a peer, in bytes; it is held in memory.
+    /// The maximum size of a snapshot from a peer, which is held in memory.
     pub snapshot_bytes_max: usize,
-    /// Entries behind the leader up to which a learner counts as caught up.
+    /// The maximum lag, in entries, at which a learner is considered caught up.
     pub promote_lag_max: u64,
-    /// A follower that has not answered for so long counts as unreachable when a membership change is judged.
+    /// How long a follower may be unresponsive before membership changes treat it as unreachable.
     pub unreachable_after: Duration,
 }
 
 // === impl RaftConfig ===
 
 impl Default for RaftConfig {
-    /// Chosen for two shared cores: a leader that is held up for 0.25 s after a heartbeat was due keeps its lease, and a killed
-    /// one is replaced 0.41 to 0.8 s later (the lease of 0.4 s counts from the last heartbeat, which was up to 0.15 s before
-    /// the kill, and the random wait of 0.16 to 0.4 s follows it). Shorter ones elect for nothing when the machine is busy
-    /// compiling. Heartbeats, and openraft's ticks of which there are five for each, are most of what an idle manager does:
-    /// at 0.1 s they took it over half a percent of a core.
+    /// Tuned for two shared cores. A leader whose heartbeat is 0.25 s late keeps its lease. A killed leader is replaced
+    /// after 0.41 to 0.8 s: the 0.4 s lease counts from the last heartbeat, up to 0.15 s before the kill, and a random
+    /// delay of 0.16 to 0.4 s follows. Shorter timeouts cause needless elections on a busy host. Heartbeats and
+    /// openraft's ticks (five per heartbeat) are most of an idle manager's work, and a 0.1 s interval would cost over
+    /// 0.5% of a core.
     fn default() -> Self {
         RaftConfig {
             heartbeat: Duration::from_millis(150),
-            // openraft wants it above the heartbeat.
+            // openraft requires this to exceed the heartbeat interval.
             election_min: Duration::from_millis(160),
             election_max: Duration::from_millis(400),
             snapshot_every: 10_000,
@@ -56,12 +56,12 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// The same for members that are further apart: heartbeats come `heartbeat_tick` times as slowly, and elections after
-    /// `election_tick` tenths of the time. One and ten are what it was.
+    /// Scales the timeouts for members with higher latency: the heartbeat interval by `heartbeat_tick`, and the
+    /// election timeouts by `election_tick / 10`. The values 1 and 10 change nothing.
     ///
-    /// The proportion of the two is not the user's: a vote is given as long as the shortest wait for an election, and a heartbeat as
-    /// long as the pause to the next one, so an election that came sooner would be lost in the way and repeated. Fewer than ten
-    /// election ticks for each heartbeat tick count as ten.
+    /// `election_tick` is raised to at least ten times `heartbeat_tick`. A vote request times out after the minimum
+    /// election delay, and a heartbeat after one interval, so a shorter election timeout would make elections time out
+    /// in transit and repeat.
     #[must_use]
     pub fn with_ticks(self, heartbeat_tick: u32, election_tick: u32) -> RaftConfig {
         let beats = heartbeat_tick.max(1);
@@ -74,19 +74,19 @@ impl RaftConfig {
             election_max: elections(self.election_max),
             append_timeout: elections(self.append_timeout),
             snapshot_timeout: elections(self.snapshot_timeout),
-            // A heartbeat, the pause after it (openraft rounds it up by a fifth), and another one that was lost.
+            // Covers a heartbeat, the interval after it (which openraft rounds up by a fifth) and one lost heartbeat.
             unreachable_after: self.unreachable_after.max(heartbeat.saturating_mul(4)),
             ..self
         }
     }
 
-    /// A leader that no majority has answered for so long has probably been replaced.
+    /// Returns how long a leader may go without a response from a majority before it has probably been replaced.
     pub fn quorum_timeout(&self) -> Duration {
         self.election_max.saturating_mul(5) / 2
     }
 
-    /// Through which entry the log should be purged, when the last snapshot covers it through `snapshot`, and it is purged through
-    /// `purged`.
+    /// Returns the index through which to purge the log, if a purge is due. The last snapshot covers the log through
+    /// `snapshot`, and it is already purged through `purged`.
     pub(crate) fn purge_due(&self, snapshot: u64, purged: u64) -> Option<u64> {
         // Purging entry by entry would sync the disk for each.
         let batch = (self.snapshot_every / 10).clamp(1, 256);
@@ -94,7 +94,7 @@ impl RaftConfig {
         (through >= purged.saturating_add(batch)).then_some(through)
     }
 
-    /// openraft's form of it. The error text says which setting is wrong.
+    /// Converts the settings to openraft's configuration. The error names the invalid setting.
     pub(crate) fn to_openraft(&self) -> Result<Arc<openraft::Config>, String> {
         let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
@@ -103,16 +103,17 @@ impl RaftConfig {
             election_timeout_min: ms(self.election_min),
             election_timeout_max: ms(self.election_max),
             install_snapshot_timeout: ms(self.snapshot_timeout),
-            // Entries; bytes are bounded by the log reader, so that small ones travel in large batches.
+            // The log reader limits the bytes, so a high entry limit lets small entries travel in large batches.
             max_payload_entries: 1024,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             replication_lag_threshold: self.snapshot_every.saturating_add(self.keep_behind_snapshot),
-            // It purges nothing by itself (see `purge_due`): its policy does not expect that somebody has asked for more.
+            // Disables openraft's automatic purging (see `purge_due`), whose policy does not expect manual purges
+            // beyond its own.
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
             // A removed leader hands over as soon as its removal has reached the followers.
             removed_leader_step_down: openraft::StepDownPolicy::After(50),
-            // A peer that was down must be back in the group soon after it answers again.
+            // A peer that was down must rejoin replication soon after it recovers.
             backoff: "50ms 100ms 200ms ..500ms".into(),
             // A restarted leader must win an election: its state machine starts from the snapshot.
             enable_leader_restore: Some(false),
@@ -143,7 +144,7 @@ mod tests {
             (25, 0, Some(5)),
             (100, 76, None),
             (100, 75, Some(80)),
-            // Somebody asked for more.
+            // A manual purge went further.
             (100, 100, None),
             (u64::MAX, 0, Some(u64::MAX - 20)),
         ] {
@@ -165,7 +166,8 @@ mod tests {
             for election in 0..=50 {
                 let slow = base.clone().with_ticks(heartbeat, election);
                 assert!(slow.to_openraft().is_ok(), "{heartbeat} {election}");
-                // Two heartbeats may be lost within the lease, and a member that is well answers in time to count as such.
+                // The lease survives two lost heartbeats, and a healthy member responds in time to be considered
+                // reachable.
                 assert!(slow.heartbeat * 2 < slow.election_max, "{heartbeat} {election}");
                 assert!(
                     slow.heartbeat * 3 < slow.unreachable_after.min(slow.quorum_timeout() * 2),

@@ -1,5 +1,5 @@
-//! A log whose entries and records are sealed on their way to the disk. What lies below it (rows, checksums, fence) stays as it is:
-//! it keeps other bytes, that is all.
+//! A log wrapper that encrypts entries and records before they reach the disk. The underlying store, with its rows,
+//! checksums and fence, simply holds ciphertext.
 
 use crate::error::OpenLogError;
 use crate::log::{LogStore, MetaKey, SyncCallback};
@@ -13,27 +13,29 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Seals each entry with its index, and each record with its name, so that none opens in another one's place.
+/// An encrypting [`LogStore`]. Each entry is bound to its index and each record to its name, so that none decrypts in
+/// another position.
 pub struct EncryptedLog {
     inner: Arc<dyn LogStore>,
     keyring: Arc<Keyring>,
-    /// The last entry that may be sealed with each key.
+    /// For each key, the last entry that may be encrypted with it.
     last_index_by_key: Mutex<BTreeMap<KeyId, u64>>,
-    /// Whoever writes a record has it alone, so that sealing an old one anew never undoes a newer one.
+    /// One write lock per record, so that re-encrypting an old value never overwrites a newer one.
     record_locks: [tokio::sync::Mutex<()>; 3],
 }
 
 const RECORDS: [MetaKey; 3] = [MetaKey::Vote, MetaKey::Committed, MetaKey::Purged];
-/// Bytes read at a time when the log is verified.
+/// The number of bytes per read when the log is verified.
 const VERIFY_BYTES: usize = 1 << 20;
 
 // === impl EncryptedLog ===
 
 impl EncryptedLog {
-    /// Opens everything that is in `inner`, once: what was changed on the disk is found here, before the member votes.
+    /// Opens the log and decrypts all of `inner` once, so that tampering is detected before the member votes. `dir` is
+    /// used only in error messages.
     ///
     /// # Errors
-    /// [`OpenLogError::Damaged`] when something does not open; `dir` is where the log lies, for the text.
+    /// [`OpenLogError::Damaged`] if anything fails to decrypt.
     pub async fn open(
         inner: Arc<dyn LogStore>,
         keyring: Arc<Keyring>,
@@ -76,7 +78,7 @@ impl EncryptedLog {
         self.keyring.open(&entry_context(index), row).map_err(|e| damaged(format_args!("log entry {index}: {e}")))
     }
 
-    /// Opens a record; a purge mark comes with its index.
+    /// Reads and decrypts a record. The purge record is prefixed with its index.
     async fn read_record(&self, key: MetaKey) -> io::Result<Option<(KeyId, Bytes)>> {
         let Some(row) = self.inner.read_meta(key).await? else { return Ok(None) };
         let to_error = |e: DecryptError| damaged(format_args!("the record {key:?}: {e}"));
@@ -92,23 +94,23 @@ impl EncryptedLog {
         self.encrypt_record(MetaKey::Purged, &[up_to.to_be_bytes().as_slice(), purged].concat())
     }
 
-    /// The last entry that needs an older key than the current one; `None` when there is none. Once the log is purged up to there
-    /// it needs none: every later entry is sealed with the current key, or with one that is newer still.
+    /// Returns the last entry that needs a key older than the current one, if any. Once the log is purged through that
+    /// entry, it needs no older key.
     pub fn last_entry_with_old_key(&self) -> Option<u64> {
         let last_index_by_key = self.last_index_by_key.lock();
         let current = self.keyring.current();
         last_index_by_key.range(..current).map(|(_, index)| *index).max()
     }
 
-    /// Seals the records anew that need an older key than the current one; durable when this returns.
+    /// Durably re-encrypts the records that use a key older than the current one.
     ///
     /// # Errors
-    /// When the disk says no.
+    /// Fails on a disk error.
     pub async fn reencrypt_records(&self) -> io::Result<()> {
         for key in RECORDS {
             let _guard = self.record_locks[key as usize].lock().await;
             let Some((id, mut plain)) = self.read_record(key).await? else { continue };
-            // What was written lazily may be new here and old on the disk still.
+            // A lazily written record may use the new key in memory while the copy on disk still uses the old one.
             if id == self.keyring.current() && key != MetaKey::Committed {
                 continue;
             }
@@ -158,7 +160,7 @@ impl LogStore for EncryptedLog {
 
     async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
         let rows = {
-            // Taken note of before it can be on the disk; and who changes the key after this sees it.
+            // Records the key before the entry can reach the disk, so that a later key rotation sees it.
             let mut last_index_by_key = self.last_index_by_key.lock();
             let seal = |(entry, index): (&Bytes, u64)| {
                 let (key, row) = self.keyring.seal(&entry_context(index), entry);
@@ -305,7 +307,7 @@ mod tests {
         assert!(message.contains("not sealed in a form that this release reads"), "{message}");
     }
 
-    /// The files as they are now, as they would be found after `kill -9`.
+    /// Copies the files in their current state, as they would be after `kill -9`.
     #[allow(clippy::disallowed_methods)] // the files themselves, below everything
     fn copy(from: &Path, to: &Path) {
         std::fs::create_dir_all(to).unwrap();
@@ -362,7 +364,7 @@ mod tests {
         log.truncate(4).await.unwrap();
         assert_eq!(log.last_entry_with_old_key(), Some(3));
         append(&log, 4, &[b"four"]).await;
-        // A restart in the middle knows the same.
+        // The result is the same after a restart.
         let log = open(&inner, &keys).await.unwrap();
         assert_eq!(log.last_entry_with_old_key(), Some(3));
 

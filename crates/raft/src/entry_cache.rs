@@ -1,5 +1,5 @@
-//! The newest entries of the log, as they were appended. Every entry is read back at once: by the state machine, and for each
-//! follower; without this each of them would look it up, open its seal and decode it anew.
+//! A cache of the newest log entries. Every entry is read back immediately, by the state machine and once per follower.
+//! Without the cache, each read would fetch, decrypt and decode it again.
 
 use crate::types::Entry;
 use openraft_rt::AsyncRuntime;
@@ -8,17 +8,17 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Encoded bytes of the entries that are kept: a follower that is further behind is served from the disk.
+/// The maximum encoded size of the cached entries. A follower that is further behind is served from disk.
 const MAX_BYTES: usize = 2 << 20;
-/// Entries that are kept: small ones cost more in memory than their bytes.
+/// The maximum number of cached entries, because small ones use more memory than their encoded size.
 const MAX_ENTRIES: usize = 1024;
 
-/// The end of the log. Consecutive, up to the last entry; or empty.
+/// The tail of the log: either empty, or consecutive entries that end with the last one.
 pub(crate) struct EntryCache<RT: AsyncRuntime>(Arc<Mutex<CacheState<RT>>>);
 
 struct CacheState<RT: AsyncRuntime> {
     entries_max: usize,
-    /// Each with its encoded size.
+    /// The entries with their encoded sizes.
     entries: VecDeque<(Entry<RT>, usize)>,
     bytes: usize,
 }
@@ -36,12 +36,12 @@ impl<RT: AsyncRuntime> EntryCache<RT> {
         EntryCache::with_capacity(MAX_ENTRIES)
     }
 
-    /// With room for so many entries; with none, everything is read from the disk.
+    /// Creates a cache for up to `entries_max` entries. With zero, every read goes to disk.
     pub(crate) fn with_capacity(entries_max: usize) -> EntryCache<RT> {
         EntryCache(Arc::new(Mutex::new(CacheState { entries_max, entries: VecDeque::new(), bytes: 0 })))
     }
 
-    /// Takes note of entries that are being appended, each with its encoded size.
+    /// Adds entries that are being appended, with their encoded sizes.
     pub(crate) fn append(&self, entries: impl IntoIterator<Item = (Entry<RT>, usize)>) {
         let mut state = self.0.lock();
         for (entry, bytes) in entries {
@@ -56,12 +56,12 @@ impl<RT: AsyncRuntime> EntryCache<RT> {
         }
     }
 
-    /// Forgets all: nobody knows any more what the log ends with.
+    /// Empties the cache, for when the end of the log is unknown.
     pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }
 
-    /// Forgets the entries from an index on.
+    /// Evicts the entries starting at index `from`.
     pub(crate) fn truncate(&self, from: u64) {
         let mut state = self.0.lock();
         while state.entries.back().is_some_and(|(last, _)| last.log_id.index >= from) {
@@ -70,7 +70,7 @@ impl<RT: AsyncRuntime> EntryCache<RT> {
         }
     }
 
-    /// Forgets the entries up to and including an index.
+    /// Evicts the entries through index `up_to`.
     pub(crate) fn purge(&self, up_to: u64) {
         let mut state = self.0.lock();
         while state.entries.front().is_some_and(|(first, _)| first.log_id.index <= up_to) {
@@ -78,8 +78,8 @@ impl<RT: AsyncRuntime> EntryCache<RT> {
         }
     }
 
-    /// The entries of a range as the log would give them: up to where it ends or `bytes_max` is passed, but at least one. `None`
-    /// when the range does not begin here.
+    /// Returns the entries of a range as the log would: up to its end or `bytes_max`, but at least one. Returns `None`
+    /// if the start of the range is not cached.
     pub(crate) fn read(&self, range: &Range<u64>, bytes_max: usize) -> Option<Vec<Entry<RT>>> {
         let state = self.0.lock();
         let first = state.entries.front()?.0.log_id.index;
@@ -132,13 +132,13 @@ mod tests {
 
     #[derive(Debug, Clone)]
     enum Op {
-        /// So many entries of so many bytes.
+        /// The number of entries and their size.
         Append(u64, usize),
-        /// So many off the end.
+        /// The number of entries to remove from the end.
         Truncate(u64),
-        /// So many off the beginning.
+        /// The number of entries to remove from the start.
         Purge(u64),
-        /// From so far behind the end, so many.
+        /// The distance from the end and the number of entries.
         Read(u64, u64),
     }
 

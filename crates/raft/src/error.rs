@@ -1,77 +1,77 @@
-//! What can go wrong, one type for each call.
+//! Error types, one for each operation.
 
 use crate::Member;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A committed command that this release cannot apply. Skipping it would make this manager differ from the others, so the
-/// Raft member stops.
+/// A committed command that this release cannot apply. Skipping it would make this manager diverge from the others, so
+/// the Raft member stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "cannot apply the committed entry {index}: {reason}; this manager stops rather than differ from the others: upgrade it"
 )]
 pub struct ApplyError {
-    /// Log index of the entry.
+    /// The entry's log index.
     pub index: u64,
-    /// What is wrong with it.
+    /// Why the entry cannot be applied.
     pub reason: String,
 }
 
-/// A log that cannot be opened.
+/// An error from opening the log.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenLogError {
-    /// Acknowledged entries or votes are missing or damaged. Starting would let this member vote without knowing what it
-    /// has promised.
+    /// Acknowledged entries or votes are missing or damaged. If this member started, it could vote in conflict with its
+    /// earlier votes and acknowledgments.
     #[error(
         "the Raft log in {dir} is damaged: {reason}. This manager must not vote from it. Remove it from the swarm on another manager (node demote, node rm), and have this machine start over and join again as a new node (the operator's guide says how, under Starting over); if it is the only manager, restore the directory from a backup"
     )]
     Damaged {
         /// The directory.
         dir: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         reason: String,
     },
-    /// Another process, or another member in this one, has it open.
+    /// Another process, or another member in this process, has the log open.
     #[error("the Raft log in {dir} is in use: is another daemon running on this data directory?")]
     InUse {
         /// The directory.
         dir: PathBuf,
     },
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot open the Raft log in {dir}: {source}")]
     Io {
         /// The directory.
         dir: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
 }
 
-/// A member that cannot start.
+/// An error from starting a member.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A setting makes no sense.
+    /// A setting is invalid.
     #[error("invalid Raft settings: {0}")]
     Config(String),
-    /// The log, the snapshot or the state machine refused.
+    /// The log, the snapshot or the state machine failed to load.
     #[error("cannot start Raft from its disk: {0}")]
     Storage(String),
-    /// The log was purged behind a snapshot that is not there.
+    /// The log was purged up to a snapshot that is missing.
     #[error(
         "cannot start Raft from its disk: the newest snapshot covers the log up to entry {covered}, and the log lacks everything up to entry {purged}: a snapshot is missing. Put it back; or remove this manager from the swarm on another one (node demote, node rm), delete its Raft directory and join again; if it is the only manager, restore the swarm from a backup (the operator's guide says what is left to do without one, under Disks)"
     )]
     MissingSnapshot {
-        /// The last entry that the log has let go of.
+        /// The last purged entry.
         purged: u64,
-        /// The last entry that the newest snapshot covers; zero without one.
+        /// The last entry that the newest snapshot covers, or zero if there is none.
         covered: u64,
     },
 }
 
-/// A group that cannot be founded here.
+/// An error from initializing a new group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InitializeError {
-    /// The disk holds a group already.
+    /// The disk already holds a group.
     #[error("this manager already belongs to a Raft group")]
     AlreadyInitialized,
     /// The member has stopped.
@@ -79,52 +79,52 @@ pub enum InitializeError {
     Stopped(String),
 }
 
-/// A proposal without an acknowledgement.
+/// An error for a proposal that was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Only a leader accepts proposals, and those for a term only in that term. Nothing was appended.
+    /// This member is not the leader, or not in the requested term. Nothing was appended.
     #[error("this manager is not the Raft leader")]
     NotLeader {
-        /// The leader as far as known.
+        /// The current leader, if known.
         leader: Option<(u64, Member)>,
     },
-    /// It leads and accepts nothing for now: it is handing its leadership over, or has not heard a majority for too long. It may
-    /// go on in the same term. Nothing was appended.
+    /// This member is the leader but temporarily accepts no proposals, because it is transferring leadership or its
+    /// lease has expired. It may resume in the same term. Nothing was appended.
     #[error("this manager leads, but takes no proposals just now")]
     NotAccepting {
-        /// Who may lead next, as far as known.
+        /// The likely next leader, if known.
         leader: Option<(u64, Member)>,
     },
-    /// It does not fit an entry. Nothing was appended.
+    /// The command does not fit in an entry. Nothing was appended.
     #[error("a command of {bytes} bytes is too large for the Raft log (at most {} bytes)", crate::COMMAND_BYTES_MAX)]
     TooLarge {
-        /// Its size.
+        /// The command's size.
         bytes: usize,
     },
     /// The member had stopped before the proposal was made. Nothing was appended.
     #[error("Raft has stopped: {0}")]
     Stopped(String),
-    /// It may have been applied, or may yet be.
+    /// The command may have been applied, or may still be.
     #[error("the outcome of the proposal is unknown: {reason}")]
     Unknown {
-        /// What happened.
+        /// The cause.
         reason: String,
     },
 }
 
-/// A read that could not be confirmed.
+/// An error for a read that could not be confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// Only a leader can confirm reads.
     #[error("this manager is not the Raft leader")]
     NotLeader {
-        /// The leader as far as known.
+        /// The current leader, if known.
         leader: Option<(u64, Member)>,
     },
-    /// No majority confirmed in time that this manager still leads.
+    /// No majority confirmed this manager's leadership in time.
     #[error("no majority of the managers confirmed the leader within {waited:?}")]
     NoQuorum {
-        /// How long it waited.
+        /// The time spent waiting.
         waited: Duration,
     },
     /// The member has stopped.
@@ -132,15 +132,15 @@ pub enum ReadError {
     Stopped(String),
 }
 
-/// A state that was not reached.
+/// An error from waiting for a condition.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
-    /// Not in time.
+    /// The wait timed out.
     #[error("still waiting for {what} after {waited:?}")]
     Timeout {
-        /// What was waited for.
+        /// A description of the condition.
         what: String,
-        /// How long.
+        /// The time spent waiting.
         waited: Duration,
     },
     /// The member has stopped.
@@ -148,76 +148,76 @@ pub enum WaitError {
     Stopped(String),
 }
 
-/// A membership change that was not made, or whose outcome is unknown.
+/// An error for a membership change that failed or whose outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Only a leader changes the membership.
+    /// Only the leader can change the membership.
     #[error("this manager is not the Raft leader")]
     NotLeader {
-        /// The leader as far as known.
+        /// The current leader, if known.
         leader: Option<(u64, Member)>,
     },
-    /// Too few of the voters that would remain are reachable.
+    /// Too few of the remaining voters are reachable.
     #[error(
         "can't change the managers: it would result in a loss of quorum ({reachable} of {voters} remaining managers are reachable, {needed} are needed)"
     )]
     QuorumWouldBeLost {
-        /// Voters after the change.
+        /// The number of voters after the change.
         voters: usize,
-        /// Those of them that answered lately.
+        /// The number of those voters that responded recently.
         reachable: usize,
-        /// A majority.
+        /// The size of a majority.
         needed: usize,
     },
-    /// The last voter stays.
+    /// The last voter cannot be removed.
     #[error("can't remove the last manager of the swarm")]
     LastVoter,
-    /// The learner has not received the log yet.
+    /// The learner has not caught up with the log.
     #[error(
         "manager {id} has not caught up with the log: {behind} entries behind after {waited:?}; try again when its connection is better"
     )]
     NotCaughtUp {
-        /// Its Raft id.
+        /// The learner's Raft ID.
         id: u64,
-        /// Entries that it lacks.
+        /// The number of entries that it lacks.
         behind: u64,
-        /// How long it was waited for.
+        /// The time spent waiting.
         waited: Duration,
     },
     /// No such member.
     #[error("no manager has the Raft id {id}")]
     NotFound {
-        /// The id.
+        /// The Raft ID.
         id: u64,
     },
-    /// The id belongs to a member at another address or node; ids are never reused.
+    /// The Raft ID belongs to another node. IDs are never reused.
     #[error("Raft id {id} already belongs to node {node_id} at {addr}")]
     IdTaken {
-        /// The id.
+        /// The Raft ID.
         id: u64,
-        /// Its owner.
+        /// The node that owns it.
         node_id: String,
         /// The owner's address.
         addr: String,
     },
-    /// Another change is under way.
+    /// Another change is in progress.
     #[error("another change of the managers is under way: try again")]
     InProgress,
-    /// No other voter is fit to take over.
+    /// No other voter is eligible to take over.
     #[error("no other manager is up to date and reachable, so leadership cannot be handed over")]
     NoSuccessor,
-    /// The successor was asked and did not take over in time.
+    /// The successor did not take over in time.
     #[error("manager {id} did not take over the leadership within {waited:?}")]
     TransferTimeout {
-        /// The successor.
+        /// The successor's Raft ID.
         id: u64,
-        /// How long it was waited for.
+        /// The time spent waiting.
         waited: Duration,
     },
-    /// It may have been made, or may yet be.
+    /// The change may have been made, or may still be.
     #[error("the outcome of the membership change is unknown: {reason}")]
     Unknown {
-        /// What happened.
+        /// The cause.
         reason: String,
     },
     /// The member has stopped.

@@ -29,45 +29,45 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How often a read that waits sees whether the group has changed.
+/// The interval at which a pending read checks for a membership change.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What openraft answers to a read that it refuses.
+/// openraft's error for a read that it cannot confirm.
 type ReadIndexError<RT> = RaftError<TypeConfig<RT>, LinearizableReadError<TypeConfig<RT>>>;
 
-/// A Raft member of this process; clones are the same member.
+/// A handle to a Raft member in this process. Clones refer to the same member.
 pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     pub(crate) inner: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
     pub(crate) config: Arc<RaftConfig>,
     pub(crate) stalls: Arc<StallTracker<RT>>,
     pub(crate) clock: Arc<ClockHandle>,
     check_quorum: Arc<CheckQuorum>,
-    /// Gone when nobody has a handle any more.
+    /// Lets background tasks detect that the last handle was dropped.
     handles: Arc<()>,
 }
 
-/// What a member is made of.
+/// The components of a member.
 pub struct RaftParts {
-    /// Its id: random, never zero, and never used again once the member was removed or has lost its disk.
+    /// The member's Raft ID: random, nonzero, and never reused after the member is removed or loses its disk.
     pub raft_id: u64,
-    /// Its settings.
+    /// The settings.
     pub config: RaftConfig,
-    /// Its log.
+    /// The log.
     pub log: Arc<dyn LogStore>,
-    /// What commands are applied to; empty, as it will be restored from the snapshot and the log.
+    /// The state machine. It must be empty, because it is restored from the snapshot and the log.
     pub machine: Arc<dyn StateMachine>,
-    /// Where snapshot files are kept.
+    /// The disk for snapshot files.
     pub disk: Arc<dyn seams::Disk>,
-    /// The directory for them, used by nothing else.
+    /// The directory for snapshot files, which must contain nothing else.
     pub snapshot_dir: PathBuf,
 }
 
 /// An acknowledged command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// Its log index, which the state machine here has applied.
+    /// The command's log index, which the local state machine has applied.
     pub index: u64,
-    /// What the state machine answered.
+    /// The state machine's response.
     pub response: Bytes,
 }
 
@@ -88,11 +88,11 @@ impl<RT: AsyncRuntime> std::fmt::Debug for Raft<RT> {
 }
 
 impl<RT: AsyncRuntime> Raft<RT> {
-    /// Starts a member from its disk. A member with an empty disk waits to be [initialized](Raft::initialize) or added by
-    /// a leader.
+    /// Starts a member from its disk. With an empty disk, it waits to be [initialized](Raft::initialize) or added by a
+    /// leader.
     ///
     /// # Errors
-    /// When the settings contradict each other, or the log or the snapshot is damaged.
+    /// Fails if the settings are inconsistent, or the log or the snapshot is damaged.
     pub async fn start_with_transport(
         parts: RaftParts,
         transport: Arc<dyn PeerTransport>,
@@ -136,20 +136,20 @@ impl<RT: AsyncRuntime> Raft<RT> {
         Ok(Raft { inner, config, stalls: Arc::default(), clock, check_quorum, handles })
     }
 
-    /// This member's id.
+    /// Returns this member's Raft ID.
     pub fn raft_id(&self) -> u64 {
         *self.inner.node_id()
     }
 
-    /// Its settings.
+    /// Returns this member's settings.
     pub fn config(&self) -> &RaftConfig {
         &self.config
     }
 
-    /// Founds a group with this member as its only voter.
+    /// Initializes a new group with this member as its only voter.
     ///
     /// # Errors
-    /// When the disk holds a group already.
+    /// Fails if the disk already holds a group.
     pub async fn initialize(&self, me: Member) -> Result<(), InitializeError> {
         let members = BTreeMap::from([(self.raft_id(), me)]);
         match self.inner.initialize(members).await {
@@ -159,29 +159,30 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// True when this member belongs to a group (its disk holds a log or a vote).
+    /// Returns whether this member belongs to a group, that is, whether its disk holds a log or a vote.
     ///
     /// # Errors
-    /// When the member has stopped.
+    /// Fails if the member has stopped.
     pub async fn is_initialized(&self) -> Result<bool, WaitError> {
         self.inner.is_initialized().await.map_err(|e| WaitError::Stopped(e.to_string()))
     }
 
-    /// Proposes a command and waits until it is applied here, at most `limit`.
+    /// Proposes a command and waits up to `limit` until it is applied locally.
     ///
     /// # Errors
-    /// [`ProposeError::Unknown`] when it may have been or may yet be applied; with any other error it was not appended.
+    /// [`ProposeError::Unknown`] if the command may have been applied or may still be. With any other error, it was not
+    /// appended.
     pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Applied, ProposeError> {
         self.propose_inner(None, command, limit).await
     }
 
-    /// As [`Raft::propose`], but the command is appended in this `term` or never: a member that leads again in a later one
-    /// refuses it. Whatever a leader works out from what it knows is proposed so. An entry of a term stands in the log before the
-    /// first entry of every later leader, so a later leader that has applied that entry of its own knows all that an earlier
-    /// one has brought about, and none of it can come afterwards.
+    /// Like [`Raft::propose`], but the command is appended in `term` or not at all, even if this member leads again in
+    /// a later term. A leader proposes all its own decisions this way. Entries of a term precede the first entry of
+    /// every later leader, so a leader that has applied its own first entry has seen all earlier decisions, and none
+    /// can arrive afterward.
     ///
     /// # Errors
-    /// As for [`Raft::propose`]; [`ProposeError::NotLeader`] says that the term is over, for good.
+    /// As for [`Raft::propose`]. [`ProposeError::NotLeader`] means that the term has ended permanently.
     pub async fn propose_in_term(&self, term: u64, command: Bytes, limit: Duration) -> Result<Applied, ProposeError> {
         self.propose_inner(Some(term), command, limit).await
     }
@@ -190,12 +191,13 @@ impl<RT: AsyncRuntime> Raft<RT> {
         if command.len() > crate::COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len() });
         }
-        // Known now: it has stopped before anything was sent. Learnt later, it may have been sent.
+        // A stop detected here means that nothing was sent. If it is detected later, the command may have been sent.
         if let Some(reason) = self.stop_reason() {
             return Err(ProposeError::Stopped(reason));
         }
         let written = async {
-            // A leader that has just woken hears first who followed it meanwhile. Until then it would refuse.
+            // After a process stall, the leader first reads its followers' pending responses. Until then it would
+            // reject the proposal.
             self.clock.wait_after_stall::<RT>().await;
             self.write(term, command).await
         };
@@ -210,7 +212,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// `None` when Raft stops first.
+    /// Returns `None` if Raft stops first.
     async fn write(&self, term: Option<u64>, command: Bytes) -> Option<ClientWriteResult<TypeConfig<RT>>> {
         let (responder, written) = OneshotResponder::new_pair();
         let request = self.inner.write(Command(command)).responder(responder);
@@ -239,27 +241,32 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// The leader that an error names; never this member, which has just said that it is none.
+    /// Returns the leader named in an error, unless it is this member, which has just reported that it is not the
+    /// leader.
     pub(crate) fn leader_hint(&self, to: &ForwardToLeader<TypeConfig<RT>>) -> Option<(u64, Member)> {
         to.leader_id.zip(to.leader_node.clone()).filter(|(id, _)| *id != self.raft_id())
     }
 
-    /// Waits for what others answer, at most for `limit` of this member's own time, which stands still while the process does and
-    /// passes more slowly when managers are late: an answer that lies in the socket already is not given up.
+    /// Waits for a response from other members for up to `limit` on the adaptive clock. That clock pauses while the
+    /// process is stalled and slows down while managers respond late, so a response that is already in the socket
+    /// buffer is not discarded.
     pub async fn adaptive_timeout<F: Future + Send>(&self, limit: Duration, response: F) -> Option<F::Output> {
         self.clock.timeout::<RT, F>(limit, response).await
     }
 
-    /// The log index that a linearizable read must have seen, confirmed with a majority after the call. Concurrent callers
-    /// share a round of heartbeats. Wait for it with [`Raft::wait_applied`], here or on another manager.
+    /// Returns the log index that a linearizable read must observe, confirmed by a majority after the call began.
+    /// Concurrent callers share a round of heartbeats. Wait for the index with [`Raft::wait_applied`], on this or
+    /// another manager.
     ///
     /// # Errors
-    /// When this member does not lead, or no majority confirms it within `limit`, by its [patience](Raft::patiently).
+    /// Fails if this member is not the leader, or no majority confirms it within `limit` on the [adaptive
+    /// clock](Raft::adaptive_timeout).
     pub async fn read_index(&self, limit: Duration) -> Result<u64, ReadError> {
         if let Some(reason) = self.stop_reason() {
             return Err(ReadError::Stopped(reason));
         }
-        // A majority has to answer what is sent from now on. It is waited for in one go: whoever asks again needs a newer answer.
+        // A majority must acknowledge heartbeats sent from now on. This is one long wait, because each retry would need
+        // newer acknowledgments.
         let majority = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(limit);
         match self.adaptive_timeout(limit, self.confirm_read_index(majority)).await {
             Some(Ok(index)) => Ok(index),
@@ -273,8 +280,9 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// The log index that a majority confirms. openraft looks for one when somebody answers: when the others have left the group
-    /// meanwhile, nobody does, and a new question needs nobody.
+    /// Returns the read index once a majority confirms it. openraft checks for a majority only when a response arrives,
+    /// and none arrives if the other members have left the group. The request is therefore repeated after each
+    /// membership change.
     async fn confirm_read_index(&self, majority: LinearizerOption) -> Result<u64, ReadIndexError<RT>> {
         let membership_id = || *self.inner.metrics().borrow_watched().membership_config.log_id();
         loop {
@@ -291,10 +299,10 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Waits until the state machine here has applied an index.
+    /// Waits until the local state machine has applied `index`.
     ///
     /// # Errors
-    /// When it has not within `limit`, or the member stops.
+    /// Fails if `limit` elapses or the member stops.
     pub async fn wait_applied(&self, index: u64, limit: Duration) -> Result<(), WaitError> {
         let mut progress = self.inner.watch_apply_progress();
         let reached =
@@ -309,15 +317,15 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// What this member knows now.
+    /// Returns this member's current view of the group.
     pub fn view(&self) -> RaftView {
         self.with_metrics(|metrics| RaftView::new::<RT>(metrics, &self.stalls, self.clock.now()))
     }
 
-    /// Waits until the view meets a condition, and gives that view.
+    /// Waits until the view meets a condition, and returns that view.
     ///
     /// # Errors
-    /// When it does not within `limit`, or the member stops.
+    /// Fails if `limit` elapses or the member stops.
     pub async fn wait_view(
         &self,
         what: &str,
@@ -344,46 +352,46 @@ impl<RT: AsyncRuntime> Raft<RT> {
         waited.unwrap_or_else(|_| Err(WaitError::Timeout { what: what.into(), waited: limit }))
     }
 
-    /// The term in which this member leads, if it does.
+    /// Returns the current term if this member is the leader.
     pub fn leading_term(&self) -> Option<u64> {
         self.with_metrics(|m| {
             (m.state == openraft::ServerState::Leader && m.running_state.is_ok()).then_some(m.current_term)
         })
     }
 
-    /// Why the member has stopped, when it has.
+    /// Returns why the member has stopped, or `None` if it is running.
     pub(crate) fn stop_reason(&self) -> Option<String> {
         self.with_metrics(|m| m.running_state.as_ref().err().map(describe_fatal::<RT>))
     }
 
-    /// Purges the log up to and including `index`, as far as a snapshot covers it, without waiting for it. A leader does it when no
-    /// follower reads those entries any more.
+    /// Triggers a purge of the log through `index`, as far as a snapshot covers it, without waiting. A leader purges
+    /// once no follower is reading those entries.
     ///
     /// # Errors
-    /// When the member has stopped.
+    /// Fails if the member has stopped.
     pub async fn purge_log(&self, index: u64) -> Result<(), WaitError> {
         self.inner.trigger().purge_log(index).await.map_err(|e| WaitError::Stopped(e.to_string()))
     }
 
-    /// Compacts the log into a snapshot now, without waiting for it.
+    /// Triggers a snapshot without waiting for it.
     ///
     /// # Errors
-    /// When the member has stopped.
+    /// Fails if the member has stopped.
     pub async fn trigger_snapshot(&self) -> Result<(), WaitError> {
         self.inner.trigger().snapshot().await.map_err(|e| WaitError::Stopped(e.to_string()))
     }
 
-    /// Starts an election now, unless a live leader is known (pre-vote). For tests and for a member that knows that its
+    /// Starts an election now, unless the pre-vote finds a live leader. For tests, and for a member that knows that its
     /// leader is gone.
     ///
     /// # Errors
-    /// When the member has stopped.
+    /// Fails if the member has stopped.
     pub async fn campaign(&self) -> Result<(), WaitError> {
         self.inner.trigger().elect(true).await.map_err(|e| WaitError::Stopped(e.to_string()))
     }
 
-    /// Hands the leadership over, if it leads and somebody can take it, and stops; at most `limit` for the first and as much
-    /// for the second.
+    /// Transfers leadership, if this member has it and a successor is available, and then stops. Each step waits up to
+    /// `limit`.
     pub async fn shutdown(&self, limit: Duration) {
         if self.view().role == Role::Leader {
             match self.transfer_leadership(limit).await {
@@ -396,22 +404,22 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Stops at once, as a crash would: no leadership is handed over.
+    /// Stops immediately, like a crash, without transferring leadership.
     pub async fn abort(&self) {
         if let Err(e) = self.inner.shutdown().await {
             tracing::warn!(error = %e, "Raft ended badly");
         }
     }
 
-    /// Takes note of a leader's message.
+    /// Records a message from the leader.
     pub(crate) fn on_leader_message(&self, append: &AppendEntriesRequest<TypeConfig<RT>>) {
         self.clock.on_leader_message(append.vote.leader_id.term);
     }
 
-    /// Answers a peer's request.
+    /// Handles a peer's request.
     ///
     /// # Errors
-    /// When the bytes are no such request, or this member has stopped.
+    /// Fails if the request cannot be decoded or this member has stopped.
     pub async fn handle(&self, call: PeerCall) -> Result<Bytes, PeerError> {
         self.clock.scope(self.dispatch(call)).await
     }
@@ -439,7 +447,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 }
 
-/// Looks after a member's patience, its majority and the length of its log, until it stops or nobody has a handle to it.
+/// Updates the adaptive clock, runs CheckQuorum and purges the log, until the member stops or its last handle is
+/// dropped.
 async fn run_maintenance<RT: AsyncRuntime>(
     raft: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
     config: Arc<RaftConfig>,
@@ -482,8 +491,8 @@ async fn run_maintenance<RT: AsyncRuntime>(
     }
 }
 
-/// Looks at the disk before openraft does: its own error hides what is wrong with a damaged snapshot, and it may overlook that the
-/// newest one is gone. From an older one it would go on with a hole in its state.
+/// Checks the disk before openraft does. openraft's error hides why a snapshot is damaged, and it may not notice that
+/// the newest snapshot is missing, in which case it would start from an older one with a gap in its state.
 async fn check_storage<RT: AsyncRuntime>(files: &SnapshotFiles, mut log: LogAdapter<RT>) -> Result<(), StartError> {
     let storage = |e: std::io::Error| StartError::Storage(e.to_string());
     let newest = files.newest::<RT>().await.map_err(storage)?;
@@ -507,12 +516,13 @@ fn encode_response<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> 
 }
 
 impl Raft<TokioRuntime> {
-    /// Starts a member that speaks gRPC; serve its [`Raft::service`] where peers dial.
+    /// Starts a member with the gRPC transport. Serve its [`Raft::service`] at the address that peers dial.
     ///
-    /// This is no `async fn`: the compiler would make all of openraft anew for each program that waits for it.
+    /// This is not an `async fn`, because the compiler would then instantiate all of openraft again in every binary
+    /// that awaits it.
     ///
     /// # Errors
-    /// As [`Raft::start_with_transport`].
+    /// As for [`Raft::start_with_transport`].
     pub fn start(parts: RaftParts, dial: Arc<dyn crate::Dial>) -> BoxFuture<'static, Result<Raft, StartError>> {
         Box::pin(async move {
             let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
@@ -527,13 +537,13 @@ impl Raft<TokioRuntime> {
         })
     }
 
-    /// The gRPC service through which peers reach this member.
+    /// Returns the gRPC service through which peers reach this member.
     pub fn service(&self) -> rpc::proto::raft::raft_server::RaftServer<crate::grpc::RaftService> {
         crate::grpc::RaftService::new(self.clone()).into_server()
     }
 
-    /// The view as it changes, until the group of tasks stops or the member does. Time that merely passes is no change: how
-    /// long somebody has been silent is as of the last change; ask [`Raft::view`] for that.
+    /// Watches the view until `tasks` or the member stops. The passage of time alone is not a change, so durations in
+    /// the view are as of the last change. Call [`Raft::view`] for current ones.
     pub fn watch(&self, tasks: &seams::Tasks) -> tokio::sync::watch::Receiver<RaftView> {
         let (mut metrics, clock) = (self.inner.metrics(), self.clock.clone());
         let (first, mut fingerprint) = {
@@ -543,8 +553,8 @@ impl Raft<TokioRuntime> {
         let (out, receiver) = tokio::sync::watch::channel(first);
         let stalls = self.stalls.clone();
         tasks.spawn("raft view", async move {
-            // openraft reports after each of its ticks, fifty times a second. Whoever follows the view is woken, on an idle
-            // manager too, so it is renewed only for what somebody could act upon.
+            // openraft publishes metrics on every tick, fifty times a second. Each update wakes all watchers, even on
+            // an idle manager, so the view is published only for changes that they could act on.
             while metrics.changed().await.is_ok() {
                 let changed = {
                     let m = metrics.borrow_and_update();

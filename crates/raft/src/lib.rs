@@ -1,27 +1,27 @@
-//! Raft: replicates opaque commands to a majority of managers and applies them in one order.
+//! Raft: replicates opaque commands to a majority of managers and applies them in the same order everywhere.
 //!
-//! **Owns** openraft (no other crate names it): the durable log and vote on sled, snapshot files, the gRPC transport
-//! between managers, membership of the Raft group, leadership and its transfer, linearizable reads.
+//! **Owns** openraft, which no other crate uses: the durable log and vote on sled, snapshot files, the gRPC transport
+//! between managers, group membership, leadership and its transfer, and linearizable reads.
 //!
-//! **Must never** know what it replicates: a command is bytes, and only the [`StateMachine`] that is handed in reads it.
+//! **Must never** interpret what it replicates. A command is bytes, and only the caller's [`StateMachine`] reads it.
 //!
-//! # Parts
+//! # Components
 //!
-//! * [`Raft`] is the handle that everybody else holds: propose, read, watch, change membership. It is generic over
-//!   openraft's runtime, so that the same code runs on tokio and on a simulated executor.
-//! * `patience` is a member's own time, which openraft's waits are measured with, and `life` the runtime that shows it to openraft.
+//! * [`Raft`] is the handle for proposing, reading, watching and changing membership. It is generic over openraft's
+//!   runtime, so the same code runs on tokio and on a simulated executor.
+//! * `adaptive_clock` is the virtual clock that measures openraft's timeouts, and `runtime` exposes it to openraft.
 //! * `check_quorum` pauses the appends of a leader that has lost its majority.
-//! * [`StateMachine`] is what commands are applied to.
-//! * [`LogStore`] is the disk under the log: [`SledLog`] in production, [`MemoryLog`] in tests; a simulation brings a model
-//!   with latency and loss of what was not synced. [`EncryptedLog`] seals what goes to any of them.
-//! * [`OfflineStorage`] works on the disk of a member that does not run: disaster recovery.
-//! * [`Dial`] gives the gRPC transport its channels; [`PeerTransport`] replaces gRPC altogether (simulation).
+//! * [`StateMachine`] applies the commands.
+//! * [`LogStore`] stores the log: [`SledLog`] in production and [`MemoryLog`] in tests. The simulation provides a model
+//!   with latency and loss of unsynced data. [`EncryptedLog`] adds encryption to any of them.
+//! * [`OfflineStorage`] operates on the disk of a stopped member, for disaster recovery.
+//! * [`Dial`] provides the channels of the gRPC transport. [`PeerTransport`] replaces gRPC entirely in the simulation.
 //!
-//! # What an acknowledgement means
+//! # Acknowledgments
 //!
-//! [`Raft::propose`] returns `Ok` when the command is on the synced disks of a majority and applied here. An `Err` other
-//! than [`ProposeError::Unknown`] means that the command was not appended and never will be. Everything in between is
-//! `Unknown`, and is never reported as a failure.
+//! [`Raft::propose`] returns `Ok` once a majority has synced the command to disk and this member has applied it. Any
+//! `Err` other than [`ProposeError::Unknown`] means that the command was not appended and never will be. Every other
+//! outcome is `Unknown` and is never reported as a failure.
 #![forbid(unsafe_code)]
 
 mod adaptive_clock;
@@ -67,8 +67,8 @@ pub use state_machine::{SnapshotFn, StateMachine};
 pub use types::Member;
 pub use view::{Follower, RaftView, Role};
 
-/// Largest command, in bytes. Larger than any transaction (1.5 MiB, SwarmKit's `MaxTransactionBytes`), and small enough for
-/// an append with its bookkeeping to fit one gRPC message.
+/// The maximum size of a command. It exceeds any transaction (1.5 MiB, SwarmKit's `MaxTransactionBytes`), yet lets an
+/// append with its metadata fit in one gRPC message.
 pub const COMMAND_BYTES_MAX: usize = 1600 * 1024;
-/// Largest gRPC message between managers, in bytes (SwarmKit's `GRPCMaxMsgSize`).
+/// The maximum size of a gRPC message between managers (SwarmKit's `GRPCMaxMsgSize`).
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;

@@ -1,4 +1,4 @@
-//! The disk under the Raft log, and openraft's storage on top of it.
+//! The storage trait for the Raft log, and openraft's storage implemented on it.
 
 use crate::entry_cache::EntryCache;
 use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode};
@@ -14,48 +14,50 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
-/// Called once, from any thread, when what was appended is on stable storage, or could not be brought there.
+/// A callback that runs once, on any thread, when appended data is durable or could not be made durable.
 pub type SyncCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Small records beside the log.
+/// The key of a metadata record stored alongside the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MetaKey {
-    /// Term and vote: what this member has promised.
+    /// The current term and vote.
     Vote,
-    /// How far the log was known to be committed.
+    /// The last entry known to be committed.
     Committed,
-    /// Up to where the log was purged.
+    /// The last purged entry.
     Purged,
 }
 
-/// An ordered log of byte strings with consecutive indexes, and three small records. Dumb on purpose: what an entry means
-/// is decided above, what "synced" takes is decided below.
+/// An ordered log of byte strings with consecutive indexes, plus three metadata records. It is deliberately minimal:
+/// callers define what an entry means, and implementations define how to make it durable.
 ///
-/// An implementation must keep the order: what is called first is on stable storage no later than what is called second,
-/// and the callbacks run in the order of the appends. After a crash, a prefix of the calls is there.
+/// An implementation must preserve order: an earlier call becomes durable no later than a later one, and callbacks run
+/// in the order of the appends. After a crash, a prefix of the calls has taken effect.
 #[async_trait]
 pub trait LogStore: Send + Sync + 'static {
-    /// Indexes of the first and the last entry; `None` when there are none.
+    /// Returns the indexes of the first and last entry, or `None` if the log is empty.
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>>;
-    /// The entries of a range in order, from its start up to where entries end or `bytes_max` is passed, but at least one
-    /// when there is one. An entry whose checksum is wrong is an error.
+    /// Returns the entries of a range in order, stopping at the end of the log or at `bytes_max`, but with at least one
+    /// entry if there is one. A checksum mismatch is an error.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Bytes>>;
-    /// Appends entries from `first` on; readable when this returns, durable when `synced` is called.
+    /// Appends entries starting at index `first`. They are readable when this returns and durable when `synced` is
+    /// called.
     async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()>;
-    /// Removes the entries from an index on; durable when this returns.
+    /// Durably removes the entries starting at index `from`.
     async fn truncate(&self, from: u64) -> io::Result<()>;
-    /// Writes `purged` durably, then removes the entries up to and including an index when it suits.
+    /// Durably writes the `purged` record. The entries through `up_to` may be removed later.
     async fn purge(&self, up_to: u64, purged: Bytes) -> io::Result<()>;
     /// Reads a record.
     async fn read_meta(&self, key: MetaKey) -> io::Result<Option<Bytes>>;
-    /// Writes a record; durable when this returns.
+    /// Durably writes a record.
     async fn write_meta(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
-    /// Writes a record with the next sync that something else needs; losing it costs work, not correctness.
+    /// Writes a record that becomes durable with the next sync. Losing it costs work but does not affect correctness.
     async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
 }
 
-/// Bytes of entries in one append to a follower: with the largest entry added, it fits a gRPC message. Small enough for a slow link to
-/// get on, since what an interruption leaves unanswered is sent again.
+/// The maximum bytes of entries in one append to a follower. Together with the largest entry, this fits in a gRPC
+/// message. It is small enough for a slow link to make progress, since unacknowledged data is resent after an
+/// interruption.
 const MAX_READ_BYTES: usize = 128 << 10;
 
 /// openraft's log storage and reader over a [`LogStore`].
@@ -77,7 +79,7 @@ impl<RT: AsyncRuntime> LogAdapter<RT> {
         LogAdapter { store, cache: EntryCache::new() }
     }
 
-    /// One that reads every entry from the store.
+    /// Creates a log without a cache, which reads every entry from the store.
     #[cfg(test)]
     pub(crate) fn uncached(store: Arc<dyn LogStore>) -> LogAdapter<RT> {
         LogAdapter { store, cache: EntryCache::with_capacity(0) }
@@ -147,7 +149,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for LogAdapter<RT> {
             Some((_, last)) => self.entries(last..last + 1, usize::MAX).await?.pop().map(|e| e.log_id()),
             None => None,
         };
-        // Rows behind the purge mark may still wait for their removal.
+        // Purged rows may not have been removed yet.
         Ok(LogState { last_purged_log_id: purged, last_log_id: last.max(purged) })
     }
 
@@ -182,7 +184,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for LogAdapter<RT> {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        // Nobody reads what he was not told of, so they may be here a moment before they are in the store.
+        // The entries can enter the cache before the store, because openraft reads them only after this call returns.
         self.cache.append(cached);
         let appended = self.store.append(first, rows, Box::new(move |result| callback.io_completed(result))).await;
         if appended.is_err() {

@@ -1,4 +1,4 @@
-//! Who belongs to the group, and who leads it.
+//! Membership changes and leadership transfer.
 
 use crate::error::{MembershipError, WaitError};
 use crate::handle::Raft;
@@ -14,19 +14,20 @@ use std::time::Duration;
 type ChangeResult<RT> =
     Result<ClientWriteResponse<TypeConfig<RT>>, RaftError<TypeConfig<RT>, ClientWriteError<TypeConfig<RT>>>>;
 
-/// How often the progress of a learner, or of another change, is looked at.
+/// The interval for polling the progress of a learner or of another change.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A member that has stopped publishes nothing more; the change is committed all the same.
+/// How long to wait for a committed change to appear in the metrics. A stopped member publishes none, but the change is
+/// still committed.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 // === impl Raft (membership) ===
 
 impl<RT: AsyncRuntime> Raft<RT> {
-    /// Adds a member without a vote; it receives the log from now on. Adding the same one again does nothing. Gives the log
-    /// index of the membership that has it.
+    /// Adds a learner, which receives the log but does not vote. Idempotent. Returns the log index of a membership that
+    /// contains it.
     ///
     /// # Errors
-    /// When the id belongs to somebody else, or this member does not lead.
+    /// Fails if the ID belongs to another node, or this member is not the leader.
     pub async fn add_learner(&self, id: u64, member: Member, limit: Duration) -> Result<u64, MembershipError> {
         let view = self.leader_view()?;
         match view.nodes.get(&id) {
@@ -34,17 +35,17 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 Err(MembershipError::IdTaken { id, node_id: known.node_id.clone(), addr: known.addr.clone() })
             }
             Some(known) if *known == member => Ok(view.last_log.unwrap_or_default()),
-            // It came back at another address.
+            // The member returned with a new address.
             Some(_) => self.change(&view, ChangeMembers::SetNodes(BTreeMap::from([(id, member)])), true, limit).await,
             None => self.change(&view, ChangeMembers::AddNodes(BTreeMap::from([(id, member)])), true, limit).await,
         }
     }
 
-    /// Gives a learner its vote, once it has caught up with the log. Gives the log index of the membership.
+    /// Promotes a learner to voter once it has caught up with the log. Returns the log index of the membership.
     ///
     /// # Errors
-    /// [`MembershipError::NotCaughtUp`] when it has not within `limit`; [`MembershipError::QuorumWouldBeLost`] when the
-    /// larger group would have no reachable majority.
+    /// [`MembershipError::NotCaughtUp`] if it does not catch up within `limit`; [`MembershipError::QuorumWouldBeLost`]
+    /// if the larger group would have no reachable majority.
     pub async fn promote_to_voter(&self, id: u64, limit: Duration) -> Result<u64, MembershipError> {
         let view = self.leader_view()?;
         if view.voters.contains(&id) {
@@ -61,11 +62,12 @@ impl<RT: AsyncRuntime> Raft<RT> {
         self.change(&view, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true, left).await
     }
 
-    /// Removes a member; one that is none already is fine. A leader that removes itself hands the leadership over when the
-    /// removal is committed; hand it over before ([`Raft::transfer_leadership`]) for the shortest pause. Gives the log index.
+    /// Removes a member, and returns the log index. Succeeds if the member is already gone. A leader that removes
+    /// itself steps down once the removal is committed; call [`Raft::transfer_leadership`] first for the shortest
+    /// interruption.
     ///
     /// # Errors
-    /// [`MembershipError::QuorumWouldBeLost`] when the voters that would remain have no reachable majority.
+    /// [`MembershipError::QuorumWouldBeLost`] if the remaining voters would have no reachable majority.
     pub async fn remove_member(&self, id: u64, limit: Duration) -> Result<u64, MembershipError> {
         let view = self.leader_view()?;
         if view.voters.contains(&id) {
@@ -82,10 +84,10 @@ impl<RT: AsyncRuntime> Raft<RT> {
         self.change(&view, ChangeMembers::RemoveNodes(BTreeSet::from([id])), true, limit).await
     }
 
-    /// Records that a member is reached at another address. Gives the log index.
+    /// Changes a member's address, and returns the log index.
     ///
     /// # Errors
-    /// When there is no such member, or this one does not lead.
+    /// Fails if there is no such member, or this member is not the leader.
     pub async fn set_addr(&self, id: u64, addr: String, limit: Duration) -> Result<u64, MembershipError> {
         let view = self.leader_view()?;
         let Some(known) = view.nodes.get(&id) else { return Err(MembershipError::NotFound { id }) };
@@ -96,10 +98,10 @@ impl<RT: AsyncRuntime> Raft<RT> {
         self.change(&view, ChangeMembers::SetNodes(BTreeMap::from([(id, member)])), true, limit).await
     }
 
-    /// Hands the leadership to the voter that is most up to date, and waits until it leads. Gives its id.
+    /// Transfers leadership to the most up-to-date voter, waits for the new leader, and returns its ID.
     ///
     /// # Errors
-    /// When nobody is fit, or the successor does not take over within `limit`.
+    /// Fails if no voter is eligible, or the successor does not take over within `limit`.
     pub async fn transfer_leadership(&self, limit: Duration) -> Result<u64, MembershipError> {
         let view = self.leader_view()?;
         let Some(to) = successor(&view, self.config.unreachable_after) else {
@@ -115,14 +117,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// How many more voters may fail before the group can no longer write, as this leader sees it.
+    /// Returns how many more voters can fail before the group loses quorum, as this leader sees it.
     pub fn failures_tolerated(&self) -> usize {
         let view = self.view();
         let reachable = view.voters.iter().filter(|v| view.keeps_up(**v, self.config.unreachable_after)).count();
         reachable.saturating_sub(view.quorum())
     }
 
-    /// The members that do not keep up, when this one leads.
+    /// Returns the members that are unresponsive or stalled. Empty unless this member is the leader.
     pub fn lagging_members(&self) -> BTreeSet<u64> {
         let view = self.view();
         let others = view.nodes.keys().copied().filter(|_| view.role == Role::Leader);
@@ -161,13 +163,13 @@ impl<RT: AsyncRuntime> Raft<RT> {
             if waited >= limit {
                 return Err(MembershipError::NotCaughtUp { id, behind, waited });
             }
-            // The heartbeat's answer does not change the watched metrics at once, so this looks at intervals.
+            // Polls, because a heartbeat response does not update the watched metrics immediately.
             RT::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Makes one change; while another one is under way it waits, as long as `limit` allows. What it was judged by (who can be
-    /// reached, who has caught up) is what the leader of the view's term knew, so it is begun in that term or not at all.
+    /// Makes one change, waiting up to `limit` while another is in progress. The change was validated against what the
+    /// leader of the view's term knew about reachability and progress, so it starts in that term or not at all.
     async fn change(
         &self,
         view: &RaftView,
@@ -191,8 +193,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Waits until the view shows the membership of an entry that is committed. It is published a moment after the answer, and whoever
-    /// makes one change after another judges the next one by it.
+    /// Waits until the view shows the membership committed at `index`. The view is published shortly after the
+    /// response, and a caller's next change is validated against it.
     async fn wait_for_membership(&self, index: u64) {
         let started = RT::Instant::now();
         let is_visible = || {
@@ -212,13 +214,13 @@ impl<RT: AsyncRuntime> Raft<RT> {
         retain: bool,
         limit: Duration,
     ) -> Result<u64, MembershipError> {
-        // A leader that is on its way out makes no more changes: openraft does not expect them of one without a vote. Its
-        // successor will.
+        // An outgoing leader makes no more changes, because openraft does not expect them from a non-voter. Its
+        // successor will make them.
         if !self.view().voters.contains(&self.raft_id()) {
             return Err(MembershipError::InProgress);
         }
-        // An earlier leader was lost half-way through a change. That one is finished first, or this one might begin by
-        // leaving out its own leader.
+        // An earlier leader failed in the middle of a change. That change is completed first, or this one might begin
+        // by excluding its own leader.
         if self.is_joint() {
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
             let _rechecked_by_caller = RT::timeout(limit, self.inner.change_membership(nothing, false)).await;
@@ -258,7 +260,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 }
 
-/// The voter with the longest matching log among those that answered lately; the smallest id among equals.
+/// Returns the healthy voter with the longest matching log. The smallest ID wins a tie.
 fn successor(view: &RaftView, unreachable_after: Duration) -> Option<u64> {
     let is_eligible = |id: &&u64| **id != view.raft_id && view.keeps_up(**id, unreachable_after);
     let matched = |id: &u64| view.followers.get(id).and_then(|f| f.matched);

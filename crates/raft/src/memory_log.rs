@@ -1,4 +1,4 @@
-//! A log in memory, for tests.
+//! An in-memory log for tests.
 
 use crate::log::{LogStore, MetaKey, SyncCallback};
 use async_trait::async_trait;
@@ -9,8 +9,8 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A log that lives as long as its clones do, and calls everything durable at once: a "restart" in a test hands a clone to
-/// the next member.
+/// An in-memory log that reports every write as durable immediately. Clones share the data, so a test simulates a
+/// restart by passing a clone to the next member.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryLog {
     state: Arc<Mutex<State>>,
@@ -25,7 +25,7 @@ struct State {
 // === impl MemoryLog ===
 
 impl MemoryLog {
-    /// An empty log.
+    /// Creates an empty log.
     pub fn new() -> MemoryLog {
         MemoryLog::default()
     }

@@ -1,10 +1,10 @@
-//! Work on the disk of a member that does not run: reading its state, and making it the founder of a group of its own after
-//! the majority of the old one is lost.
+//! Disaster recovery on the disk of a stopped member: reading its state, and turning it into a new single-member group
+//! after the old one has lost its majority.
 //!
-//! [`OfflineStorage::force_new_group`] writes in an order in which every prefix is a sound disk. A vote in a far term for nobody but
-//! itself comes first: the member may still come back into its old group with it. Then the snapshot, whose membership
-//! is this member alone: this one atomic write is what decides. Removing the log behind it is tidying up, which openraft
-//! does by itself at the next start should it have been missed.
+//! [`OfflineStorage::force_new_group`] orders its writes so that every prefix leaves a consistent disk. It first writes
+//! a vote for itself in a far later term, with which the member can still return to its old group. It then writes the
+//! snapshot, whose membership is this member alone; this atomic write is the commit point. Purging the old log is only
+//! cleanup, which openraft completes at the next start if necessary.
 
 use crate::log::{LogAdapter, LogStore};
 use crate::snapshot_file::SnapshotFiles;
@@ -24,32 +24,32 @@ use std::time::Duration;
 
 type RT = TokioRuntime;
 
-/// Terms that a new group is at least ahead of the old one. Members of the old one that this disk has not heard of any more
-/// may have held elections; nobody holds a million.
+/// The minimum number of terms by which a new group is ahead of the old one. The old group may have held elections that
+/// this disk never saw, but not a million.
 const TERMS_AHEAD: u64 = 1 << 20;
-/// Log indexes that a new group is at least ahead of the old one. Whoever compares positions (an agent does) must never take
-/// the new group's for older, however long the old one went on after this disk was written: at 1,000 writes a second this is
-/// two years.
+/// The minimum number of log indexes by which a new group is ahead of the old one. Agents compare positions and must
+/// never consider the new group older, however long the old one kept running after this disk was written. At 1,000
+/// writes per second, this lasts two years.
 const INDEXES_AHEAD: u64 = 1 << 36;
-/// Terms for each millisecond since 1970: a group that is founded later than another one, from an older copy even, begins ahead
-/// of wherever the other one has got by then. Nobody holds a thousand elections a second.
+/// Terms per millisecond since 1970. A group created later starts ahead of any earlier one, even from an older copy,
+/// because no group holds a thousand elections per second.
 const TERMS_PER_MS: u64 = 1;
-/// The same for log indexes: nobody writes a million entries a second. Clients see indexes as JSON numbers, which are exact up
-/// to 2^53: enough until the year 2248.
+/// The same for log indexes: no group writes a million entries per second. Clients see indexes as JSON numbers, which
+/// are exact up to 2^53, enough until the year 2248.
 const INDEXES_PER_MS: u64 = 1 << 10;
-/// Entries read at a time, by their bytes (the log reader's own limit).
+/// The maximum number of entries per read. The log reader also limits the bytes.
 const READ_BATCH_ENTRIES: u64 = 4096;
 
-/// A place in the log.
+/// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LogPosition {
-    /// The highest term that is known there, votes included.
+    /// The highest known term, including that of the vote.
     pub term: u64,
     /// The last log index.
     pub index: u64,
 }
 
-/// Work on a stopped member's disk that was not done. Nothing was changed, unless [`OfflineError::Write`] says so.
+/// An error from operating on a stopped member's disk. Nothing was changed, except with [`OfflineError::Write`].
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
     /// There is neither a log nor a snapshot.
@@ -61,28 +61,28 @@ pub enum OfflineError {
     /// Entries between the snapshot and the log are missing.
     #[error("the Raft log begins at entry {first}, and the snapshot ends at {snapshot}: what was between them is lost")]
     Gap {
-        /// First entry of the log.
+        /// The first entry of the log.
         first: u64,
-        /// Last entry that the snapshot covers; zero without one.
+        /// The last entry that the snapshot covers, or zero if there is none.
         snapshot: u64,
     },
-    /// The state machine refused what it was given.
+    /// The state machine rejected the snapshot or an entry.
     #[error("cannot rebuild the state: {0}")]
     State(String),
-    /// The new group would not be ahead of what the disk holds.
+    /// The new group would not start ahead of the position on disk.
     #[error("the new group would begin at {requested:?}, which is not ahead of what the disk holds ({on_disk:?})")]
     NotAhead {
-        /// Where it was to begin.
+        /// The requested starting position.
         requested: LogPosition,
-        /// What is there.
+        /// The position on disk.
         on_disk: LogPosition,
     },
-    /// The disk refused a write; it holds the old group or the new one. Replay it and try again.
+    /// A write failed, and the disk holds either the old group or the new one. Replay it and try again.
     #[error("cannot write the Raft state to the disk: {0}")]
     Write(#[source] io::Error),
 }
 
-/// The disk of a member that does not run. Nobody else may have it open.
+/// The storage of a stopped member. The caller must have exclusive access.
 pub struct OfflineStorage {
     log: LogAdapter<RT>,
     store: Arc<dyn LogStore>,
@@ -92,8 +92,9 @@ pub struct OfflineStorage {
 // === impl LogPosition ===
 
 impl LogPosition {
-    /// Where a group begins that replaces the one whose last known position this is: ahead of anything that the old one, or
-    /// another one that replaced it before `now` (since the Unix epoch), can have reached.
+    /// Returns the starting position of a group that replaces the one last known at this position. It is ahead of
+    /// anything that the old group, or another replacement created before `now` (since the Unix epoch), can have
+    /// reached.
     #[must_use]
     pub fn of_next_group(self, now: Duration) -> LogPosition {
         let ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
@@ -107,17 +108,17 @@ impl LogPosition {
 // === impl OfflineStorage ===
 
 impl OfflineStorage {
-    /// The disk: the log, and the directory of the snapshot files.
+    /// Creates the storage from the log and the snapshot directory.
     pub fn new(log: Arc<dyn LogStore>, disk: Arc<dyn Disk>, snapshot_dir: PathBuf) -> OfflineStorage {
         OfflineStorage { log: LogAdapter::new(log.clone()), store: log, files: SnapshotFiles::new(disk, snapshot_dir) }
     }
 
-    /// Brings an empty state machine to the end of what the disk holds: the snapshot, then every entry of the log, also
-    /// those that are not known to be committed. A lost majority took that knowledge with it, and some of them may have been
-    /// acknowledged; of the others nobody was told that they failed.
+    /// Replays the disk into an empty state machine: the snapshot, then every log entry, including those not known to
+    /// be committed. That knowledge was lost with the majority. Some of those entries may have been acknowledged, and
+    /// none was reported as failed.
     ///
     /// # Errors
-    /// When there is nothing, or something is damaged or missing.
+    /// Fails if the disk is empty, or data is damaged or missing.
     pub async fn replay(&self, machine: &dyn StateMachine) -> Result<LogPosition, OfflineError> {
         let mut at = self.position().await?;
         if at.index == 0 {
@@ -128,7 +129,7 @@ impl OfflineStorage {
         if first > applied + 1 && first > 0 && last > applied {
             return Err(OfflineError::Gap { first, snapshot: applied });
         }
-        // openraft's very first entry, the membership of a founder, has index zero.
+        // openraft's first entry, the initial membership, has index zero.
         let mut next = if applied == 0 { first } else { applied + 1 };
         let mut log = self.log.clone();
         while next <= last {
@@ -153,12 +154,13 @@ impl OfflineStorage {
         Ok(at)
     }
 
-    /// Brings an empty state machine to the newest snapshot; gives the last entry that it covers, zero without one.
+    /// Restores the newest snapshot into an empty state machine. Returns the last entry that it covers, or zero if
+    /// there is none.
     async fn restore(&self, machine: &dyn StateMachine) -> Result<u64, OfflineError> {
         let newest = self.files.newest::<RT>().await.map_err(OfflineError::Read)?;
         let covered = newest.as_ref().and_then(|s| s.meta.last_log_id).map_or(0, |id| id.index);
-        // What the log was purged behind is gone, and an older one that was kept beside it must not pass for it; even where no
-        // entry is left in the log that would show the hole.
+        // If the snapshot that the log was purged up to is missing, an older one must not be used instead, even if no
+        // log entry remains to reveal the gap.
         let purged = self.log.clone().get_log_state().await.map_err(OfflineError::Read)?.last_purged_log_id;
         if let Some(purged) = purged.filter(|purged| purged.index > covered) {
             return Err(OfflineError::Gap { first: purged.index + 1, snapshot: covered });
@@ -169,12 +171,12 @@ impl OfflineStorage {
         Ok(covered)
     }
 
-    /// Makes the disk that of a group of one: `me`, under a Raft id that was never used, with this state at this position
-    /// (see [`LogPosition::of_next_group`]). The log's entries are gone then. When it fails, or is interrupted by a crash, the disk
-    /// holds the old group or the new one; replay it again, and try again from where it is then.
+    /// Rewrites the disk as a new group whose only member is `me`, with an unused Raft ID and with `state` at position
+    /// `at` (see [`LogPosition::of_next_group`]). The old log entries are discarded. After a failure or crash, the disk
+    /// holds either the old group or the new one; replay it and try again from its current position.
     ///
     /// # Errors
-    /// When the disk refuses, or holds something that is newer than `at`.
+    /// Fails if a write fails, or the disk is not behind `at`.
     pub async fn force_new_group(
         &self,
         raft_id: u64,
@@ -197,7 +199,7 @@ impl OfflineStorage {
         };
         let mut log = self.log.clone();
         log.save_vote(&Vote::<RT>::new(at.term, raft_id)).await.map_err(OfflineError::Write)?;
-        // As many old ones as there were: which of them are one too many only the running member knows.
+        // Keeps the same number of old snapshots, because only the running member knows the configured limit.
         let keep_old = self.files.old().await.map_err(OfflineError::Write)?.len();
         self.files.write::<RT>(&meta, state, keep_old).await.map_err(OfflineError::Write)?;
         if let Err(error) = log.purge(log_id).await {
@@ -206,7 +208,7 @@ impl OfflineStorage {
         Ok(())
     }
 
-    /// The end of what is there, and the highest term.
+    /// Returns the last index and the highest term on disk.
     async fn position(&self) -> Result<LogPosition, OfflineError> {
         let mut log = self.log.clone();
         let vote = log.read_vote().await.map_err(OfflineError::Read)?;
@@ -231,14 +233,14 @@ mod tests {
         let ahead = |a: LogPosition, b: LogPosition| a.term > b.term && a.index > b.index;
         let years = |n: u64| Duration::from_secs(n * 365 * 24 * 3600);
         for now in [Duration::ZERO, years(50), years(200)] {
-            // From the old group's end, though it went on for a year after this copy.
+            // Ahead of the old group, even if it kept running for a year after this copy.
             let first = at(3, 42).of_next_group(now);
             assert!(ahead(first, at(100_000, 365 * 86_400 * 1000)), "{first:?}");
             assert!(first.index < 1 << 53);
-            // From the first one's end.
+            // Ahead of the first replacement, starting from its end.
             assert!(ahead(at(first.term + 9, first.index + 1_000_000).of_next_group(now), first));
         }
-        // From the same old copy again, after the first one went on for a day at full speed.
+        // Ahead of the first replacement after a day at full speed, starting from the same old copy.
         let first = at(3, 42).of_next_group(years(57));
         let later = at(first.term + 1000, first.index + 86_400 * 10_000);
         assert!(ahead(at(3, 42).of_next_group(years(57) + Duration::from_secs(86_400)), later));

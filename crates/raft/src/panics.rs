@@ -1,7 +1,8 @@
-//! What becomes of panics: errors where we call something that may, and an end of the member where openraft itself does.
+//! Panic handling. A panic in code that this crate calls becomes an error, and a panic in openraft marks the member as
+//! stopped.
 //!
-//! openraft says why it stops, unless its core panics. Its metrics then end without a word, and the last that they said may be that
-//! this member leads, for ever.
+//! openraft reports why it stops, unless its core panics. Its metrics then end without an error, and could show this
+//! member as the leader forever.
 
 use crate::handle::Raft;
 use crate::types::TypeConfig;
@@ -16,7 +17,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 // === impl Raft (its life) ===
 
 impl<RT: AsyncRuntime> Raft<RT> {
-    /// Looks at what openraft says of itself now.
+    /// Calls `read` with openraft's current metrics, corrected for a panic of its core.
     pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<TypeConfig<RT>>) -> T) -> T {
         let mut metrics = self.inner.metrics();
         drop(metrics.borrow_and_update());
@@ -26,7 +27,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 }
 
-/// What is true after openraft's metrics have ended with this.
+/// Returns the metrics that apply once the channel has closed with `last` as its final value.
 pub(crate) fn final_metrics<RT: AsyncRuntime>(
     last: &RaftMetrics<TypeConfig<RT>>,
 ) -> Cow<'_, RaftMetrics<TypeConfig<RT>>> {
@@ -36,7 +37,7 @@ pub(crate) fn final_metrics<RT: AsyncRuntime>(
     }
 }
 
-/// Why a member has stopped.
+/// Describes why a member has stopped.
 pub(crate) fn describe_fatal<RT: AsyncRuntime>(fatal: &Fatal<TypeConfig<RT>>) -> String {
     match fatal {
         Fatal::Panicked => "its Raft has panicked (the log says where, before this): please report it".into(),
@@ -44,7 +45,7 @@ pub(crate) fn describe_fatal<RT: AsyncRuntime>(fatal: &Fatal<TypeConfig<RT>>) ->
     }
 }
 
-/// Calls something; a panic is an error with its words.
+/// Calls `call` and converts a panic into an error with the panic message.
 pub(crate) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| panic_message(&*panic).to_owned())
 }

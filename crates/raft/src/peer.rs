@@ -1,4 +1,4 @@
-//! Messages between members as opaque bytes, for a transport that is not gRPC.
+//! Messages between members as opaque bytes, for transports other than gRPC.
 
 use crate::check_quorum::{CheckQuorum, Lane};
 use crate::types::{Member, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
@@ -22,10 +22,10 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request from one member to another. The bytes are MessagePack of openraft's messages.
+/// A request from one member to another. The bytes are openraft's messages, encoded as MessagePack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerCall {
-    /// Entries, or none (heartbeat).
+    /// Log entries, or none for a heartbeat.
     Append(Bytes),
     /// A candidate asks for a vote.
     Vote(Bytes),
@@ -35,40 +35,40 @@ pub enum PeerCall {
     TransferLeader(Bytes),
     /// A whole snapshot.
     Snapshot {
-        /// Vote and position.
+        /// The vote and the log position.
         header: Bytes,
         /// The state.
         state: Bytes,
     },
 }
 
-/// A request that was not answered.
+/// An error for a request that got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// It did not reach the peer, as far as known.
+    /// The request did not reach the peer, as far as is known.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// It may have reached the peer, or the peer refused it.
+    /// The request may have reached the peer, or the peer rejected it.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Carries requests to other members. The receiving side hands them to [`Raft::handle`](crate::Raft::handle).
+/// Carries requests to other members. The receiver passes them to [`Raft::handle`](crate::Raft::handle).
 #[async_trait]
 pub trait PeerTransport: Send + Sync + 'static {
-    /// Sends a request and waits for the answer. The caller gives up by itself; a transport needs no timeout.
+    /// Sends a request and waits for the response. The caller applies the timeout.
     async fn call(&self, target: u64, member: &Member, call: PeerCall) -> Result<Bytes, PeerError>;
 }
 
-/// Where members are, by the latest membership seen. openraft keeps its way to a member when only its address changes, so
-/// every call looks here.
+/// The members' addresses, from the latest known membership. openraft keeps its client for a member when only the
+/// address changes, so every call looks the address up here.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerAddresses(Arc<Mutex<BTreeMap<u64, Member>>>);
 
-/// Members remembered, far more than a group has at a time.
+/// The maximum number of stored addresses, far more than a group has members.
 const MAX_PEER_ADDRESSES: usize = 256;
 
-/// openraft's network over a [`PeerTransport`].
+/// openraft's network implementation over a [`PeerTransport`].
 pub(crate) struct PeerNetwork<RT> {
     transport: Arc<dyn PeerTransport>,
     addresses: PeerAddresses,
@@ -76,7 +76,7 @@ pub(crate) struct PeerNetwork<RT> {
     runtime: PhantomData<fn() -> RT>,
 }
 
-/// The way to one member.
+/// A client for one member.
 pub(crate) struct Peer<RT> {
     transport: Arc<dyn PeerTransport>,
     target: u64,
@@ -97,12 +97,13 @@ pub(crate) fn decode_header<RT: AsyncRuntime>(bytes: &[u8]) -> std::io::Result<(
 // === impl PeerAddresses ===
 
 impl PeerAddresses {
-    /// Notes one member.
+    /// Records one member's address.
     pub(crate) fn insert(&self, id: u64, member: &Member) {
         self.0.lock().insert(id, member.clone());
     }
 
-    /// Notes a whole membership. Who is not in it stays until there are too many: it may be in a newer one that is on its way.
+    /// Records a whole membership. Absent members are kept until there are too many, because they may be in a newer
+    /// membership that is not applied yet.
     pub(crate) fn insert_all<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Member)>) {
         let mut addresses = self.0.lock();
         if addresses.len() > MAX_PEER_ADDRESSES {
@@ -111,7 +112,7 @@ impl PeerAddresses {
         addresses.extend(members.map(|(id, member)| (*id, member.clone())));
     }
 
-    /// Where a member is.
+    /// Looks up a member.
     pub(crate) fn get(&self, id: u64) -> Option<Member> {
         self.0.lock().get(&id).cloned()
     }

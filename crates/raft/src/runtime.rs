@@ -1,4 +1,4 @@
-//! The runtime that openraft is given: the one below it, with a member's own time ([`AdaptiveClock`]).
+//! The runtime given to openraft: a wrapper that measures time with the member's [`AdaptiveClock`].
 
 use crate::adaptive_clock::{AdaptiveClock, AdaptiveInstant, MemberStatus};
 use crate::config::RaftConfig;
@@ -14,23 +14,23 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 task_local! {
-    /// The life that a task belongs to; what it spawns inherits it.
+    /// The clock of the member that the current task belongs to. Spawned tasks inherit it.
     static CLOCK: Arc<ClockHandle>;
 }
 
-/// A member's time, from the start of its process.
+/// A shared handle to a member's adaptive clock.
 pub(crate) struct ClockHandle {
-    /// What the machine's clock shows since then.
+    /// Returns the real time elapsed since the member started.
     elapsed: Box<dyn Fn() -> Duration + Send + Sync>,
     clock: Mutex<AdaptiveClock>,
 }
 
-/// A runtime whose clock and waits are those of the life that a task belongs to. Pauses (between two tries, say) are as long as they
-/// are said to be; and so is everything in a task that belongs to none.
+/// A runtime whose instants, deadlines and timeouts use the current task's adaptive clock. Plain sleeps, such as retry
+/// delays, use real time, and so does a task that belongs to no member.
 #[derive(Debug)]
 pub(crate) struct AdaptiveRuntime<RT>(RT);
 
-/// A wait that was in vain.
+/// The error for an elapsed timeout.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("it took too long")]
 pub(crate) struct Elapsed;
@@ -39,7 +39,7 @@ pub(crate) struct Elapsed;
 pub(crate) struct Timeout<F> {
     future: Pin<Box<F>>,
     end: BoxFuture<'static, ()>,
-    /// Whose patience it is, since when, and how much.
+    /// The clock, start and limit of the wait, for reporting how long the response took.
     wait: Option<(Arc<ClockHandle>, AdaptiveInstant, Duration)>,
 }
 
@@ -54,7 +54,7 @@ impl ClockHandle {
         })
     }
 
-    /// What the future does, it does in this life.
+    /// Runs `future` with this clock.
     pub(crate) fn scope<F: Future>(self: &Arc<Self>, future: F) -> TaskLocalFuture<Arc<ClockHandle>, F> {
         CLOCK.scope(self.clone(), future)
     }
@@ -63,17 +63,17 @@ impl ClockHandle {
         self.clock.lock().advance((self.elapsed)())
     }
 
-    /// The leader of a term was heard.
+    /// Records a message from the leader of `term`.
     pub(crate) fn on_leader_message(&self, term: u64) {
         self.clock.lock().on_leader_message((self.elapsed)(), term);
     }
 
-    /// See [`AdaptiveClock::look`].
+    /// See [`AdaptiveClock::update`].
     pub(crate) fn update(&self, look: MemberStatus) -> bool {
         self.clock.lock().update((self.elapsed)(), look)
     }
 
-    /// The future's output, unless `limit` of this life's patience passes first.
+    /// Returns the future's output, or `None` if `limit` elapses first on this clock.
     pub(crate) async fn timeout<RT: AsyncRuntime, F: Future>(
         self: &Arc<Self>,
         limit: Duration,
@@ -83,12 +83,12 @@ impl ClockHandle {
         Timeout { future: Box::pin(future), end, wait: None }.await.ok()
     }
 
-    /// Waits until what arrived during a standstill has been read; not at all when there was none.
+    /// After a process stall, waits long enough for pending messages to be read. Otherwise returns immediately.
     pub(crate) async fn wait_after_stall<RT: AsyncRuntime>(self: &Arc<Self>) {
         self.clone().sleep_until::<RT>(self.now()).await;
     }
 
-    /// Waits until a moment. It looks at the clock often enough, so that time that passes is not taken for a standstill.
+    /// Sleeps until `at`. It reads the clock often enough that the sleep is not mistaken for a stall.
     async fn sleep_until<RT: AsyncRuntime>(self: Arc<Self>, at: AdaptiveInstant) {
         loop {
             let delay = {
@@ -107,7 +107,7 @@ impl ClockHandle {
 // === impl AdaptiveInstant ===
 
 impl Instant for AdaptiveInstant {
-    /// Outside of a life time stands still.
+    /// Time stands still in a task without a clock.
     fn now() -> AdaptiveInstant {
         CLOCK.try_with(|clock| clock.now()).unwrap_or_default()
     }

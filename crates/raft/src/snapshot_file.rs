@@ -1,5 +1,5 @@
-//! Snapshots as plain files: header and state, each with its checksum. Only the newest is ever read; as many older ones as are
-//! wanted stay beside it as a safety copy.
+//! Snapshot files: a header and the state, each with a checksum. Only the newest file is ever read. A configurable
+//! number of older ones are kept as safety copies.
 
 use crate::types::{Snapshot, SnapshotMeta, decode, encode};
 use bytes::Bytes;
@@ -18,14 +18,14 @@ const PREFIX_BYTES: usize = 8 + 4 + 4 + 8 + 4;
 pub(crate) struct SnapshotFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Two writers (a snapshot that is built here, one that arrives from the leader) must not clean up each other's file.
+    /// Serializes writes, so that a locally built snapshot and one from the leader do not remove each other's file.
     writing: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The snapshots in a directory that are kept as safety copies: all but the newest, which alone is ever read.
+/// Returns the snapshots in a directory that are kept as safety copies: all except the newest.
 ///
 /// # Errors
-/// When the directory cannot be read.
+/// Fails if the directory cannot be read.
 pub async fn old_snapshots(disk: Arc<dyn Disk>, dir: PathBuf) -> io::Result<Vec<PathBuf>> {
     SnapshotFiles::new(disk, dir).old().await
 }
@@ -37,8 +37,8 @@ impl SnapshotFiles {
         SnapshotFiles { disk, dir, writing: Arc::default() }
     }
 
-    /// Writes a snapshot, then removes older ones until `keep_old` of them are left. One that is older than what is there is not
-    /// written.
+    /// Writes a snapshot, then removes older ones until `keep_old` remain. Does nothing if the directory already has an
+    /// equal or newer snapshot.
     pub(crate) async fn write<RT: AsyncRuntime>(
         &self,
         meta: &SnapshotMeta<RT>,
@@ -60,21 +60,21 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// The snapshots beside the newest, oldest first.
+    /// Returns all snapshots except the newest, oldest first.
     pub(crate) async fn old(&self) -> io::Result<Vec<PathBuf>> {
         let mut files = self.files().await?;
         files.pop();
         Ok(files)
     }
 
-    /// The newest snapshot; an error when its file is damaged. An older one is never taken in its place: it lacks what the log has
-    /// meanwhile let go of.
+    /// Returns the newest snapshot, or an error if its file is damaged. It never falls back to an older one, which
+    /// lacks entries that have since been purged.
     pub(crate) async fn newest<RT: AsyncRuntime>(&self) -> io::Result<Option<Snapshot<RT>>> {
         let mut files = self.files().await?;
         let Some(path) = files.pop() else { return Ok(None) };
         let damaged = |reason: String| damaged(&path, &files, &reason);
         let read = self.disk.read(&path).await.map_err(|e| match e.kind() {
-            // A sealed disk found its seal broken.
+            // The encrypted disk failed to authenticate the file.
             io::ErrorKind::InvalidData => damaged(e.to_string()),
             _ => e,
         });
@@ -84,7 +84,7 @@ impl SnapshotFiles {
         Ok(Some(Snapshot::<RT> { meta, snapshot: state }))
     }
 
-    /// What a crash or a full disk has left of a write: each has a name of its own, so that they would fill the disk one by one.
+    /// Removes temporary files left by a crash or a full disk. Each has a different name, so they would accumulate.
     async fn remove_unfinished(&self) -> io::Result<()> {
         for path in self.disk.list(&self.dir).await? {
             if path.extension().is_some_and(|e| e == "tmp") {
@@ -94,7 +94,7 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Finished snapshot files, oldest first.
+    /// Returns the complete snapshot files, oldest first.
     async fn files(&self) -> io::Result<Vec<PathBuf>> {
         let is_snapshot = |p: &PathBuf| p.extension().is_some_and(|e| e == "snapshot");
         let mut files: Vec<PathBuf> = self.disk.list(&self.dir).await?.into_iter().filter(is_snapshot).collect();
@@ -117,7 +117,7 @@ fn damaged(path: &Path, old: &[PathBuf], reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// Sorts by log index, then by term.
+/// Returns a file name that sorts by log index, then by term.
 fn file_name<RT: AsyncRuntime>(meta: &SnapshotMeta<RT>) -> String {
     let (index, term) = meta.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
     format!("{index:020}-{term:020}.snapshot")
@@ -190,9 +190,9 @@ mod tests {
             (2, 2, vec![1, 2]),
             (3, 2, vec![1, 2, 3]),
             (4, 2, vec![2, 3, 4]),
-            // One that comes late is older than what is there.
+            // A late snapshot that is older than the newest is ignored.
             (3, 0, vec![2, 3, 4]),
-            // The surplus goes with the next one.
+            // The next write removes the surplus.
             (5, 1, vec![4, 5]),
             (6, 0, vec![6]),
         ] {

@@ -1,4 +1,4 @@
-//! What commands are applied to, and openraft's state machine on top of it.
+//! The state machine trait, and openraft's state machine implemented on it.
 
 use crate::error::ApplyError;
 use crate::panics::catch_panic;
@@ -18,42 +18,43 @@ use std::sync::Arc;
 /// Encodes a state that was captured earlier.
 pub type SnapshotFn = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
-/// What committed commands are applied to, in the order of the log, one at a time. It starts empty; a restart restores the
-/// last snapshot and applies the entries after it again.
+/// Applies committed commands one at a time, in log order. It starts empty; after a restart, the last snapshot is
+/// restored and the entries after it are applied again.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Applies the command of a log entry and gives the proposer's answer. It must be deterministic. A rejected command is an
-    /// answer, not an error: an error stops this member.
+    /// Applies the command of a log entry and returns the response for the proposer. It must be deterministic. Report a
+    /// rejected command in the response, because an error stops this member.
     fn apply(&self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError>;
-    /// The log went past an entry without a command (a new leader's first entry, a change of membership).
+    /// Advances past an entry without a command, such as a new leader's first entry or a membership change.
     fn advance(&self, index: u64);
-    /// Captures the state now, cheaply; the closure encodes it later, on another task.
+    /// Cheaply captures the current state. The closure encodes it later, on another task.
     fn snapshot(&self) -> SnapshotFn;
-    /// Replaces the state by an encoded one. On an error nothing is changed; the text says why.
+    /// Replaces the state with an encoded one. On error, the state is unchanged and the text gives the reason.
     fn restore(&self, bytes: &[u8]) -> Result<(), String>;
-    /// How many snapshots are kept beside the newest, as the state has it.
+    /// Returns how many older snapshots to keep in addition to the newest, as configured in the state.
     fn old_snapshots_kept(&self) -> usize {
         0
     }
-    /// Where snapshots are made, read and restored. That of a large state takes longer than followers wait for a heartbeat.
+    /// Returns the runtime that creates, reads and restores snapshots. For a large state, that takes longer than
+    /// followers wait for a heartbeat.
     fn snapshot_threads(&self) -> DedicatedRuntime {
         DedicatedRuntime::default()
     }
 }
 
-/// openraft's state machine: ours, its position in the log, and the snapshot files.
+/// openraft's state machine: a [`StateMachine`], its position in the log, and the snapshot files.
 pub(crate) struct StateMachineAdapter<RT: AsyncRuntime> {
     machine: Arc<dyn StateMachine>,
     files: SnapshotFiles,
-    /// Kept up to date with every membership.
+    /// Updated with every membership change.
     addresses: PeerAddresses,
     applied: Option<LogId<RT>>,
     membership: StoredMembership<RT>,
 }
 
-/// A captured state on its way to a file.
+/// A captured state that has yet to be written to a file.
 pub(crate) struct SnapshotBuilder<RT: AsyncRuntime> {
     meta: SnapshotMeta<RT>,
-    /// In a lock only because openraft wants to share the builder.
+    /// Behind a lock only because openraft requires the builder to be `Sync`.
     encode: Mutex<Option<SnapshotFn>>,
     files: SnapshotFiles,
     keep_old: usize,
@@ -133,7 +134,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for StateMachineAdapter<
     async fn install_snapshot(&mut self, meta: &SnapshotMeta<RT>, snapshot: Bytes) -> Result<(), io::Error> {
         let (machine, files, file_meta) = (Arc::clone(&self.machine), self.files.clone(), meta.clone());
         let install = async move {
-            // On the disk first: what is applied must not be newer than what a restart finds.
+            // Writes to disk first, because the applied state must not be newer than what a restart finds.
             files.write::<RT>(&file_meta, &snapshot, machine.old_snapshots_kept()).await?;
             io::Result::Ok(
                 catch_panic(|| machine.restore(&snapshot)).unwrap_or_else(|message| Err(panic_message(&message))),
@@ -170,7 +171,7 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<RT>> for SnapshotBuilder<R
         let encode = encode.ok_or_else(|| io::Error::other("a captured state is encoded once"))?;
         let (meta, files, keep_old) = (self.meta.clone(), self.files.clone(), self.keep_old);
         let build = async move {
-            // Nobody awaits the task that this is in: without an answer there would never be a snapshot again.
+            // Nothing awaits the enclosing task, so an uncaught panic would silently prevent all future snapshots.
             let bytes = Bytes::from(catch_panic(encode).map_err(|message| io::Error::other(panic_message(&message)))?);
             files.write::<RT>(&meta, &bytes, keep_old).await?;
             tracing::debug!(bytes = bytes.len(), last = ?meta.last_log_id, "snapshot written");
@@ -187,7 +188,7 @@ mod tests {
     use seams::MemoryDisk;
     use std::thread;
 
-    /// Its state is the name of the thread that encodes it.
+    /// A state machine whose snapshot is the name of the thread that encodes it.
     struct ThreadNameMachine(DedicatedRuntime);
 
     fn this_thread() -> Vec<u8> {

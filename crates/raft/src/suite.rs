@@ -1,4 +1,4 @@
-//! openraft's own storage suite, on every store.
+//! Runs openraft's storage test suite on every store.
 
 use crate::log::{LogAdapter, LogStore};
 use crate::peer::PeerAddresses;
@@ -15,10 +15,10 @@ use tempfile::TempDir;
 
 type C = TypeConfig<TokioRuntime>;
 
-/// Ignores what it is told: the suite looks at the log and at the adapter.
+/// A state machine that ignores all input. The suite tests only the log and the adapter.
 struct NoopMachine;
 
-/// Opens a store, and puts openraft's storage on it.
+/// Opens a store and wraps it in openraft's storage.
 struct Builder<F>(F, fn(Arc<dyn LogStore>) -> LogAdapter<TokioRuntime>);
 
 impl StateMachine for NoopMachine {

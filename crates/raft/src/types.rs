@@ -1,4 +1,4 @@
-//! What openraft is told about us.
+//! The type configuration for openraft.
 
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
@@ -13,7 +13,7 @@ use std::marker::PhantomData;
 pub struct Member {
     /// `host:port` at which other managers reach it.
     pub addr: String,
-    /// The cluster node id in its certificate, which the transport verifies.
+    /// The node ID in the member's certificate, which the transport verifies.
     pub node_id: String,
 }
 
@@ -24,12 +24,12 @@ pub(crate) struct TypeConfig<RT>(PhantomData<fn() -> RT>);
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Command(pub(crate) Bytes);
 
-/// What the state machine answered to a command (empty for entries that carry none).
+/// The state machine's response to a command. Empty for entries without one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Response(pub(crate) Bytes);
 
 pub(crate) type NodeId = u64;
-/// One leader for each term, as in the Raft paper.
+/// Allows one leader per term, as in the Raft paper.
 pub(crate) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>;
 type Payload = openraft::EntryPayload<Command, NodeId, Member>;
 pub(crate) type LogId<RT> = LogIdOf<TypeConfig<RT>>;
@@ -63,7 +63,7 @@ impl<RT: AsyncRuntime> RaftTypeConfig for TypeConfig<RT> {
     type ErrorSource = openraft::AnyError;
 }
 
-// Written out, because deriving would ask the runtime for the same traits.
+// Implemented manually, because deriving would require the same traits of the runtime.
 impl<RT> fmt::Debug for TypeConfig<RT> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TypeConfig")
@@ -107,7 +107,7 @@ impl fmt::Display for Command {
 
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A command may hold a secret: only its size may reach a log.
+        // A command may contain a secret, so only its size may be logged.
         write!(f, "Command({} bytes)", self.0.len())
     }
 }
@@ -157,15 +157,16 @@ impl serde::de::Visitor<'_> for ByteBuf {
     }
 }
 
-/// Encodes what crosses between managers or reaches the disk: MessagePack with field names, so that fields can be added.
+/// Encodes data for other managers or for the disk as MessagePack with field names, so that fields can be added.
 pub(crate) fn encode<T: Serialize>(value: &T) -> std::io::Result<Vec<u8>> {
     rmp_serde::to_vec_named(value).map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidData, e))
 }
 
-/// Decodes [`encode`]'s bytes; the error says what was being read.
+/// Decodes the output of [`encode`]. `what` names the data in the error.
 pub(crate) fn decode<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> std::io::Result<T> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    // A reader recurses, and its stack has an end. Our deepest message has about fifteen levels.
+    // Decoding is recursive, so the depth is limited to protect the stack. Our deepest message has about fifteen
+    // levels.
     reader.set_max_depth(64);
     T::deserialize(&mut reader).map_err(|e| {
         let text = format!("cannot decode {what} ({} bytes): {e}", bytes.len());

@@ -1,4 +1,4 @@
-//! What a Raft member knows about its group, as plain data.
+//! A Raft member's view of its group, as plain data.
 
 use crate::adaptive_clock::AdaptiveInstant;
 use crate::types::{LogId, Member, StoredMembership, TypeConfig};
@@ -11,76 +11,78 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What this member is in its term.
+/// A member's role in its current term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It leads.
+    /// The leader.
     Leader,
-    /// It campaigns.
+    /// A candidate in an election.
     Candidate,
-    /// It votes and follows.
+    /// A voting follower.
     Follower,
-    /// It follows without a vote (it joined and has not caught up, or was removed, or has heard of no group yet).
+    /// A non-voting member: it has joined but not caught up, was removed, or belongs to no group yet.
     Learner,
-    /// It has stopped.
+    /// The member has stopped.
     Stopped,
 }
 
-/// What a leader knows of another member.
+/// The leader's knowledge of another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Follower {
-    /// The last entry that it is known to have.
+    /// The last entry that the member is known to have.
     pub matched: Option<u64>,
-    /// How long ago the request was sent that it answered last; `None` when it has answered none in this term. As of when
-    /// the view was made.
+    /// The age of the last request that the member responded to, when the view was created. `None` if it has not
+    /// responded in this term.
     pub silent_for: Option<Duration>,
-    /// How long it has lacked entries of the log and got no further; `None` while it has all. As of when the view was made.
+    /// How long the member had been behind without progress when the view was created. `None` while it has the whole
+    /// log.
     pub stuck_for: Option<Duration>,
 }
 
-/// Since when followers lack entries and got no further: the last entry that each is known to have, and since when.
+/// The followers that are behind: for each, its last matched entry and the time it reached that entry.
 pub(crate) type StallTracker<RT> = Mutex<BTreeMap<u64, (Option<LogId<RT>>, AdaptiveInstant)>>;
 
-/// A follower that gets no further for so many times as long as one may be silent does not keep up. The largest entry takes a slow link
-/// some seconds.
+/// A follower is unhealthy once it has made no progress for this multiple of the response timeout. The largest entry
+/// takes several seconds on a slow link.
 const STALL_TIMEOUT_FACTOR: u32 = 5;
 
-/// What a member knows about its group at one moment.
+/// A snapshot of what a member knows about its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftView {
-    /// This member.
+    /// This member's Raft ID.
     pub raft_id: u64,
-    /// Its term. A leader leads only within one term: a control loop remembers the term in which it began and stops when it changes.
+    /// The current term. Leadership is limited to one term, so a control loop remembers the term in which it started
+    /// and stops when that changes.
     pub term: u64,
-    /// Its role.
+    /// This member's role.
     pub role: Role,
-    /// The leader of the term, as far as known.
+    /// The leader of the term, if known.
     pub leader: Option<u64>,
-    /// The last entry that was applied here.
+    /// The last locally applied entry.
     pub last_applied: Option<u64>,
-    /// The last entry in the log here.
+    /// The last entry in the local log.
     pub last_log: Option<u64>,
     /// The last entry that the newest snapshot covers.
     pub snapshot: Option<u64>,
-    /// The last entry that the log here has let go of.
+    /// The last entry purged from the local log.
     pub purged: Option<u64>,
-    /// Members with a vote (of both configurations while a change is under way).
+    /// The voters, of both configurations during a membership change.
     pub voters: BTreeSet<u64>,
-    /// Members without.
+    /// The non-voting members.
     pub learners: BTreeSet<u64>,
     /// All members.
     pub nodes: BTreeMap<u64, Member>,
-    /// What the leader knows of the others; empty elsewhere.
+    /// The progress of the other members. Empty except on the leader.
     pub followers: BTreeMap<u64, Follower>,
-    /// How long ago a majority last answered this leader; `None` elsewhere.
+    /// The time since a majority last responded. `None` except on the leader.
     pub quorum_silent_for: Option<Duration>,
-    /// Why the member has stopped, when it has.
+    /// Why the member has stopped, or `None` if it is running.
     pub stopped: Option<String>,
-    /// Whether it stopped because something broke (its disk is full, say) and not because it was told to.
+    /// Whether the member stopped because of a failure, such as a full disk, rather than on request.
     pub broken: bool,
 }
 
-/// What a view was made from, without what changes by time alone.
+/// The inputs of a view, excluding those that change with time alone.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ViewFingerprint {
     term: u64,
@@ -114,7 +116,7 @@ impl ViewFingerprint {
         }
     }
 
-    /// Takes note of newer metrics; true when they make another view.
+    /// Updates from newer metrics. Returns true if they change the view.
     pub(crate) fn update(&mut self, m: &RaftMetrics<TypeConfig<TokioRuntime>>) -> bool {
         let now = ViewFingerprint::new(m);
         let changed = *self != now;
@@ -160,31 +162,32 @@ impl RaftView {
         }
     }
 
-    /// True while it leads in `term`.
+    /// Returns whether this member is the leader in `term`.
     pub fn leads_in(&self, term: u64) -> bool {
         self.role == Role::Leader && self.term == term
     }
 
-    /// True while it leads and a majority has answered it within `limit`. A leader that was cut off does not learn of its
-    /// successor: it still calls itself leader, but nothing that it proposes is acknowledged.
+    /// Returns whether this member is the leader and a majority has responded within `limit`. A partitioned leader does
+    /// not learn of its successor: it still considers itself the leader, but none of its proposals is acknowledged.
     pub fn leads_with_quorum(&self, limit: Duration) -> bool {
         let alone = self.voters.len() == 1 && self.voters.contains(&self.raft_id);
         self.role == Role::Leader && (alone || self.quorum_silent_for.is_some_and(|silent| silent <= limit))
     }
 
-    /// The leader and how to reach it, as far as known.
+    /// Returns the leader's ID and address, if known.
     pub fn leader_member(&self) -> Option<(u64, Member)> {
         let id = self.leader?;
         self.nodes.get(&id).map(|m| (id, m.clone()))
     }
 
-    /// Members of a majority of the voters.
+    /// Returns the size of a majority of the voters.
     pub fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
-    /// Whether a member counts when another one fails, as far as this leader knows: it answered within `limit`, and it has the log or gets
-    /// nearer to it. One that only answers cannot help a majority to anything. The leader itself always counts.
+    /// Returns whether the leader can count on a member if another one fails: it responded within `limit`, and it has
+    /// the whole log or is making progress. A member that only responds cannot help to commit anything. The leader
+    /// itself always counts.
     pub fn keeps_up(&self, id: u64, limit: Duration) -> bool {
         let keeps_up = |f: &Follower| {
             f.silent_for.is_some_and(|silent| silent <= limit)
@@ -194,7 +197,7 @@ impl RaftView {
     }
 }
 
-/// Looks at how far the followers are. Whoever asks for a view hears of the time since looks like this, so there have to be some.
+/// Updates the followers' stall times. Views measure stalls from these observations, so this must be called regularly.
 pub(crate) fn track_stalls<RT: AsyncRuntime>(
     m: &RaftMetrics<TypeConfig<RT>>,
     stalls: &StallTracker<RT>,
@@ -266,7 +269,7 @@ mod tests {
         let mut m = RaftMetrics::<TypeConfig<TokioRuntime>>::new_initial(1);
         m.last_log_index = Some(9);
         let mut now = AdaptiveInstant::default();
-        // (entries that it has after each second, whether it keeps up then)
+        // (the follower's matched index after each second, whether it is healthy at the end)
         for (matched, keeps_up) in [
             (vec![9; 30], true),
             (vec![5; 10], true),

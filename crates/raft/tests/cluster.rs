@@ -1,4 +1,4 @@
-//! Members over gRPC on loopback, with their real disks.
+//! Members with real disks, connected over gRPC on loopback.
 #![allow(clippy::disallowed_methods)] // measures with the real clock
 
 use crate::support::{AtRest, Cluster, LIMIT, ListMachine, Node, PlainDialer};
@@ -49,7 +49,7 @@ async fn killed_leader_is_replaced_and_restarts() {
 async fn members_with_different_timeouts_interoperate() {
     let (quick, slow) = (RaftConfig::default(), RaftConfig::default().with_ticks(3, 30));
     let mut cluster = Cluster::new(3, quick.clone()).await;
-    // One after the other becomes patient, the leader last; then impatient again, the leader first.
+    // Restarts the members one by one with long timeouts, the leader last; then with short ones, the leader first.
     for (config, leader_last) in [(slow.clone(), true), (quick, false), (slow, true)] {
         cluster.config = config;
         let leader = cluster.leader().await;
@@ -64,7 +64,7 @@ async fn members_with_different_timeouts_interoperate() {
         }
         cluster.assert_consistent().await;
     }
-    // A leader that is lost now is missed later: nobody campaigns before the lease is over.
+    // Failover now takes longer, because no member campaigns before the lease expires.
     let leader = cluster.leader().await;
     let last_heartbeat_before = Duration::from_millis(600);
     let min_failover = cluster.config.election_max + cluster.config.election_min - last_heartbeat_before;
@@ -82,7 +82,7 @@ async fn dead_member_is_dialed_with_backoff() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     let leader = cluster.leader().await;
     let (_, member) = cluster.kill((leader + 1) % 3);
-    // In its place somebody who hangs up on everybody, and counts.
+    // Replaces the member with a listener that counts connections and closes them.
     let started = Instant::now();
     let listener = loop {
         match tokio::net::TcpListener::bind(&member.addr).await {
@@ -100,7 +100,7 @@ async fn dead_member_is_dialed_with_backoff() {
     };
     assert!(tokio::time::timeout(WATCHED, counting).await.is_err());
     cluster.write("without it").await;
-    // Heartbeats call every 150 ms, appends every 50 at most.
+    // Heartbeats dial every 150 ms, and appends at most every 50 ms.
     assert!((1..100).contains(&calls), "{calls} calls in {WATCHED:?}");
 }
 
@@ -132,9 +132,9 @@ async fn lagging_member_receives_a_snapshot() {
     let config = RaftConfig { snapshot_every: 50, keep_behind_snapshot: 5, ..RaftConfig::default() };
     let mut cluster = Cluster::new(3, config).await;
     let behind = (0..3).find(|at| cluster.node(*at).raft.leading_term().is_none()).unwrap();
-    // More than one chunk of a snapshot.
+    // Makes the snapshot larger than one chunk.
     let command = Bytes::from(vec![5; 20_000]);
-    // On a busy machine another leader may still have all of the log: then the member falls behind once more.
+    // On a busy host, a new leader may still have the whole log. The test then repeats.
     for _ in 0..5 {
         let member_info = cluster.kill(behind);
         for _ in 0..200 {
@@ -152,7 +152,7 @@ async fn lagging_member_receives_a_snapshot() {
     assert!(cluster.node(behind).state().restored > 0, "it was brought up to date without a snapshot");
     let snapshots = std::fs::read_dir(cluster.dir.path().join(format!("node{behind}/snapshots"))).unwrap().count();
     assert_eq!(snapshots, 1, "only the newest snapshot is kept");
-    // And it starts from it.
+    // The member restarts from that snapshot.
     let member_info = cluster.kill(behind);
     cluster.restart(behind, member_info).await;
     cluster.assert_consistent().await;
@@ -202,7 +202,7 @@ async fn changes_that_lose_quorum_are_rejected() {
     let error = follower_raft.remove_member(1, LIMIT).await.unwrap_err();
     assert!(matches!(error, MembershipError::NotLeader { leader: Some((id, _)) } if id == raft.raft_id()), "{error}");
 
-    // One is dead: the other one must stay, the dead one may go.
+    // With one follower dead, the live one cannot be removed but the dead one can.
     let alive_id = cluster.node(3 - leader - follower).id;
     let (dead, _) = cluster.kill(follower);
     let unreachable = RaftConfig::default().unreachable_after;
@@ -303,7 +303,7 @@ async fn proposal_outcomes_are_reported_accurately() {
         );
         assert!(raft.read_index(limit).await.is_err());
     }
-    // Its term is not over for that: a majority may come back.
+    // The term has not ended, because the majority may return.
     let outcome = raft.propose_in_term(raft.leading_term().unwrap(), Bytes::from("nor that"), limit).await;
     assert!(matches!(outcome, Err(ProposeError::NotAccepting { .. })), "{outcome:?}");
     assert!(!raft.view().leads_with_quorum(limit));
@@ -313,7 +313,7 @@ async fn proposal_outcomes_are_reported_accurately() {
 }
 
 // Promise: raft-patience
-/// Where members are slow to answer, whoever gives up and asks again waits longer: each question needs newer answers.
+/// With slow members, giving up and retrying would take longer, because each request needs newer responses.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_waits_for_a_slow_majority() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
@@ -332,13 +332,13 @@ async fn read_waits_for_a_slow_majority() {
     for (at, member_info) in gone {
         cluster.restart(at, member_info).await;
     }
-    // Those who come back may elect another one.
+    // The restarted members may elect another leader.
     let outcome = read.await.unwrap();
     assert!(matches!(outcome, Ok(_) | Err(ReadError::NotLeader { .. })), "{outcome:?}");
 }
 
-/// What a leader has decided is of its term. A member that lost the leadership and has it again does not take what it decided
-/// before: others may have decided meanwhile.
+/// A leader's decisions belong to its term. A member that regains leadership rejects its earlier decisions, because
+/// other leaders may have acted in between.
 // Promise: S31
 #[tokio::test(flavor = "multi_thread")]
 async fn propose_in_term_rejects_other_terms() {
@@ -352,7 +352,7 @@ async fn propose_in_term_rejects_other_terms() {
         let outcome = raft.propose_in_term(wrong, Bytes::from("of no term"), LIMIT).await;
         assert!(matches!(outcome, Err(ProposeError::NotLeader { .. })), "{outcome:?}");
     }
-    // Leadership is handed on until it is back where it was.
+    // Transfers leadership until it returns to the original leader.
     loop {
         let at = cluster.leader().await;
         let now = cluster.node(at).raft.clone();
@@ -438,7 +438,7 @@ async fn damaged_snapshot_error_explains_recovery() {
     for i in 0..60 {
         cluster.write(format!("{i}")).await;
     }
-    // The last one that so many commands cause: no other is written behind our back.
+    // Waits for the last snapshot that these commands trigger, so that no other is written during the test.
     let compacted = |v: &swarmlite_raft::RaftView| v.snapshot.is_some_and(|s| s > 55);
     cluster.node(0).raft.wait_view("a snapshot", LIMIT, compacted).await.unwrap();
     cluster.node(0).raft.shutdown(LIMIT).await;

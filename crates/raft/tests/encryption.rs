@@ -1,4 +1,4 @@
-//! Members whose disks are sealed: restarts, changes of the data key, and disks that were tampered with.
+//! Members with encrypted disks: restarts, data key rotation and tampering.
 #![allow(clippy::disallowed_methods)] // looks at the files behind the disk's back
 
 use crate::support::{AtRest, Cluster, LIMIT, ListMachine, PlainDialer, Stores};
@@ -14,7 +14,7 @@ fn compacting() -> RaftConfig {
     RaftConfig { snapshot_every: 20, keep_behind_snapshot: 5, ..RaftConfig::default() }
 }
 
-/// A member of its own, without a cluster around it.
+/// Starts a standalone member, outside any test cluster.
 async fn member(dir: &Path, stores: &Stores) -> Result<Raft, String> {
     let parts = RaftParts {
         raft_id: 1,
@@ -27,7 +27,7 @@ async fn member(dir: &Path, stores: &Stores) -> Result<Raft, String> {
     Raft::start(parts, Arc::new(PlainDialer)).await.map_err(|e| e.to_string())
 }
 
-/// A member that has written so much that there is a snapshot, and was stopped.
+/// Writes enough to trigger a snapshot, then stops the member.
 async fn written() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::with(1, compacting(), AtRest::Encrypted).await;
     for i in 0..60 {
@@ -82,7 +82,7 @@ async fn attack_20_tampered_snapshot_is_rejected() {
         let message = member(&dir, &stores).await.unwrap_err();
         assert!(message.contains("its seal is broken") && message.contains("join again"), "{message}");
     }
-    // A good one under another name: it would put the state at another place of the log.
+    // A valid snapshot under another name would place the state at the wrong log position.
     std::fs::rename(&snapshot, snapshot.with_file_name(format!("{:020}-{:020}.snapshot", 99, 1))).unwrap();
     std::fs::write(snapshot.with_file_name(format!("{:020}-{:020}.snapshot", 99, 1)), &good).unwrap();
     let message = member(&dir, &stores).await.unwrap_err();
@@ -121,7 +121,7 @@ async fn key_rotation_during_writes_loses_nothing() {
     tokio::join!(retired, writer(30, 130));
     assert_eq!(log.last_entry_with_old_key(), None);
     assert!(raft.view().snapshot.is_some_and(|s| s >= old_through));
-    // Idle, to its last entry.
+    // Compacts the idle log through its last entry.
     let last = raft.view().last_log.unwrap();
     raft.compact_through(last, LIMIT).await.unwrap();
     writer(130, 131).await;
@@ -148,7 +148,7 @@ async fn key_rotation_during_writes_loses_nothing() {
     raft.shutdown(LIMIT).await;
 }
 
-/// Changes a member's data key to the end.
+/// Rotates a member's data key and retires the old one.
 async fn rotate_key(cluster: &Cluster, at: usize) {
     let node = cluster.node(at);
     let (keys, log, disk) = node.encrypted.as_ref().expect("it is sealed");

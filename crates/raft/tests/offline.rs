@@ -1,4 +1,4 @@
-//! A disk without its process: its state is read, and it founds a group of its own.
+//! Reading a stopped member's disk, and forcing a new group from it.
 
 use crate::support::{Cluster, LIMIT, ListMachine, PlainDialer};
 use async_trait::async_trait;
@@ -16,7 +16,7 @@ use swarmlite_raft::{
     SledLog, StateMachine as _, SyncCallback,
 };
 
-/// Fails from a given write on, as a disk does under a process that is about to crash.
+/// Storage that fails after a given number of writes, to simulate a crash.
 #[derive(Clone)]
 struct FailingStorage {
     log: Arc<dyn LogStore>,
@@ -87,7 +87,7 @@ impl Disk for FailingStorage {
     }
 }
 
-/// In 2027.
+/// A time in 2027.
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 
 fn me(n: u64) -> Member {
@@ -101,7 +101,7 @@ async fn start(raft_id: u64, log: Arc<dyn LogStore>, dir: &Path) -> (Raft, Arc<L
     (Raft::start(parts, Arc::new(PlainDialer)).await.unwrap(), list)
 }
 
-/// A member alone, with so many commands behind it, stopped. Gives its log.
+/// Runs a single member, proposes `commands` commands, stops it and returns its log.
 async fn stopped(dir: &Path, commands: usize) -> MemoryLog {
     let log = MemoryLog::new();
     let (raft, _) = start(1, Arc::new(log.clone()), dir).await;
@@ -118,7 +118,7 @@ fn commands(list: &ListMachine) -> Vec<Bytes> {
     list.0.lock().commands.iter().map(|(_, c)| c.clone()).collect()
 }
 
-/// Replays and founds anew; gives where the new group begins.
+/// Replays the disk and forces a new group. Returns its starting position and the replayed commands.
 async fn force_new_group(offline: &OfflineStorage, raft_id: u64) -> Result<(LogPosition, Vec<Bytes>), OfflineError> {
     let list = ListMachine::default();
     let at = offline.replay(&list).await?.of_next_group(NOW);
@@ -128,7 +128,7 @@ async fn force_new_group(offline: &OfflineStorage, raft_id: u64) -> Result<(LogP
     Ok((at, commands(&list)))
 }
 
-/// The member leads alone, has the commands, and writes and restarts like any other.
+/// Asserts that the member leads alone, has the commands, and can write and restart normally.
 async fn assert_single_member_group(
     raft_id: u64,
     log: Arc<dyn LogStore>,
@@ -183,7 +183,7 @@ async fn one_survivor_of_three_continues_alone() {
     assert_eq!(replayed, before);
     drop(offline);
     assert_single_member_group(9, log, &dir.join("snapshots"), at, &replayed).await;
-    // And from its own disk, as a new process would.
+    // Restarts from disk, as a new process would.
     let log: Arc<dyn LogStore> = Arc::new(SledLog::open(&dir.join("raft")).await.unwrap());
     let (raft, list) = start(9, log, &dir.join("snapshots")).await;
     raft.wait_view("leadership", LIMIT, |v| v.role == Role::Leader).await.unwrap();
@@ -207,7 +207,7 @@ async fn crash_leaves_the_old_or_the_new_group() {
         again.replay(&list).await.unwrap();
         assert_eq!(commands(&list), expected, "after {writes} writes");
         if let Ok((at, _)) = result {
-            // The removal of the log may have been what failed: the next start finishes it.
+            // The log purge may have failed, in which case the next start completes it.
             assert_single_member_group(7, Arc::new(log), dir.path(), at, &expected).await;
             if failing.left.load(Ordering::Relaxed) > 0 {
                 break;
@@ -216,11 +216,11 @@ async fn crash_leaves_the_old_or_the_new_group() {
         }
         interrupted += 1;
         assert!(matches!(result, Err(OfflineError::Write(_))), "{result:?}");
-        // Given up, it is what it was.
+        // Without a retry, the old group still starts.
         let (raft, _) = start(1, Arc::new(log.clone()), dir.path()).await;
         raft.wait_view("leadership", LIMIT, |v| v.role == Role::Leader).await.unwrap();
         raft.abort().await;
-        // Tried again, it is the new one.
+        // A retry creates the new group.
         let (at, replayed) = force_new_group(&again, 7).await.unwrap();
         assert_single_member_group(7, Arc::new(log), dir.path(), at, &replayed).await;
     }
@@ -250,7 +250,7 @@ async fn empty_disk_accepts_an_external_state() {
 async fn replay_reports_missing_or_damaged_data() {
     let dir = tempfile::tempdir().unwrap();
     let log = stopped(dir.path(), 5).await;
-    // The beginning is gone, and no snapshot has it.
+    // The start of the log is purged, and no snapshot covers it.
     let purge = async |index| {
         let at = std::collections::BTreeMap::from([("leader_id", 1), ("index", index)]);
         log.purge(index, rmp_serde::to_vec_named(&at).unwrap().into()).await.unwrap();
@@ -259,7 +259,7 @@ async fn replay_reports_missing_or_damaged_data() {
     let offline = OfflineStorage::new(Arc::new(log.clone()), Arc::new(FileDisk), dir.path().to_owned());
     let error = offline.replay(&ListMachine::default()).await.unwrap_err();
     assert!(matches!(error, OfflineError::Gap { first: 4, snapshot: 0 }), "{error}");
-    // Nor when nothing follows it: what is left would be taken for all there was.
+    // The gap is also detected when no entry follows it. Otherwise the remaining state would look complete.
     let (_, last) = log.bounds().await.unwrap().unwrap();
     purge(last).await;
     let error = offline.replay(&ListMachine::default()).await.unwrap_err();

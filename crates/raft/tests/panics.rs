@@ -1,4 +1,4 @@
-//! Members in which something panics: they stop, and say so, instead of leading for ever without an answer.
+//! A member that panics stops and reports it, instead of remaining an unresponsive leader.
 
 use crate::support::{LIMIT, ListMachine, PlainDialer};
 use async_trait::async_trait;
@@ -12,14 +12,14 @@ use swarmlite_raft::{
     StateMachine, SyncCallback,
 };
 
-/// What panics, and when.
+/// Switches that inject panics.
 #[derive(Default)]
 struct Fault {
     log: AtomicBool,
     snapshot: AtomicBool,
 }
 
-/// A log that openraft's core calls, and that panics in there.
+/// A log that panics when openraft's core calls it.
 struct FaultyLog(MemoryLog, Arc<Fault>);
 
 struct FaultyMachine(ListMachine, Arc<Fault>);
@@ -72,7 +72,7 @@ impl StateMachine for FaultyMachine {
     }
 }
 
-/// A lone leader.
+/// Starts the leader of a single-member group.
 async fn leader(dir: &std::path::Path) -> (Raft, Arc<Fault>) {
     let fault = Arc::new(Fault::default());
     let parts = RaftParts {
@@ -90,7 +90,7 @@ async fn leader(dir: &std::path::Path) -> (Raft, Arc<Fault>) {
     (raft, fault)
 }
 
-/// It says that it is broken and why, to whoever asks and to whoever watches.
+/// Asserts that both the current and the watched view report the failure and its reason.
 async fn assert_stopped(raft: &Raft, expected: &str) {
     let tasks = seams::Tasks::new();
     let mut views = raft.watch(&tasks);

@@ -1,9 +1,9 @@
-//! Power cuts: a child writes through the log on an ext4 image of its own and notes elsewhere what is acknowledged; it is stopped,
-//! the image is copied as the disk has it at that moment (what the kernel still holds back is lost, as in a power cut), and the
-//! copy must have everything that was acknowledged.
+//! Power-cut tests. A child process writes to the log on its own ext4 image and records acknowledgments elsewhere. The
+//! test suspends it and copies the image, which loses whatever the kernel has not written yet, as a power cut would.
+//! The copy must contain everything that was acknowledged.
 //!
-//! Needs root and loop devices. `POWER_CUTS` says how many cuts there are in mixed work (default 3); from 10 on there are more of the
-//! others, too.
+//! Requires root and loop devices. `POWER_CUTS` sets the number of cuts for the mixed workload (default 3). From 10
+//! upward, the other workloads also get more.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // real files and processes are the point
 
 use bytes::Bytes;
@@ -18,25 +18,25 @@ use tokio::sync::Semaphore;
 const WRITER: &str = "POWER_CUT_WRITER";
 const WORK: &str = "POWER_CUT_WORK";
 const NOTES: &str = "POWER_CUT_NOTES";
-/// For anything that must happen soon.
+/// The timeout for anything that should happen quickly.
 const LIMIT: Duration = Duration::from_secs(60);
-/// How long the writer runs on between two cuts of what follows one event: close together first.
+/// How long the writer runs between successive cuts after one event. The first cuts are close together.
 const STEPS_MS: [u64; 12] = [0, 2, 3, 5, 5, 10, 15, 20, 40, 60, 90, 150];
 
-/// What the writer does.
+/// The writer's workload.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Workload {
-    /// Everything, without a pause.
+    /// All operations, continuously.
     Mixed,
     /// Purges a long log of small entries, and goes idle.
     Compaction,
     /// The same with large entries.
     LargeCompaction,
-    /// Cuts much off the end, and goes idle.
+    /// Truncates much of the log, and goes idle.
     Truncation,
-    /// Closes the log and opens it again, with little to write in between.
+    /// Closes and reopens the log, with few writes in between.
     Reopening,
-    /// Writes with sled as it comes: its `flush` only.
+    /// Writes to plain sled, using only its `flush`.
     SledAlone,
 }
 
@@ -59,7 +59,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("temporary paths are text")
 }
 
-/// Looks again until there is an answer.
+/// Polls until `poll` returns a value.
 fn wait<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -77,7 +77,7 @@ struct Mounted(PathBuf);
 impl Mounted {
     fn new(image: &Path, at: &Path) -> Mounted {
         std::fs::create_dir_all(at).unwrap();
-        // The journal commits by itself only after a minute: nothing reaches the disk that was not asked for.
+        // The journal commits automatically only once a minute, so only explicitly synced data reaches the disk.
         run("mount", &["-o", "loop,commit=60", text(image), text(at)]);
         Mounted(at.to_owned())
     }
@@ -95,13 +95,13 @@ impl Drop for Mounted {
     }
 }
 
-/// What was acknowledged.
+/// The writes that were acknowledged.
 #[derive(Debug, Default, Clone, Copy)]
 struct Acked {
     entry: u64,
     vote: u64,
     purged: u64,
-    /// Lines of the notes.
+    /// The number of lines in the notes file.
     lines: usize,
 }
 
@@ -120,7 +120,7 @@ impl Acked {
         self.lines += 1;
         match kind {
             Some("entry") => self.entry = self.entry.max(number),
-            // Noted before the truncation: from then on these may be gone.
+            // Recorded before the truncation, after which these entries may be gone.
             Some("truncate") => self.entry = self.entry.min(number - 1),
             Some("vote") => self.vote = number,
             Some("purged") => self.purged = number,
@@ -139,9 +139,9 @@ fn content(work: Workload, index: u64) -> Bytes {
                 30_000 + 5 * small
             }
         }
-        // As large as the news of a few tasks.
+        // About the size of the status updates of a few tasks.
         (Workload::Compaction, _) => 4 * small,
-        // Mostly small, as the real ones are; every so often up to 1 MB.
+        // Mostly small, like real entries, but occasionally up to 1 MB.
         (Workload::Mixed, 0) => 1_000_000,
         (Workload::Mixed, 13) => 200_000 + (index as usize * 7919) % 360_000,
         (Workload::Mixed | Workload::Truncation, 50) => 12_000,
@@ -152,7 +152,7 @@ fn content(work: Workload, index: u64) -> Bytes {
     bytes.into()
 }
 
-/// Notes what was acknowledged, on another disk.
+/// Records an acknowledgment on another disk.
 fn note(line: &str) {
     let path = std::env::var_os(NOTES).expect("the parent says where");
     let mut notes = std::fs::OpenOptions::new().append(true).create(true).open(path).expect("notes");
@@ -215,7 +215,7 @@ async fn truncate(dir: &Path) {
 async fn reopen(dir: &Path) {
     for round in 1_u64.. {
         let log = SledLog::open(&dir.join("raft")).await.unwrap();
-        // Long at first, so that there are segments to use again.
+        // The first round is long, so that there are segments to reuse.
         let last = 5_000 + 40 * round;
         fill(&log, Workload::Reopening, last).await;
         purge(&log, last - 60).await;
@@ -261,7 +261,7 @@ async fn write(dir: &Path) {
     }
 }
 
-/// sled as it comes: its `flush` only.
+/// Writes to plain sled, using only its `flush`.
 fn write_unsynced(dir: &Path) {
     let db = sled::Config::new().path(dir.join("sled")).flush_every_ms(None).open().unwrap();
     for index in 1_u64.. {
@@ -271,7 +271,7 @@ fn write_unsynced(dir: &Path) {
     }
 }
 
-/// A writer at work on a disk of its own; killed when dropped.
+/// A writer process with its own disk. Killed when dropped.
 struct Writer {
     child: Child,
     dir: PathBuf,
@@ -298,7 +298,7 @@ impl Writer {
         std::fs::File::create(&image).unwrap().set_len(512 << 20).unwrap();
         run("mkfs.ext4", &["-q", "-F", text(&image)]);
         let disk = Mounted::new(&image, &dir.join("disk"));
-        // The empty file system is on the disk: what follows is the writer's doing.
+        // Syncs the empty file system, so that all later changes come from the writer.
         run("sync", &["-f", text(&disk.0)]);
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "writer", "--nocapture"]).stdout(Stdio::null());
@@ -310,7 +310,7 @@ impl Writer {
         Acked::read(&self.dir.join("notes"))
     }
 
-    /// Waits until the writer has come to what matters.
+    /// Waits until the writer reaches the event under test.
     fn wait_for_event(&self) {
         let notes = self.dir.join("notes");
         wait("the writer", || std::fs::read_to_string(&notes).ok()?.lines().any(|l| l == "now").then_some(()));
@@ -320,14 +320,14 @@ impl Writer {
         run("kill", &[signal, &self.child.id().to_string()]);
     }
 
-    /// Every thread stands still, so that nothing changes while the disk is copied.
+    /// Checks that every thread is stopped, so that nothing changes while the disk is copied.
     fn is_stopped(&self) -> Option<()> {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("the writer lives");
         let mut states = tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
         states.all(|stat| stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('T'))).then_some(())
     }
 
-    /// Cuts the power. The writer stands still until it is told to go on.
+    /// Simulates a power cut. The writer stays suspended until [`Writer::resume`].
     fn cut(&self) -> Cut {
         self.signal("-STOP");
         wait("the writer to stand still", || self.is_stopped());
@@ -345,11 +345,12 @@ impl Writer {
 
 async fn check(cut: Cut, work: Workload) {
     let Cut { acked, disk } = cut;
-    // Twice: what the first opening repairs must hold, too.
+    // Opens twice, because the repairs of the first open must hold too.
     for _ in 0..2 {
         let log = SledLog::open(&disk.0.join("raft")).await.unwrap_or_else(|e| panic!("{work:?}, {acked:?}: {e}"));
         let purged = log.read_meta(MetaKey::Purged).await.unwrap();
-        // The last purge may be on the disk though nobody was told yet: the log's own record says how far it may begin.
+        // The last purge may be on disk without having been acknowledged, so the log's own record determines where it
+        // may begin.
         let purged: u64 = purged.map_or(0, |v| String::from_utf8_lossy(&v).parse().unwrap());
         assert!(purged >= acked.purged, "purged up to {} was acknowledged, {purged} is there", acked.purged);
         let (first, last) = log.bounds().await.unwrap().expect("it has entries");
@@ -387,9 +388,9 @@ async fn acknowledged_writes_survive_power_cuts() {
     }
 }
 
-/// Cuts the power again and again in what follows one event.
+/// Cuts the power repeatedly after one event.
 async fn cut_after(work: Workload) {
-    // More than one writer when there is time: where their segments lie differs.
+    // Longer runs use several writers, because the location of their segments varies.
     for _ in 0..=cuts() / 10 {
         let dir = tempfile::tempdir().unwrap();
         let writer = Writer::start(dir.path(), work);
@@ -426,7 +427,7 @@ async fn nothing_is_lost_while_a_log_is_opened() {
     cut_after(Workload::Reopening).await;
 }
 
-/// The method must be able to see a loss: sled without our sync loses what it called flushed.
+/// Validates the test method: sled without our sync must lose data that it reported as flushed.
 // Promise: raft-method
 #[tokio::test]
 async fn plain_sled_loses_data_in_a_power_cut() {

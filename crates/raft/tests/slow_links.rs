@@ -1,4 +1,4 @@
-//! Members with slow links between them, gRPC and all, on a clock that runs as fast as they allow.
+//! Members connected by slow links, with real gRPC and virtual time.
 #![allow(clippy::disallowed_methods)] // the world that the members live in has tasks of its own
 
 use crate::support::ListMachine;
@@ -20,16 +20,16 @@ use tonic::transport::{Channel, Endpoint, Server};
 const LIMIT: Duration = Duration::from_secs(60);
 const MBIT: u64 = 1_000_000;
 const FAST: u64 = 1000 * MBIT;
-/// What one config may hold, and more.
+/// More than the maximum size of a config.
 const LARGE: usize = 900_000;
-/// Bytes in one packet, and packets that wait in front of a link's narrowest place.
+/// The packet size, and the number of packets that can queue at a link's bottleneck.
 const PACKET: usize = 1400;
 const QUEUE: usize = 128;
 const SOCKET: usize = 64 << 10;
 
 type Packet = (Vec<u8>, mpsc::UnboundedSender<Vec<u8>>);
 
-/// One direction between two machines. All their connections wait in one queue.
+/// One direction between two hosts. All their connections share one queue.
 struct Link {
     queue: mpsc::Sender<Packet>,
     bits_per_second: watch::Sender<u64>,
@@ -41,7 +41,7 @@ struct Net {
     listeners: Mutex<BTreeMap<u64, mpsc::Sender<io::Result<DuplexStream>>>>,
 }
 
-/// The network as one member sees it.
+/// One member's dialer for the simulated network.
 struct SimDialer(u64, Arc<Net>);
 
 /// Three voters; the first one leads.
@@ -53,7 +53,7 @@ struct Group {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Release {
     Current,
-    /// Members give no receipts, and take whole messages only.
+    /// The previous release, whose members send no receipts and accept only whole messages.
     Previous,
 }
 
@@ -122,7 +122,7 @@ impl Net {
         }
     }
 
-    /// Takes a member off the network.
+    /// Disconnects a member from the network.
     fn cut_off(&self, id: u64) {
         (1..=3).filter(|other| *other != id).for_each(|other| self.set(id, other, 0));
     }
@@ -145,7 +145,7 @@ impl Dial for SimDialer {
             let net = net.clone();
             async move { net.connect(from, to).await.map(TokioIo::new) }
         });
-        // As between managers.
+        // The same keep-alive behavior as between managers.
         Ok(Endpoint::from_static("http://member")
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(3))
@@ -204,7 +204,7 @@ impl Group {
         written.unwrap_or_else(|e| panic!("{bytes} bytes: {e}; {:?}", self.raft(1).view())).index
     }
 
-    /// Does something that takes a while, during which the leader always hears a majority.
+    /// Runs `work` and asserts that the leader keeps its quorum throughout.
     async fn with_stable_leader<T>(&self, work: impl Future<Output = T>) -> T {
         let leader = self.raft(1);
         let term = leader.leading_term().expect("the first one leads");
@@ -233,12 +233,12 @@ fn member(id: u64) -> Member {
 async fn large_entry_does_not_delay_heartbeats() {
     let group = Group::new(&RaftConfig::default(), Release::Current).await;
     group.write(10, LIMIT).await;
-    // The second one is needed.
+    // Member 2 is now needed for a majority.
     group.net.cut_off(3);
     group.net.set(1, 2, 3 * MBIT);
     let started = Instant::now();
     group.with_stable_leader(group.write(LARGE, LIMIT)).await;
-    // 2.4 s for the bytes alone.
+    // Transmitting the bytes alone takes 2.4 s.
     assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
 }
 
@@ -262,7 +262,7 @@ async fn lagging_member_catches_up_over_a_slow_link() {
 // Promise: raft-slow-link
 #[tokio::test(start_paused = true)]
 async fn writes_complete_after_a_link_recovers() {
-    // Silent; too slow for a ping behind anything; slow enough for an answer to be late, and for nothing else.
+    // The link is dead, too slow for a ping behind any data, or just slow enough to delay a response.
     for slow in [0, MBIT / 50, 2 * MBIT] {
         for release in [Release::Current, Release::Previous] {
             let group = Group::new(&RaftConfig::default(), release).await;
@@ -275,7 +275,7 @@ async fn writes_complete_after_a_link_recovers() {
                 group.net.set(1, 2, FAST);
                 let last = group.write(10, LIMIT).await;
                 group.raft(2).wait_applied(last, LIMIT).await.unwrap();
-                // It is needed for every one of these.
+                // Member 2 is needed for each of these writes.
                 group.net.set(1, 3, 0);
                 for _ in 0..20 {
                     group.write(1000, Duration::from_secs(2)).await;
@@ -290,7 +290,7 @@ async fn writes_complete_after_a_link_recovers() {
 #[tokio::test(start_paused = true)]
 async fn snapshot_transfer_has_no_overall_timeout() {
     let config = RaftConfig { snapshot_every: 20, keep_behind_snapshot: 2, ..RaftConfig::default() };
-    // For who gives no receipts as much is under way as HTTP/2 lets pass, and a ping has to get through behind it.
+    // Without receipts, a full HTTP/2 window is in flight, and a ping must get through behind it.
     for (release, link) in [(Release::Current, MBIT / 2), (Release::Previous, MBIT)] {
         let group = Group::new(&config, release).await;
         group.net.cut_off(2);
@@ -330,7 +330,7 @@ async fn stalled_follower_reduces_fault_tolerance() {
     let leader = group.raft(1);
     let limit = leader.config().unreachable_after;
     assert_eq!(leader.failures_tolerated(), 1);
-    // Heartbeats get through; a large entry takes a quarter of an hour.
+    // Heartbeats get through, but a large entry takes minutes.
     group.net.set(1, 2, 50_000);
     group.write(LARGE, LIMIT).await;
     assert!(leader.view().keeps_up(2, limit), "it may still come");

@@ -1,11 +1,12 @@
-//! One stream of appends with its answers.
+//! The leader's side of one stream of append requests and their responses.
 //!
-//! openraft counts a log entry as sent when the stream of requests has taken it. A stream that outlived its answers would go on taking
-//! entries, and nobody would ever hear of them. So one value owns both ends: what drops the answers, for whatever reason, drops the
-//! requests with them, and openraft hands what was not acknowledged to the next stream.
+//! openraft treats a log entry as sent once the request stream has taken it. A request stream that outlived its
+//! responses would keep taking entries that are never acknowledged. One value therefore owns both directions: dropping
+//! the responses, for any reason, also drops the requests, and openraft passes the unacknowledged entries to the next
+//! stream.
 //!
-//! A peer that gives receipts gets large appends in pieces, as its link carries them ([`SendWindow`]), and loses the leader's patience only when
-//! nothing arrives any more. One that gives none gets whole messages, and time for their size.
+//! A peer that supports receipts gets large appends in chunks, paced to its link ([`SendWindow`]), and times out only
+//! when no data arrives at all. Other peers get whole messages, with a timeout that grows with their size.
 
 use super::RECEIPTS_HEADER;
 use super::client::{C, RpcError, network_error, status_error, timeout_error};
@@ -31,27 +32,27 @@ use tonic::{Request, Status, Streaming};
 type Requests = mpsc::Receiver<proto::AppendRequest>;
 type AppendResult = Result<StreamAppendResult<C>, RpcError>;
 
-/// Bytes of a first append that is sent before it is known whether the peer gives receipts.
+/// The maximum size of a first append that is sent before it is known whether the peer supports receipts.
 const MAX_EARLY_BYTES: usize = 16 << 10;
-/// Bytes a second that a link carries at least, for who gives no receipts.
+/// The lowest assumed throughput to a peer without receipts.
 const MIN_BYTES_PER_SECOND: u32 = 16 << 10;
 
-/// A stream of appends that a peer has accepted.
+/// An append stream that a peer has accepted.
 pub(super) struct AppendStream<S: Stream> {
-    /// openraft's requests; `None` when it has no more for this stream.
+    /// openraft's requests, or `None` when it has no more for this stream.
     input: Option<Peekable<S>>,
-    /// To the transport, which takes one message at a time; `None` when all are sent.
+    /// The channel to the transport, which takes one message at a time. `None` when everything is sent.
     out: Option<mpsc::Sender<proto::AppendRequest>>,
-    /// What is left to send of the append taken last.
+    /// The unsent remainder of the current append.
     rest: Option<Bytes>,
     responses: Streaming<proto::AppendResponse>,
-    /// Sizes of the appends that were taken from openraft and are not answered.
+    /// The sizes of the appends that were taken from openraft and have no response yet.
     in_flight_sizes: VecDeque<usize>,
-    /// For a peer that gives receipts.
+    /// Set if the peer supports receipts.
     window: Option<SendWindow>,
-    /// Since when the peer owes a sign of life, by this member's own time.
+    /// The start of the current wait for the peer, on the adaptive clock.
     waiting_since: InstantOf<C>,
-    /// How long it may.
+    /// How long the peer may stay unresponsive.
     timeout: Duration,
 }
 
@@ -75,13 +76,14 @@ where
         if let Some(body) = rest.take_if(|body| body.len() <= MAX_EARLY_BYTES) {
             window.on_sent(bytes, Instant::now());
             let message = proto::AppendRequest { body: body.into(), more: false };
-            // It has room for one.
+            // The channel has capacity for one message.
             out.start_send(message).map_err(|e| network_error(&std::io::Error::other(e)))?;
         }
-        // A heartbeat has no second request. To say so with the first saves a round trip: openraft waits for the end of the answers.
+        // A heartbeat is a single request. Ending the stream together with it saves a round trip, because openraft
+        // waits for the end of the responses.
         let mut input = input.peekable();
         let ended = rest.is_none() && matches!(Pin::new(&mut input).peek().now_or_never(), Some(None));
-        // Dropped here and not at the end of this function: that tells the transport.
+        // Dropping the sender here, before the call, signals the end of the stream to the transport.
         let (input, out) = ((!ended).then_some(input), (!ended).then_some(out));
         let call = client.stream_append(request(requests));
         let response = C::timeout(timeout, call).await.map_err(|_| timeout_error(timeout))?.map_err(status_error)?;
@@ -98,7 +100,7 @@ where
         })
     }
 
-    /// The answers. Requests are taken and sent while they are asked for.
+    /// Returns the stream of responses. Polling it also takes and sends requests.
     pub(super) fn responses(self) -> impl Stream<Item = AppendResult> + Send {
         stream::unfold(Some(self), async |appends| {
             let mut appends = appends?;
@@ -110,7 +112,7 @@ where
 
     async fn next(&mut self) -> Option<AppendResult> {
         loop {
-            // With nothing under way, silence is what there should be.
+            // No response is expected while nothing is in flight.
             let expects_response = !self.in_flight_sizes.is_empty() || self.out.is_none();
             let timeout = self.current_timeout();
             let can_send = self.rest.is_some() && self.window.as_ref().is_none_or(SendWindow::is_open);
@@ -154,7 +156,7 @@ where
         PeerEvent::Response(decode("a peer's answer", &response.body).map_err(|e| network_error(&e)))
     }
 
-    /// Takes openraft's next request, or notes that there is none.
+    /// Accepts openraft's next request, or records the end of its input.
     fn enqueue(&mut self, append: Option<AppendEntriesRequest<C>>) -> Result<(), RpcError> {
         if self.in_flight_sizes.is_empty() {
             self.waiting_since = C::now();
@@ -170,7 +172,7 @@ where
         Ok(())
     }
 
-    /// Sends the next piece. Without a transport, which the peer or the connection has ended, the answers will say why.
+    /// Sends the next chunk. If the peer or the connection has closed the transport, the response stream reports why.
     fn send(&mut self, is_ready: bool) {
         let (Some(out), Some(mut rest), true) = (&mut self.out, self.rest.take(), is_ready) else {
             (self.input, self.out) = (None, None);
@@ -202,7 +204,7 @@ fn encode_request(append: &AppendEntriesRequest<C>) -> Result<Bytes, RpcError> {
     encode(append).map(Bytes::from).map_err(|e| network_error(&e))
 }
 
-/// Waits until the transport takes a message; false when it takes no more.
+/// Waits until the transport can take a message. Returns false if it is closed.
 pub(super) async fn sender_ready<M>(out: &mut Option<mpsc::Sender<M>>) -> bool {
     match out {
         Some(out) => poll_fn(|cx| out.poll_ready(cx)).await.is_ok(),

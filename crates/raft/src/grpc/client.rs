@@ -1,4 +1,4 @@
-//! The calling side.
+//! The gRPC client.
 
 use super::append_stream::AppendStream;
 use super::{Dial, RECEIPTS_HEADER, TARGET_HEADER, snapshots};
@@ -35,10 +35,10 @@ use tonic::{Request, Status};
 pub(super) type C = TypeConfig<TokioRuntime>;
 pub(super) type RpcError = RPCError<C>;
 
-/// Channels kept; far more than a group has members.
+/// The maximum number of cached channels, far more than a group has members.
 const MAX_CACHED_CHANNELS: usize = 256;
 
-/// openraft's network over gRPC. Clones share their channels.
+/// openraft's network implementation over gRPC. Clones share their channels.
 #[derive(Clone)]
 pub(crate) struct GrpcNetwork {
     append_timeout: Duration,
@@ -48,7 +48,7 @@ pub(crate) struct GrpcNetwork {
     check_quorum: Arc<CheckQuorum>,
 }
 
-/// Open channels, shared by everything that talks to a member.
+/// The open channels, shared by all clients of a member.
 #[derive(Clone)]
 struct ChannelCache {
     dial: Arc<dyn Dial>,
@@ -57,7 +57,7 @@ struct ChannelCache {
 
 type ChannelMap = BTreeMap<(u64, Lane), (Member, u64, Channel)>;
 
-/// The way to one member.
+/// A client for one member.
 pub(crate) struct GrpcPeer {
     target: u64,
     lane: Lane,
@@ -95,12 +95,12 @@ impl GrpcNetwork {
         GrpcPeer { target, lane, addresses, channels, check_quorum, append_timeout, snapshot_timeout }
     }
 
-    /// Connects to a member, unless there are connections already.
+    /// Connects to a member, unless the connections already exist.
     pub(super) async fn connect(&self, target: u64, member: &Member) {
         for lane in [Lane::Bulk, Lane::Heartbeat] {
             let peer = self.peer(target, member, lane);
             let Ok(mut client) = peer.client() else { return };
-            // To append nothing changes nothing.
+            // An empty append stream has no effect on the peer.
             let empty = peer.request(stream::empty::<proto::AppendRequest>());
             let responded = tokio::time::timeout(self.append_timeout, client.stream_append(empty)).await;
             if !matches!(responded, Ok(Ok(_))) {
@@ -145,7 +145,7 @@ impl ChannelCache {
     }
 }
 
-/// Resolves when the generation of channels is another one than it is now.
+/// Resolves when the dialer's generation changes.
 fn generation_changed(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'static {
     let mut generation = dial.generation();
     generation.iter_mut().for_each(watch::Receiver::mark_unchanged);
@@ -203,8 +203,8 @@ pub(super) fn timeout_error(limit: Duration) -> RpcError {
     RPCError::Network(NetworkError::from_string(format!("no answer within {limit:?}")))
 }
 
-/// Always `Unreachable`: openraft waits before it tries such a peer again, and tries one with a `Network` error at once. A
-/// call on a connection that is gone fails at once, too, whatever its code, and would be repeated without end.
+/// Always returns `Unreachable`, for which openraft backs off, whereas it retries a `Network` error immediately. A call
+/// on a broken connection also fails immediately, whatever its code, and would be retried in a busy loop.
 pub(super) fn status_error(status: Status) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&status))
 }
@@ -239,18 +239,19 @@ impl RaftNetworkV2<C> for GrpcPeer {
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft waits for its backoff when it is asked for a request. To ask before dialling keeps a peer that cannot
-            // be reached from being dialled, and complained about, without a pause.
+            // openraft applies its backoff when it is polled for a request. Polling before dialing therefore keeps an
+            // unreachable peer from being dialed, and logged, in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
-            // Each heartbeat and each retry opens a stream. One that is open already falls idle: without a majority the log does not grow.
+            // Each heartbeat and each retry opens a stream. An already open stream goes idle, because the log does not
+            // grow without a majority.
             self.check_quorum
                 .allows(first.vote.leader_id.term, self.target, self.lane)
                 .map_err(|e| Unreachable::new(&e))?;
-            // Before the channel is chosen: a change in between ends the stream at once. What openraft has not handed over by
-            // then stays with it, for the next stream.
+            // Subscribes before the channel is chosen, so that a generation change in between ends the stream
+            // immediately. Requests that openraft has not handed over by then go to the next stream.
             let input = input.take_until(Box::pin(generation_changed(&*self.channels.dial)));
-            // A heartbeat is one small message.
+            // A heartbeat is one small message and needs no receipts.
             let request = |requests| match self.lane {
                 Lane::Heartbeat => self.request(requests),
                 Lane::Bulk => self.request_with_receipts(requests),

@@ -1,4 +1,4 @@
-//! Members talk gRPC: `proto/raft.proto`.
+//! The gRPC transport between members (`proto/raft.proto`).
 
 mod append_stream;
 mod client;
@@ -16,25 +16,26 @@ use crate::types::Member;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// Opens channels to other members. The implementation decides about TLS, whom it expects at the other end (the member's
-/// `node_id`), and keep-alive: a connection that a partition has cut must be noticed, or a follower stays behind for ever.
+/// Opens channels to other members. The implementation handles TLS, verifies the peer against the member's `node_id`,
+/// and configures keep-alive. It must detect a connection that a partition has cut, or a follower stays behind
+/// indefinitely.
 pub trait Dial: Send + Sync + 'static {
-    /// A new channel, connected when it is first used, that connects again after a failure. Each call gives a connection of
-    /// its own: heartbeats do not wait behind bulk data. The transport keeps and shares what it gets.
+    /// Returns a new channel that connects on first use and reconnects after a failure. Each call yields a separate
+    /// connection, so that heartbeats do not queue behind bulk data. The transport caches and shares the channels.
     ///
     /// # Errors
-    /// When the address cannot be one.
+    /// Fails if the address is invalid.
     fn channel(&self, raft_id: u64, member: &Member) -> std::io::Result<Channel>;
 
-    /// Changes when channels that were given out should not be used any more, though they work: the certificate that they
-    /// were made with was replaced. Calls under way go on, streams end in good order and begin again on a new channel. `None`
-    /// when that never happens.
+    /// Returns a value that changes when existing channels should be replaced even though they still work, because
+    /// their certificate was renewed. Calls in flight continue; streams end cleanly and restart on a new channel.
+    /// Returns `None` if this never happens.
     fn generation(&self) -> Option<watch::Receiver<u64>> {
         None
     }
 }
 
-/// Metadata that names the member that is meant.
+/// The metadata key for the Raft ID of the intended recipient.
 const TARGET_HEADER: &str = "swarmlite-raft-target";
-/// Metadata of a call whose caller wants receipts, and of the answer of a member that gives them.
+/// The metadata key with which a client requests receipts and a server confirms that it sends them.
 const RECEIPTS_HEADER: &str = "swarmlite-raft-receipts";

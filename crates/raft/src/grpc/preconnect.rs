@@ -1,7 +1,7 @@
-//! Connections that stand before they are needed.
+//! Opens connections before they are needed.
 //!
-//! Between members that are short of CPU each step of a TLS handshake waits until both have the processor. A new leader that had to begin
-//! with that would be known to its followers only seconds after it was elected.
+//! Between members that are short of CPU, each step of a TLS handshake waits until both ends are scheduled. If a new
+//! leader had to connect first, its followers would learn of it only seconds after the election.
 
 use super::client::{C, GrpcNetwork};
 use crate::state_machine::StateMachineAdapter;
@@ -13,12 +13,12 @@ use std::sync::Weak;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How soon a new member is connected to.
+/// The interval for checking for new members.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// How soon a connection that was lost is made again.
+/// The interval for re-establishing lost connections.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Keeps connections to all other members, until this one stops or nobody has a handle to it.
+/// Maintains connections to all other members until this member stops or its last handle is dropped.
 pub(crate) async fn maintain_connections(
     network: GrpcNetwork,
     raft: openraft::Raft<C, StateMachineAdapter<TokioRuntime>>,

@@ -1,5 +1,5 @@
-//! What a peer is told of what it sends, beside the answers: how much has arrived, and that somebody is at work on it. From receipts it
-//! knows a slow link, or a slow disk behind it, from one that is dead.
+//! Receipts: progress messages between responses, which report how many bytes have arrived and that a request is still
+//! being processed. They let the sender distinguish a slow link or disk from a dead peer.
 
 use super::RECEIPTS_HEADER;
 use futures::stream::{self, BoxStream};
@@ -9,37 +9,37 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
-/// A receipt is given when so many bytes have come since the last one, or answer.
+/// A receipt is sent once this many bytes have arrived since the last receipt or response.
 const RECEIPT_BYTES: u64 = 4 << 10;
 
-/// What has arrived on one stream.
+/// The data received on one stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct ReceiveProgress {
     pub(super) bytes: u64,
-    /// Requests that are whole.
+    /// The number of complete requests.
     pub(super) requests: u64,
 }
 
-/// Answers with receipts between them.
+/// A stream of responses interleaved with receipts.
 struct AckStream<A> {
     responses: A,
     responded: u64,
     progress: watch::Receiver<ReceiveProgress>,
-    /// More may arrive.
+    /// Whether more data may arrive.
     open: bool,
-    /// Up to which byte the peer was told.
+    /// The byte count last reported to the peer.
     reported: u64,
-    /// None are wanted without it. While a request waits for its answer, a receipt says so as often as that.
+    /// The interval between receipts while a request awaits its response, or `None` if the peer wants no receipts.
     interval: Option<Duration>,
 }
 
-/// Whether the caller wants receipts.
+/// Returns whether the caller requested receipts.
 pub(super) fn wants_receipts<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(RECEIPTS_HEADER)
 }
 
-/// The response to a call whose answers are `answers`, with receipts if they are `wanted`. `message` makes a message of an answer and of how
-/// many bytes had arrived by then; without an answer it is a receipt.
+/// Builds the response stream of a call, with receipts if the caller requested them. `message` builds a message from a
+/// response body and the number of bytes received so far. An empty body makes it a receipt.
 pub(super) fn respond<A, R>(
     with_receipts: bool,
     interval: Duration,

@@ -1,50 +1,51 @@
-//! How much may be under way to a peer: as much as its link carries, and no queue in front of it. Heartbeats travel on the same link, and
-//! have to wait for what bulk piles up in front of its narrowest place.
+//! Delay-based congestion control for bulk transfers to a peer. It keeps the link full without building a queue,
+//! because heartbeats share the link and would wait behind that queue at the bottleneck.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Under way at least. On the slowest links this is what heartbeats wait for.
+/// The minimum window. On the slowest links, a heartbeat waits behind this many bytes.
 const WINDOW_MIN: u64 = 8 << 10;
-/// At most; HTTP/2 itself lets no more pass that the peer has not read.
+/// The maximum window. HTTP/2 flow control allows no more unread data.
 const WINDOW_MAX: u64 = 512 << 10;
-/// A piece that took so much longer than the quickest has waited in a queue.
+/// A chunk whose round trip exceeds the minimum by this much has waited in a queue.
 const MAX_QUEUE_DELAY: Duration = Duration::from_millis(30);
-/// Bytes of one piece.
+/// The bounds on the size of one chunk.
 const CHUNK_MIN: u64 = 2 << 10;
 const CHUNK_MAX: u64 = 64 << 10;
-/// The way may have become another one since: the quickest is looked for anew, with next to nothing under way.
+/// How long a minimum RTT is valid. The path may have changed by then, so it is measured again with almost nothing in
+/// flight.
 const MIN_RTT_LIFETIME: Duration = Duration::from_secs(10);
-/// So long a link counts as one that carries what it has carried.
+/// How long a measured delivery rate is valid.
 const MAX_RATE_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The bytes of one stream to a peer that says how many have arrived.
+/// The send window of one stream to a peer that acknowledges the bytes it has received.
 #[derive(Debug)]
 pub(super) struct SendWindow {
     sent: u64,
     acked: u64,
     window: u64,
-    /// A queue was seen, so the window is about what it should be.
+    /// Whether queueing has been observed, which ends slow start.
     left_slow_start: bool,
-    /// The pieces under way, in order.
+    /// The chunks in flight, in order.
     in_flight: VecDeque<SentChunk>,
-    /// The quickest piece, and since when it is looked for.
+    /// The minimum round-trip time, and when its measurement began.
     min_rtt: Option<(Duration, Instant)>,
-    /// Nothing is sent until next to nothing is under way, for the sake of a new quickest.
+    /// Whether sending is paused until almost nothing is in flight, to measure a new minimum RTT.
     draining: bool,
-    /// Bytes a second that arrived while a piece was on its way, and when that was seen. The fastest is first, and after each the fastest
-    /// of those that were seen later.
+    /// Delivery rates in bytes per second, with their sample times. A monotonic queue: each entry is the maximum of
+    /// itself and all later samples.
     max_rates: VecDeque<(f64, Instant)>,
 }
 
-/// A piece that was sent.
+/// A chunk in flight.
 #[derive(Debug)]
 struct SentChunk {
-    /// The bytes sent in all, with it.
+    /// The total bytes sent, including this chunk.
     end: u64,
     at: Instant,
-    /// The bytes that had arrived by then.
+    /// The total bytes acknowledged when it was sent.
     acked: u64,
 }
 
@@ -64,17 +65,17 @@ impl SendWindow {
         }
     }
 
-    /// True when another piece may be sent.
+    /// Returns whether another chunk may be sent.
     pub(super) fn is_open(&self) -> bool {
         !self.draining && self.sent - self.acked < self.window
     }
 
-    /// Bytes of the next piece.
+    /// Returns the size of the next chunk.
     pub(super) fn chunk_size(&self) -> usize {
         (self.window / 4).clamp(CHUNK_MIN, CHUNK_MAX) as usize
     }
 
-    /// Notes a piece that was sent.
+    /// Records a sent chunk.
     pub(super) fn on_sent(&mut self, bytes: usize, now: Instant) {
         if self.sent == self.acked {
             self.min_rtt = self.min_rtt.filter(|_| !self.is_min_rtt_stale(now));
@@ -83,9 +84,9 @@ impl SendWindow {
         self.in_flight.push_back(SentChunk { end: self.sent, at: now, acked: self.acked });
     }
 
-    /// Notes how many bytes have arrived in all. The window doubles with each round trip until a piece has waited on its way. From then on
-    /// it shrinks while something does, and grows slowly while nothing does. Pieces are late for other reasons than a queue, too: so it
-    /// does not shrink below what the link has just carried in the time that a piece may take.
+    /// Records the total bytes acknowledged. The window doubles every round trip until a chunk is delayed. After that
+    /// it shrinks while chunks are delayed, and otherwise grows slowly. Queueing is not the only cause of delay, so the
+    /// window never shrinks below what the link recently delivered in an acceptable round-trip time.
     pub(super) fn on_ack(&mut self, total: u64, now: Instant) {
         let total = total.clamp(self.acked, self.sent);
         let (bytes_in_flight, newly_acked) = (self.sent - self.acked, total - self.acked);
@@ -95,12 +96,12 @@ impl SendWindow {
             last = Some(chunk);
         }
         if self.is_min_rtt_stale(now) {
-            // A peer gives no receipt for the last few bytes, so that this does not wait for them.
+            // A peer sends no receipt for the last few bytes, so draining does not wait for them.
             self.draining = self.sent - total >= WINDOW_MIN;
             if self.draining {
                 return;
             }
-            // A whole window at once would be a queue in front of an empty link.
+            // Sending a full window in one burst would build a queue in front of the idle link.
             (self.min_rtt, self.window) = (None, (self.window / 2).max(WINDOW_MIN));
         }
         let Some(last) = last else { return };
@@ -120,12 +121,12 @@ impl SendWindow {
         }
     }
 
-    /// True when the quickest piece says nothing about the way any more.
+    /// Returns whether the minimum RTT has expired.
     fn is_min_rtt_stale(&self, now: Instant) -> bool {
         self.min_rtt.is_some_and(|(_, since)| now.saturating_duration_since(since) > MIN_RTT_LIFETIME)
     }
 
-    /// Notes the bytes a second of one piece, and gives the most that were seen of late.
+    /// Records one delivery rate sample and returns the recent maximum.
     fn record_rate(&mut self, rate: f64, now: Instant) -> f64 {
         while self.max_rates.pop_back_if(|(slower, _)| *slower <= rate).is_some() {}
         self.max_rates.push_back((rate, now));
@@ -140,8 +141,9 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
-    /// Sends for twenty seconds. `round` says how long a piece and its receipt are on their way that sets out so long after the beginning;
-    /// no receipt overtakes another. Gives how many bytes arrived in each second, and the longest that one had to wait and to cross.
+    /// Simulates twenty seconds of sending. `round` gives the round-trip time of a chunk sent at a given offset;
+    /// receipts stay in order. Returns the bytes acknowledged in each second and the longest queueing plus transmission
+    /// time.
     fn simulate(bytes_per_second: u32, mut round: impl FnMut(Duration) -> Duration) -> ([u64; 20], Duration) {
         let started = Instant::now();
         let (mut window, mut now, mut free_at, mut longest) = (SendWindow::new(), started, started, Duration::ZERO);
@@ -166,13 +168,13 @@ mod tests {
 
     #[test]
     fn fills_the_link_without_queueing() {
-        // (bytes a second, milliseconds of one way, bytes a second that arrive at least, milliseconds that one waits at most)
+        // (link bytes/s, one-way delay in ms, minimum delivered bytes/s, maximum wait in ms)
         for (link, one_way_ms, min_rate, max_wait_ms) in [
             (375_000, 1, 365_000, 100),
             (375_000, 50, 280_000, 100),
             (1_250_000, 10, 1_100_000, 100),
             (12_500_000, 1, 12_000_000, 50),
-            // As much as HTTP/2's window lets through.
+            // Limited by the HTTP/2 window.
             (125_000_000, 50, 4_500_000, 50),
             (16_000, 1, 15_500, 1500),
         ] {
@@ -187,7 +189,7 @@ mod tests {
 
     #[test]
     fn receipt_jitter_does_not_starve_the_link() {
-        // (bytes a second, one receipt in so many is late, bytes a second that arrive at least, milliseconds that one waits at most)
+        // (link bytes/s, one in n receipts is late, minimum delivered bytes/s, maximum wait in ms)
         for (link, late, min_rate, max_wait_ms) in [
             (12_000_000, 5, 4_000_000, 50),
             (12_000_000, 2, 1_000_000, 50),

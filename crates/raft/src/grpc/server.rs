@@ -1,4 +1,4 @@
-//! The answering side.
+//! The gRPC server.
 
 use super::TARGET_HEADER;
 use super::receipts::{ReceiveProgress, respond, wants_receipts};
@@ -18,11 +18,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Answers peers. Who may call is decided before: every method is for managers of this cluster only.
+/// The gRPC service for peers. The authorization layer has already restricted every method to managers of this cluster.
 #[derive(Clone)]
 pub struct RaftService {
     raft: Raft,
-    /// A snapshot is held in memory while it arrives: one at a time.
+    /// Limits incoming snapshots to one at a time, because each is held in memory.
     installing: Arc<Semaphore>,
 }
 
@@ -39,7 +39,8 @@ impl RaftService {
             .max_encoding_message_size(crate::MESSAGE_BYTES_MAX)
     }
 
-    /// A member that joined anew must not answer for the one that was at its address before.
+    /// Rejects calls for another Raft ID, so that a member that rejoined does not respond on behalf of its predecessor
+    /// at the same address.
     fn check_target<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let target = request.metadata().get(TARGET_HEADER).and_then(|v| v.to_str().ok()).unwrap_or("nobody");
         match target.parse() == Ok(self.raft.raft_id()) {
@@ -51,7 +52,8 @@ impl RaftService {
         }
     }
 
-    /// How often a peer hears that its request is worked on: some times before it loses its patience.
+    /// Returns the interval between receipts for a request in progress, so that several arrive within the peer's
+    /// timeout.
     fn receipt_interval(&self) -> Duration {
         self.raft.config().append_timeout / 4
     }
@@ -173,7 +175,7 @@ impl RaftRpc for RaftService {
 
 type AppendSource = (Streaming<proto::AppendRequest>, watch::Sender<ReceiveProgress>);
 
-/// The next append of a stream, put together if it comes in pieces; the stream ends with the connection, or at bytes that are no append.
+/// Returns the next append, reassembled from its chunks. The stream ends with the connection or at an invalid message.
 async fn next_append(
     (mut from, progress): AppendSource,
 ) -> Option<(AppendEntriesRequest<TypeConfig<TokioRuntime>>, AppendSource)> {

@@ -1,4 +1,4 @@
-//! Sends a snapshot to a peer, as its link carries it.
+//! Sends a snapshot to a peer, paced to its link.
 
 use super::RECEIPTS_HEADER;
 use super::append_stream::sender_ready;
@@ -17,13 +17,15 @@ use tonic::{Request, Status, Streaming};
 
 type Chunks = mpsc::Receiver<proto::SnapshotChunk>;
 
-/// A member that gives receipts accepts a call at once. One that has not by then gives none: it answers when all is over.
+/// A member that supports receipts accepts the call immediately. One that has not accepted by this time does not
+/// support them, and responds only at the end.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bytes of a piece for who gives no receipts.
+/// The chunk size for a peer without receipts.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Sends a snapshot and gives the peer's answer. It may take as long as it needs while something gets on: `patience` is for silence.
+/// Sends a snapshot and returns the peer's response. The transfer has no overall limit; it fails only after
+/// `idle_timeout` without progress.
 pub(super) async fn send(
     mut client: RaftClient<Channel>,
     request: impl FnOnce(Chunks) -> Request<Chunks>,
@@ -36,7 +38,7 @@ pub(super) async fn send(
     let mut call = pin!(client.install_snapshot(request(chunks)));
     let mut responses = None;
     let (total, mut rest, mut header) = (state.len(), state, Some(header));
-    // `None` for a peer that gives no receipts.
+    // `None` for a peer without receipts.
     let mut window = Some(SendWindow::new());
     let started = Instant::now();
     let mut last_progress = started;
@@ -68,7 +70,7 @@ pub(super) async fn send(
                 let data = rest.split_to(rest.len().min(chunk_size));
                 match &mut window {
                     Some(window) => window.on_sent(data.len(), Instant::now()),
-                    // What the transport takes, the peer has made room for.
+                    // The transport accepting data shows that the peer has read earlier data.
                     None => last_progress = Instant::now(),
                 }
                 let chunk = proto::SnapshotChunk {
@@ -79,7 +81,7 @@ pub(super) async fn send(
                     data: data.into(),
                 };
                 let sent = is_ready && out.as_mut().is_some_and(|out| out.start_send(chunk).is_ok());
-                // Where nobody takes it any more, the answer will say why.
+                // If the transport is closed, the response reports why.
                 out = out.filter(|_| sent && !rest.is_empty());
             }
             () = sleep_until(started + ACCEPT_TIMEOUT), if responses.is_none() && window.is_some() => window = None,

@@ -1,4 +1,4 @@
-//! sled, and nothing but: whatever is asked of it is asked here, where a panic of its own becomes an error like any other.
+//! A thin wrapper around sled. Every call to sled goes through it, so that sled's panics become ordinary errors.
 
 use super::rows::{self, EntryAssembler, RowError};
 use crate::log::MetaKey;
@@ -9,14 +9,14 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// sled's pages in memory. The live log is a few MiB; what a lagging follower needs beyond that is read again.
+/// The size of sled's page cache. The live log is a few MiB; older entries for a lagging follower are read from disk.
 const CACHE_BYTES: u64 = 16 << 20;
 
 /// An open database with the log's two trees.
 pub(super) struct Db {
-    /// Taken when it is dropped.
+    /// Taken in `drop`.
     trees: Option<Trees>,
-    /// It has panicked: nobody knows in what state that left it, and it may wait for itself for ever.
+    /// Whether sled has panicked. Its state is then unknown, and further calls may deadlock.
     panicked: AtomicBool,
 }
 
@@ -26,14 +26,14 @@ struct Trees {
     db: sled::Db,
 }
 
-/// A row's key, and how many bytes it has.
+/// A row's key and size.
 pub(super) type RowInfo = (sled::IVec, usize);
 
 // === impl Db ===
 
 impl Db {
-    /// Opens it, empty if there is none. The kind of the error says what is wrong: `WouldBlock` when somebody else has it open,
-    /// `InvalidData` when it is damaged.
+    /// Opens or creates the database. The error kind is `WouldBlock` if it is already open elsewhere, and `InvalidData`
+    /// if it is damaged.
     pub(super) fn open(dir: &Path) -> io::Result<Db> {
         let config = sled::Config::new()
             .path(dir)
@@ -68,7 +68,7 @@ impl Db {
         response
     }
 
-    /// Hands what was written to the kernel, which has made nothing of it durable yet.
+    /// Passes written data to the kernel, without making it durable.
     pub(super) fn flush(&self) -> io::Result<()> {
         self.with_trees(|trees| trees.db.flush().map(drop))
     }
@@ -81,12 +81,12 @@ impl Db {
         self.with_trees(|trees| trees.log.remove(key).map(drop))
     }
 
-    /// The first row of the entries up to and including an index.
+    /// Returns the first row of the entries through index `up_to`.
     pub(super) fn first_row(&self, up_to: u64) -> io::Result<Option<RowInfo>> {
         self.with_trees(|trees| row_info(trees.log.range(..rows::key(up_to.saturating_add(1), 0)).next()))
     }
 
-    /// The last row of the entries from an index on.
+    /// Returns the last row of the entries starting at index `from`.
     pub(super) fn last_row(&self, from: u64) -> io::Result<Option<RowInfo>> {
         self.with_trees(|trees| row_info(trees.log.range(rows::key(from, 0)..).next_back()))
     }
@@ -100,7 +100,7 @@ impl Db {
         Ok(row.map(|row| Bytes::copy_from_slice(&row)))
     }
 
-    /// Hands the entries of a range to `take`, in order, until it says enough.
+    /// Passes the entries of a range to `visit`, in order, until it returns false.
     pub(super) fn scan(
         &self,
         range: Range<u64>,
@@ -136,7 +136,7 @@ impl Drop for Db {
     fn drop(&mut self) {
         let trees = self.trees.take();
         if self.panicked.load(Ordering::Acquire) {
-            // Closing it could wait for ever. The process is about to end.
+            // Closing could deadlock, and the process is about to exit anyway.
             std::mem::forget(trees);
         } else if let Err(error) = call_sled(|| {
             drop(trees);
@@ -159,7 +159,7 @@ fn record_key(key: MetaKey) -> &'static [u8] {
     }
 }
 
-/// Calls sled. It panics on some damage, and where it did not expect the system to refuse.
+/// Calls sled and catches its panics, which occur on some kinds of damage and on unexpected system errors.
 fn call_sled<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
     let damaged = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     match catch_panic(call) {
@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(error.to_string(), "sled panicked: page 7 is gone");
         assert_eq!(db.record(MetaKey::Vote).unwrap_err().to_string(), "sled has panicked");
         assert!(db.scan(0..9, |_, _| true).is_err() && db.flush().is_err());
-        // It ends, whatever sled holds.
+        // Dropping must not hang, whatever locks sled holds.
         drop(db);
     }
 }

@@ -1,23 +1,23 @@
-//! The fence: a file outside sled that says what sled must still have.
+//! The fence: a file outside sled that records the minimum that sled must contain.
 //!
-//! sled can open empty, without an error, when a power cut hit it wrongly. A voter that has forgotten its vote may vote
-//! twice, and one that has forgotten entries may elect a leader without them. So what was promised is also noted here, and
-//! a log that holds less is refused.
+//! After a power cut, sled can open empty without an error. A voter that has lost its vote may vote twice, and one that
+//! has lost entries may elect a leader that lacks them. The fence therefore also records what was acknowledged, and a
+//! log that holds less is rejected.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// What the log held for certain when the fence was written.
+/// The state that the log certainly held when the fence was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Fence {
-    /// Votes written so far.
+    /// The number of votes written so far.
     pub votes: u64,
-    /// Entries up to here were in the log, or purged from it; zero when there were none.
+    /// The index through which entries were in the log or purged from it, or zero if there were none.
     pub floor: u64,
 }
 
-/// The file.
+/// The fence file.
 #[derive(Debug)]
 pub(super) struct FenceFile {
     dir: PathBuf,
@@ -33,7 +33,7 @@ impl FenceFile {
         FenceFile { dir: dir.to_owned() }
     }
 
-    /// Reads it; `None` when there is none. An unreadable one is `InvalidData`.
+    /// Reads the fence, or returns `None` if there is none. A damaged file is `InvalidData`.
     pub(super) fn read(&self) -> io::Result<Option<Fence>> {
         let text = match fs::read_to_string(self.dir.join(NAME)) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -42,7 +42,7 @@ impl FenceFile {
         parse(&text).map(Some).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the fence file is damaged"))
     }
 
-    /// Replaces it durably.
+    /// Durably replaces the fence.
     pub(super) fn write(&self, fence: Fence) -> io::Result<()> {
         let tmp = self.dir.join("FENCE.tmp");
         let mut file = File::create(&tmp)?;

@@ -1,4 +1,4 @@
-//! The one thread that writes and makes durable: it drains the queue, syncs once, and answers everybody in order.
+//! The flush thread, the only writer. It drains the queue, syncs once, and runs all callbacks in order.
 
 use super::Shared;
 use super::fence::{Fence, FenceFile};
@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::Duration;
 
-/// Entries after which the fence's floor is raised even under load.
+/// The number of entries after which the fence's floor is raised even under load.
 const FLOOR_STEP: u64 = 1024;
-/// Quiet after which the fence catches up with what is durable. Not at once: an election is a series of votes, and each
-/// would wait for the fence of the one before.
+/// The idle time after which the fence catches up with the durable state. It is delayed because an election is a series
+/// of votes, and each would otherwise wait for the previous fence write.
 const FENCE_IDLE_DELAY: Duration = Duration::from_millis(250);
 
-/// What is to be written.
+/// A write operation.
 pub(super) enum WriteOp {
-    /// Entries from `first` on.
+    /// Appends entries starting at index `first`.
     Append { first: u64, entries: Vec<Bytes>, synced: SyncCallback },
-    /// A record with its number: that of the vote, or the index up to which the log is purged. The entries up to there are removed
-    /// when there is nothing else to do. Nobody waits for one that is written lazily.
+    /// Writes a record. `number` is the vote count or the last purged index. Purged entries are removed while the
+    /// thread is idle. A lazy write has no callback.
     Record { key: MetaKey, number: u64, value: Bytes, synced: Option<SyncCallback> },
-    /// The entries from here on are to go.
+    /// Removes the entries starting at index `from`.
     Truncate { from: u64, synced: SyncCallback },
 }
 
@@ -32,13 +32,13 @@ pub(super) struct Flusher {
     writer: Writer,
     fence_file: FenceFile,
     fence: Fence,
-    /// What is durable by now; the fence follows when there is time. A fence that is behind is only less strict.
+    /// The durable state, which the fence follows when the thread is idle. A lagging fence is only less strict.
     durable: Fence,
-    /// False until the fence file is there: it must be before the first acknowledgement.
+    /// Whether the fence file exists. It must be created before the first acknowledgment.
     fence_exists: bool,
-    /// Entries up to here wait for their removal.
+    /// The entries through this index await removal.
     remove_up_to: Option<u64>,
-    /// After a failed sync nobody knows what is durable, and a later success would prove nothing.
+    /// Set after a failed sync. It is then unknown what is durable, and a later successful sync would prove nothing.
     failed: Option<String>,
 }
 
@@ -64,14 +64,14 @@ impl Flusher {
         if self.failed.is_some() {
             return;
         }
-        // What was written lazily; nobody waits for it.
+        // Syncs lazy writes, which have no callback.
         match self.writer.sync() {
             Ok(()) => self.raise_fence(),
             Err(e) => tracing::warn!(error = %e, "the Raft log could not be synced at its end"),
         }
     }
 
-    /// All that is waiting; while nothing is, removes purged rows, or sleeps.
+    /// Returns all queued operations. While there are none, removes purged rows or sleeps.
     fn next_batch(&mut self, queue: &Receiver<WriteOp>) -> Option<Vec<WriteOp>> {
         let first = loop {
             match (queue.try_recv(), self.remove_up_to) {
@@ -104,7 +104,7 @@ impl Flusher {
                 Err(e) => Err(io::Error::new(e.kind(), e.to_string())),
             });
         }
-        // After the acknowledgements, so that nobody waits for it.
+        // Runs after the acknowledgments, so that it does not delay them.
         if result.is_ok() && self.durable.floor >= self.fence.floor + FLOOR_STEP {
             self.raise_fence();
         }
@@ -160,7 +160,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// The fence is lowered before.
+    /// Lowers the fence first, then removes the entries.
     fn truncate(&mut self, from: u64) -> io::Result<()> {
         if self.fence.floor >= from {
             self.write_fence(Fence { floor: from.saturating_sub(1), ..self.fence })?;
@@ -184,7 +184,7 @@ impl Flusher {
         }
         if let Err(e) = self.write_fence(self.durable) {
             tracing::warn!(error = %e, "the fence of the Raft log could not be raised");
-            // Tried again with the next change.
+            // The next change retries the write.
             self.fence = self.durable;
         }
     }

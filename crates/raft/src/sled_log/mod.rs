@@ -1,26 +1,34 @@
-//! The log on sled, made durable by hand.
+//! The Raft log on sled, with explicit durability.
 //!
-//! sled's own `flush` starts the write-back and returns; after a power cut the database can open empty, without an error.
-//! So (1) one thread writes and syncs: drain the queue, `flush`, `fdatasync` on a descriptor of our own, then the callbacks in
-//! order; (2) it never leaves more than a piece of a segment unsynced, see below; (3) sled's periodic flush is off; (4) every file
-//! and directory is synced after opening; (5) rows stay below 6.5 KiB, so that sled never writes a blob file; (6) every entry has a
-//! checksum, verified when it is read and at every start; (7) a fence outside sled says what must be there; (8) a panic of sled is
-//! an I/O error.
+//! sled's own `flush` only starts the write-back, and after a power cut the database can open empty without an error.
+//! Therefore:
 //!
-//! # Why nothing may stay unsynced for long
+//! 1. One thread writes and syncs: it drains the queue, calls `flush`, calls `fdatasync` on its own descriptor, and
+//!    runs the callbacks in order.
+//! 2. It never leaves more than part of a segment unsynced (see below).
+//! 3. sled's periodic flush is disabled.
+//! 4. Every file and directory is synced after opening.
+//! 5. Rows stay below 6.5 KiB, so that sled never writes a blob file.
+//! 6. Every entry has a checksum, which is verified on every read and at every start.
+//! 7. A fence file outside sled records what the log must contain.
+//! 8. A panic in sled becomes an I/O error.
 //!
-//! sled (0.34.7) writes its log in segments of 512 KiB, and rewrites pages all the time: a page goes to the end of the log after every
-//! tenth change, or when its segment is to be emptied (`pagecache/mod.rs`: `link`, `replace`, `rewrite_page`). An emptied segment is
-//! overwritten as soon as sled believes that what was moved out of it is "stable" (`segment.rs`: `stabilize`), and the head of each
-//! segment says how far the log was stable when it was begun. For sled that is what `sync_file_range` has returned for (`iobuf.rs`:
-//! `write_to_log`). But that saves neither a file's new length nor where its new blocks lie: a segment at the end of the file is gone
-//! after a power cut, and one in the middle, written later, is there. Then either the only copy of a page is overwritten, or
-//! recovery (`iterator.rs`: `check_contiguity_in_unstable_tail`) misses the segment that the head of a later one calls stable, takes the
-//! log to end before its beginning, and wipes the rest.
+//! # Why unsynced data must be limited
 //!
-//! The head of a segment counts on the one before it, and segments are used again two after that. So the rule is: **no segment is ever
-//! filled without an `fdatasync` in it**, whatever is written, and removing rows is writing. [`writer::Writer`] counts what each row may
-//! cost and syncs in time; after the last removal it syncs too, as nothing may follow that would.
+//! sled (0.34.7) writes its log in segments of 512 KiB and constantly rewrites pages: a page moves to the end of the
+//! log after every tenth change, or when its segment is emptied (`pagecache/mod.rs`: `link`, `replace`,
+//! `rewrite_page`). An emptied segment is overwritten as soon as sled considers the moved data "stable" (`segment.rs`:
+//! `stabilize`), and each segment's header records how far the log was stable when the segment was started. sled
+//! considers data stable once `sync_file_range` has returned (`iobuf.rs`: `write_to_log`). That call persists neither a
+//! file's new length nor the location of its new blocks, so a power cut can lose a segment at the end of the file and
+//! keep a later-written one in the middle. Then either the only copy of a page is overwritten, or recovery
+//! (`iterator.rs`: `check_contiguity_in_unstable_tail`) misses the segment that a later header calls stable, concludes
+//! that the log ends before its start, and wipes the rest.
+//!
+//! A segment's header depends on the previous segment, and segments are reused two segments later. The rule is
+//! therefore: **no segment is ever filled without an `fdatasync`**, whatever is written. Removing rows also counts as
+//! writing. [`writer::Writer`] estimates the cost of each row and syncs in time. It also syncs after the last removal,
+//! because no later write may follow.
 #![allow(clippy::disallowed_methods)] // this is a seam: the log's disk. The simulation has a `LogStore` of its own.
 
 mod db;
@@ -49,32 +57,32 @@ use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 use tokio::sync::oneshot;
 
-/// The durable log of production: see the module's comment for what makes it so.
+/// The production log. The module documentation explains how it achieves durability.
 pub struct SledLog {
     shared: Arc<Shared>,
-    /// Taken when it is dropped, which ends the thread.
+    /// Taken in `drop`, which stops the flush thread.
     queue: Option<SyncSender<WriteOp>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// What callers and the flush thread share. Only the thread writes to the database.
+/// The state shared by callers and the flush thread. Only that thread writes to the database.
 struct Shared {
     db: Arc<Db>,
     state: Mutex<State>,
 }
 
-/// The log as its callers see it, which the database follows.
+/// The log as callers see it. The database lags behind it.
 #[derive(Debug, Default)]
 struct State {
-    /// First and last entry that is not purged.
+    /// The first and last entry that is not purged.
     bounds: Option<(u64, u64)>,
-    /// The end of the log, as far as it is not in the database yet.
+    /// The tail of the log that is not in the database yet.
     pending: BTreeMap<u64, Bytes>,
-    /// Each with its number: that of the vote, or the index up to which the log is purged.
+    /// The records, each with its number: the vote count or the last purged index.
     records: BTreeMap<MetaKey, (u64, Bytes)>,
 }
 
-/// Entries that are read: consecutive, and no more than are wanted.
+/// Collects consecutive entries for a read, up to a byte limit.
 struct ReadBuffer {
     first: u64,
     entries: Vec<Bytes>,
@@ -83,14 +91,14 @@ struct ReadBuffer {
     damage: Option<String>,
 }
 
-/// Operations that wait for the flush thread at most. A caller beyond that blocks its thread: the disk has stalled, and
-/// there is nothing better to do with a Raft member then.
+/// The maximum number of queued operations. Beyond it, the caller's thread blocks: the disk has stalled, and the Raft
+/// member cannot make progress anyway.
 const MAX_QUEUED_OPS: usize = 4096;
 
 // === impl State ===
 
 impl State {
-    /// Takes note of new entries.
+    /// Records new entries.
     fn append(&mut self, first: u64, entries: &[Bytes]) -> io::Result<()> {
         let begin = match self.bounds {
             Some((_, last)) if first > last + 1 => {
@@ -109,7 +117,7 @@ impl State {
         Ok(())
     }
 
-    /// The entries up to here are in the database.
+    /// Records that the entries through `last` are in the database.
     fn mark_written(&mut self, last: u64) {
         self.pending = self.pending.split_off(&last.saturating_add(1));
     }
@@ -123,7 +131,7 @@ impl State {
         self.bounds = kept.map(|(first, last)| (first.max(up_to + 1), last));
     }
 
-    /// Keeps a record, and gives its number.
+    /// Stores a record and returns its number.
     fn record(&mut self, key: MetaKey, value: &Bytes) -> u64 {
         let before = self.records.get(&key).map_or(0, |(number, _)| *number);
         let number = if key == MetaKey::Vote { before + 1 } else { before };
@@ -135,7 +143,7 @@ impl State {
 // === impl ReadBuffer ===
 
 impl ReadBuffer {
-    /// Takes the next entry; false when it is the last that is wanted, or is not as it must be.
+    /// Adds the next entry. Returns false if the read is complete or the entry is damaged.
     fn push(&mut self, index: u64, entry: Result<Bytes, RowError>) -> bool {
         let next = self.first + self.entries.len() as u64;
         let entry = match entry {
@@ -166,11 +174,11 @@ impl ReadBuffer {
 // === impl SledLog ===
 
 impl SledLog {
-    /// Opens the log in a directory of its own, and creates both if needed.
+    /// Opens the log in a dedicated directory, creating both if needed.
     ///
     /// # Errors
-    /// [`OpenLogError::Damaged`] when the log lacks what it must have, or anything in it is damaged: this member must then
-    /// join anew, with a new id. [`OpenLogError::InUse`] when somebody else has it open.
+    /// [`OpenLogError::Damaged`] if data is missing or damaged; the member must then rejoin with a new ID.
+    /// [`OpenLogError::InUse`] if the log is already open elsewhere.
     pub async fn open(dir: &Path) -> Result<SledLog, OpenLogError> {
         open::open(dir).await
     }
@@ -183,7 +191,7 @@ impl SledLog {
     async fn submit_and_wait(&self, op: impl FnOnce(SyncCallback) -> WriteOp) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
         self.submit(op(Box::new(move |result| {
-            // Nobody waits any more when the caller was dropped; the write is durable all the same.
+            // The caller may have been dropped. The write is durable either way.
             done.send(result).ok();
         })))?;
         synced.await.unwrap_or_else(|_| Err(io::Error::other("the flush thread of the Raft log has ended")))
@@ -191,7 +199,7 @@ impl SledLog {
 }
 
 impl Drop for SledLog {
-    /// Waits for the flush thread to finish its queue, so that the log can be opened again at once.
+    /// Waits for the flush thread to finish its queue, so that the log can be reopened immediately.
     fn drop(&mut self) {
         self.queue = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
@@ -207,7 +215,7 @@ impl LogStore for SledLog {
     }
 
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Bytes>> {
-        // What is not waiting now is in the database.
+        // Any entry that is not pending at this point is in the database.
         let pending: Vec<(u64, Bytes)> = {
             let state = self.shared.state.lock();
             match state.bounds {

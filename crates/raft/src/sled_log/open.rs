@@ -1,4 +1,4 @@
-//! Opening: everything that could be wrong is found here, before the member votes.
+//! Opens and verifies the log, so that any damage is detected before the member votes.
 
 use super::db::Db;
 use super::fence::{Fence, FenceFile};
@@ -18,26 +18,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a log that is in use is tried again: a member that was just stopped in this process lets go of it shortly after.
+/// How many times to retry a locked log. A member that was just stopped in this process releases the lock shortly
+/// afterward.
 const LOCK_RETRIES: u32 = 40;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Where the parts lie.
+/// The log's directories.
 struct LogPaths {
     dir: PathBuf,
     sled: PathBuf,
 }
 
-/// First and last entry.
+/// The first and last entry.
 type Bounds = Option<(u64, u64)>;
 
-/// The entries seen so far: consecutive, whole, checksums right.
+/// Verifies that entries are consecutive and complete, with valid checksums.
 #[derive(Default)]
 struct EntryVerifier {
-    /// The index that must come next; any when nothing was purged.
+    /// The index that must come next, or `None` for any index if nothing was purged.
     next: Option<u64>,
     bounds: Bounds,
-    /// An entry that lacks its end; none may follow it.
+    /// An incomplete entry. No other entry may follow it.
     cut_off: Option<u64>,
 }
 
@@ -101,7 +102,7 @@ impl LogPaths {
         Ok(SledLog { shared, queue: Some(queue), thread: Some(thread) })
     }
 
-    /// All that sled has created, and the directories that lead to it.
+    /// Syncs all files that sled has created, and the directories that lead to them.
     fn sync_files(&self) -> io::Result<()> {
         let mut dirs = vec![self.sled.clone()];
         while let Some(dir) = dirs.pop() {
@@ -128,7 +129,8 @@ impl LogPaths {
         Ok(records)
     }
 
-    /// Reads every entry. A cut-off one at the very end was never acknowledged, unless the fence says so, and is removed.
+    /// Verifies every entry. An incomplete last entry is removed, because it was never acknowledged, unless the fence
+    /// covers it.
     fn verify(&self, db: &Db, writer: &mut Writer, purged: Option<u64>, fence: Fence) -> Result<Bounds, OpenLogError> {
         let mut verifier = EntryVerifier { next: purged.map(|p| p.saturating_add(1)), ..EntryVerifier::default() };
         let mut bad = None;

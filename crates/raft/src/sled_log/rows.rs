@@ -1,24 +1,25 @@
-//! How an entry lies in sled: rows of less than 6.5 KiB under (index, piece), length and checksum in front.
+//! The layout of an entry in sled: rows of less than 6.5 KiB, keyed by (index, piece), preceded by a length and a
+//! checksum.
 //!
-//! sled puts up to 17 rows on a page, and joins it with a neighbour that has at most 3; a page that grows beyond 128 KiB goes to a
-//! "blob" file that sled never syncs. So no row may be larger than 128 KiB / 20.
+//! sled stores up to 17 rows on a page and merges it with a neighbor that has at most 3. A page that exceeds 128 KiB
+//! goes to a "blob" file, which sled never syncs. No row may therefore exceed 128 KiB / 20.
 
 use bytes::{Bytes, BytesMut};
 
-/// Bytes of an entry in one row. With the key and sled's bookkeeping it stays below 6.5 KiB.
+/// The maximum bytes of an entry in one row. With the key and sled's overhead, a row stays below 6.5 KiB.
 pub(super) const PIECE_BYTES: usize = 6400;
-/// Length (u32) and CRC32C (u32), little endian, before the entry's bytes. The checksum covers index and bytes, so that an
-/// entry in the wrong place is found too.
+/// The entry header: length (u32) and CRC32C (u32), little endian. The checksum also covers the index, so a misplaced
+/// entry is detected too.
 const HEADER_BYTES: usize = 8;
 
-/// Number (u64) and CRC32C (u32), little endian, before a record's value.
+/// The record header: number (u64) and CRC32C (u32), little endian.
 const RECORD_HEADER_BYTES: usize = 12;
-/// Of sled's for each row, and for a page.
+/// sled's overhead per row and per page.
 const OVERHEAD_BYTES: usize = 64;
 
 const _: () = assert!(20 * (PIECE_BYTES + 12 + OVERHEAD_BYTES) + OVERHEAD_BYTES < 128 * 1024);
 
-/// The key of a piece: big endian, so that sled's order is the log's.
+/// Returns the key of a piece. It is big endian, so that sled's order matches the log's.
 pub(super) fn key(index: u64, piece: u32) -> [u8; 12] {
     let mut key = [0; 12];
     key[..8].copy_from_slice(&index.to_be_bytes());
@@ -26,13 +27,13 @@ pub(super) fn key(index: u64, piece: u32) -> [u8; 12] {
     key
 }
 
-/// Reads a key; `None` when it is none of ours.
+/// Parses a key, or returns `None` if it is malformed.
 pub(super) fn parse_key(key: &[u8]) -> Option<(u64, u32)> {
     let (index, piece) = key.split_at_checked(8)?;
     Some((u64::from_be_bytes(index.try_into().ok()?), u32::from_be_bytes(piece.try_into().ok()?)))
 }
 
-/// The rows of an entry.
+/// Splits an entry into rows.
 pub(super) fn rows(index: u64, entry: &[u8]) -> Vec<([u8; 12], Vec<u8>)> {
     let mut framed = Vec::with_capacity(HEADER_BYTES + entry.len());
     framed.extend_from_slice(&u32::try_from(entry.len()).unwrap_or(u32::MAX).to_le_bytes());
@@ -45,7 +46,7 @@ fn checksum(index: u64, entry: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&index.to_be_bytes()), entry)
 }
 
-/// The row of a record.
+/// Encodes a record as a row.
 pub(super) fn record(number: u64, value: &[u8]) -> Vec<u8> {
     let mut row = Vec::with_capacity(RECORD_HEADER_BYTES + value.len());
     row.extend_from_slice(&number.to_le_bytes());
@@ -54,7 +55,7 @@ pub(super) fn record(number: u64, value: &[u8]) -> Vec<u8> {
     row
 }
 
-/// Number and value of a record; `None` when it is damaged.
+/// Returns the number and value of a record, or `None` if it is damaged.
 pub(super) fn parse_record(row: &Bytes) -> Option<(u64, Bytes)> {
     let (head, value) = row.split_at_checked(RECORD_HEADER_BYTES)?;
     let number = u64::from_le_bytes(head[..8].try_into().ok()?);
@@ -69,15 +70,15 @@ fn record_checksum(number: u64, value: &[u8]) -> u32 {
 /// Why an entry cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RowError {
-    /// Rows are missing at its end: a write that was cut off.
+    /// Rows are missing at the end of the entry, because a write was interrupted.
     #[error("log entry {0} is cut off")]
     Truncated(u64),
-    /// Its rows do not belong together.
+    /// The rows do not match the entry's checksum.
     #[error("the checksum of log entry {0} is wrong")]
     Checksum(u64),
 }
 
-/// Puts an entry together from its rows, which come in order.
+/// Reassembles an entry from its rows, which must arrive in order.
 #[derive(Debug, Default)]
 pub(super) struct EntryAssembler {
     index: u64,
@@ -92,7 +93,7 @@ impl EntryAssembler {
         EntryAssembler { index, pieces: 0, framed: BytesMut::new() }
     }
 
-    /// Takes the next row.
+    /// Adds the next row.
     pub(super) fn push(&mut self, piece: u32, bytes: &[u8]) -> Result<(), RowError> {
         if piece != self.pieces {
             return Err(RowError::Truncated(self.index));
@@ -102,7 +103,7 @@ impl EntryAssembler {
         Ok(())
     }
 
-    /// The entry.
+    /// Verifies and returns the entry.
     pub(super) fn finish(self) -> Result<Bytes, RowError> {
         let framed = self.framed.freeze();
         if framed.len() < HEADER_BYTES {

@@ -66,7 +66,7 @@ async fn pending_entries_are_readable() {
     let log = SledLog::open(dir.path()).await.unwrap();
     let entry = |index: u64| Bytes::from(index.to_string().repeat(500));
     for first in (1..400).step_by(3) {
-        // Nobody waits for it.
+        // Does not wait for the sync.
         log.append(first, (first..first + 3).map(entry).collect(), Box::new(|r| r.unwrap())).await.unwrap();
         let from = (first / 2).max(1);
         let read = log.read(from..u64::MAX, usize::MAX).await.unwrap();
@@ -169,7 +169,7 @@ async fn open_rejects_a_lost_vote_or_tail() {
     assert!(damage(dir.path()).await.contains("fence file is damaged"));
 }
 
-/// Changes a row behind the log's back.
+/// Modifies rows directly, bypassing the log.
 async fn tamper(dir: &Path, change: impl FnOnce(&sled::Tree)) {
     let db = loop {
         match sled::open(dir.join("log")) {

@@ -1,4 +1,4 @@
-//! Writes to sled, which must never have much that is not synced: see the module above for the rule and its reason.
+//! Writes to sled while limiting the amount of unsynced data. The parent module explains why.
 
 use super::db::{Db, RowInfo};
 use super::rows;
@@ -8,18 +8,18 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Bytes that sled may write to its log between two syncs, as they are estimated here.
+/// The maximum estimated bytes that sled may write to its log between two syncs.
 const MAX_UNSYNCED_BYTES: usize = 256 << 10;
-/// What a row costs in sled's log for each of its bytes: it is written itself, with its page after every tenth change of that, and
-/// with a page that makes room for another.
+/// The estimated cost in sled's log of each byte of a row. The byte is written once itself, again with its page after
+/// every tenth change, and again when the page is moved.
 const COST_PER_BYTE: usize = 4;
-/// And whatever its size is.
+/// The estimated fixed cost of a row.
 const COST_PER_ROW: usize = 256;
 
-/// The only one who writes to sled, for as long as the log is open.
+/// The only writer to sled while the log is open.
 pub(super) struct Writer {
     db: Arc<Db>,
-    /// Our own descriptor of sled's file: sled's `flush` writes, but asks nobody to make it durable.
+    /// A separate descriptor for sled's file, because sled's `flush` writes without making the data durable.
     file: File,
     unsynced: usize,
 }
@@ -27,12 +27,12 @@ pub(super) struct Writer {
 // === impl Writer ===
 
 impl Writer {
-    /// Writes to the database that lies in `dir`.
+    /// Creates a writer for the database in `dir`.
     pub(super) fn new(db: Arc<Db>, dir: &Path) -> io::Result<Writer> {
         Ok(Writer { db, file: File::open(dir.join("db"))?, unsynced: 0 })
     }
 
-    /// Makes durable whatever was written.
+    /// Makes all written data durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.db.flush()?;
         self.file.sync_data()?;
@@ -40,7 +40,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether a row may be written, or removed, before the next sync.
+    /// Returns whether a row of this size may be written or removed before the next sync.
     fn fits_before_sync(&self, bytes: usize) -> bool {
         self.unsynced == 0 || self.unsynced + cost(bytes) <= MAX_UNSYNCED_BYTES
     }
@@ -53,7 +53,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Puts an entry.
+    /// Writes an entry.
     pub(super) fn append(&mut self, index: u64, entry: &[u8]) -> io::Result<()> {
         for (key, row) in rows::rows(index, entry) {
             self.reserve(row.len())?;
@@ -62,7 +62,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Puts a record with a number in front.
+    /// Writes a record, prefixed with its number.
     pub(super) fn record(&mut self, key: MetaKey, number: u64, value: &[u8]) -> io::Result<()> {
         let row = rows::record(number, value);
         if row.len() > rows::PIECE_BYTES {
@@ -77,7 +77,7 @@ impl Writer {
         self.db.remove_row(&key)
     }
 
-    /// Removes the entries from an index on: from the end backwards, so that a crash in between leaves no hole.
+    /// Removes the entries starting at index `from`. It works backward from the end, so that a crash leaves no gap.
     pub(super) fn remove_from(&mut self, from: u64) -> io::Result<()> {
         while let Some(row) = self.db.last_row(from)? {
             self.remove(row)?;
@@ -85,7 +85,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes some of the entries up to and including an index, and syncs. True when none is left.
+    /// Removes a batch of the entries through index `up_to`, and syncs. Returns true if none is left.
     pub(super) fn remove_some(&mut self, up_to: u64) -> io::Result<bool> {
         loop {
             match self.db.first_row(up_to)? {

@@ -1,4 +1,4 @@
-//! Members with a disk and a port of their own, each on a runtime of its own, so that one can be killed like a process.
+//! Test members, each with its own disk, port and runtime, so that it can be killed like a process.
 #![allow(dead_code, unreachable_pub, clippy::disallowed_methods, clippy::disallowed_types)] // the real world: sockets and files of the test itself
 
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 
 pub const LIMIT: Duration = Duration::from_secs(20);
 
-/// A list of what was applied.
+/// The commands that were applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListState {
     pub index: u64,
@@ -35,7 +35,7 @@ pub struct ListState {
 #[derive(Debug, Default)]
 pub struct ListMachine(pub Mutex<ListState>);
 
-/// Plaintext channels.
+/// Dials plaintext channels.
 pub struct PlainDialer;
 
 pub struct Node {
@@ -43,35 +43,35 @@ pub struct Node {
     pub member: Member,
     pub raft: Raft,
     pub list: Arc<ListMachine>,
-    /// When its disk is sealed.
+    /// Set if the disk is encrypted.
     pub encrypted: Option<EncryptedStores>,
     runtime: Option<Runtime>,
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Not by dropping it, which would wait, and may not in a test's own runtime.
+        // Dropping the runtime would block, which is not allowed inside the test's runtime.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-/// How a member's disk is kept.
+/// Whether a member's disk is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AtRest {
     Plain,
     Encrypted,
 }
 
-/// Keys, log and disk of a sealed member.
+/// The keys, log and disk of an encrypted member.
 pub type EncryptedStores = (Arc<KeyStore>, Arc<EncryptedLog>, Arc<EncryptedDisk>);
 
-/// What a member keeps on its disk.
+/// A member's on-disk stores.
 pub struct Stores {
     pub log: Arc<dyn LogStore>,
     pub disk: Arc<dyn Disk>,
-    /// When it is sealed.
+    /// Set if the stores are encrypted.
     pub encrypted: Option<EncryptedStores>,
 }
 
@@ -129,7 +129,7 @@ impl Dial for PlainDialer {
 }
 
 impl Stores {
-    /// Opens what lies in a member's directory.
+    /// Opens the stores in a member's directory.
     pub async fn open(dir: &Path, at_rest: AtRest) -> Stores {
         let log: Arc<dyn LogStore> = Arc::new(SledLog::open(&dir.join("raft")).await.unwrap());
         let disk: Arc<dyn Disk> = Arc::new(FileDisk);
@@ -150,7 +150,7 @@ impl Stores {
 }
 
 impl Node {
-    /// Starts a member on what its directory holds.
+    /// Starts a member from its directory.
     pub async fn start(id: u64, dir: PathBuf, addr: SocketAddr, config: RaftConfig, at_rest: AtRest) -> Node {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let list = Arc::new(ListMachine::default());
@@ -164,7 +164,7 @@ impl Node {
             let addr = listener.local_addr().unwrap();
             let server = Server::builder().add_service(raft.service());
             let incoming = TcpListenerStream::new(listener).map(|stream| {
-                // As the real listener does; without it every answer waits 40 ms for a delayed acknowledgement.
+                // Like the production listener. Otherwise every response waits 40 ms for a delayed ACK.
                 stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream))
             });
             tokio::spawn(server.serve_with_incoming(incoming));
@@ -175,7 +175,7 @@ impl Node {
         Node { id, member, raft, list, encrypted, runtime: Some(runtime) }
     }
 
-    /// Everything of it ends at once, connections included.
+    /// Stops the member immediately, including its connections.
     pub fn kill(self) {
         drop(self);
     }
@@ -186,12 +186,12 @@ impl Node {
 }
 
 impl Cluster {
-    /// `n` voters.
+    /// Starts a cluster of `n` voters.
     pub async fn new(n: usize, config: RaftConfig) -> Cluster {
         Cluster::with(n, config, AtRest::Plain).await
     }
 
-    /// `n` voters, whose disks are kept so.
+    /// Starts a cluster of `n` voters with the given at-rest setting.
     pub async fn with(n: usize, config: RaftConfig, at_rest: AtRest) -> Cluster {
         let mut cluster = Cluster { at_rest, dir: tempfile::tempdir().unwrap(), config, nodes: Vec::new() };
         for i in 0..n {
@@ -201,7 +201,7 @@ impl Cluster {
         first.raft.initialize(first.member.clone()).await.unwrap();
         first.raft.wait_view("leadership", LIMIT, |v| v.role == Role::Leader).await.unwrap();
         for i in 1..n {
-            // On a busy machine another one may come to lead meanwhile.
+            // On a busy host, the leader may change in the meantime.
             while let Err(e) = cluster.make_voter(i).await {
                 assert!(matches!(e, MembershipError::NotLeader { .. }), "{e}");
             }
@@ -247,7 +247,7 @@ impl Cluster {
         self.nodes[at] = Some(Node::start(id, self.path(at), addr, self.config.clone(), self.at_rest).await);
     }
 
-    /// The place of a leader that can write.
+    /// Returns the index of a leader that can write.
     pub async fn leader(&self) -> usize {
         let started = Instant::now();
         loop {
@@ -268,8 +268,8 @@ impl Cluster {
         }
     }
 
-    /// Writes through whoever leads, and tries again while nobody does. An unknown outcome is tried again too: the tests
-    /// that use this do not mind a command that is there twice.
+    /// Writes through the current leader, retrying while there is none. It also retries unknown outcomes, because these
+    /// tests tolerate duplicate commands.
     pub async fn write(&self, command: impl Into<Bytes>) -> Applied {
         let (command, started) = (command.into(), Instant::now());
         loop {
