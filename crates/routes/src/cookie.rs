@@ -1,17 +1,17 @@
-//! The cookie that leads a client back to its task.
+//! The sticky-session cookie, which routes a client back to the same task.
 
 use crate::values::parse_bool;
 use std::collections::BTreeMap;
 
-/// How the names begin that the swarm gives. Once it was the whole name, and all services of a host shared it.
+/// The prefix of generated cookie names. Earlier releases use it as the whole name.
 const DEFAULT_NAME_PREFIX: &str = "swarmlite-task";
 
-/// Its name, and what a browser is told of it.
+/// The name and attributes of a sticky-session cookie.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cookie {
-    /// Its name; empty until it is known whose it is.
+    /// The cookie name. Empty until a label sets it or it is derived from the service.
     pub name: String,
-    /// What stands behind its value, by name; those without a value of their own are there or not.
+    /// The `Set-Cookie` attributes by name. Flags such as `HttpOnly` have an empty value.
     attributes: BTreeMap<&'static str, String>,
 }
 
@@ -25,23 +25,23 @@ impl Default for Cookie {
 }
 
 impl Cookie {
-    /// With a name of its own for whoever takes the requests, unless labels give it one. A browser keeps one cookie of a
-    /// name for all services of a host.
+    /// Derives a name from the service unless a label has set one. Services on one host need distinct names, because a
+    /// browser stores one cookie per name and host.
     pub(crate) fn with_default_name(mut self, server: &str) -> Cookie {
         if self.name.is_empty() {
-            // FNV-1a: what people call their services need not be the name of a cookie.
+            // Hash with FNV-1a, because a service name may not be a valid cookie name.
             let mix = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
             self.name = format!("{DEFAULT_NAME_PREFIX}-{:08x}", server.bytes().fold(0x811c_9dc5, mix));
         }
         self
     }
 
-    /// The name under which browsers may have it from an earlier version, where no label gives it one.
+    /// Returns the name that earlier releases used for this cookie, or `None` if a label sets the name.
     pub fn legacy_name(&self) -> Option<&'static str> {
         self.name.strip_prefix(DEFAULT_NAME_PREFIX)?.starts_with('-').then_some(DEFAULT_NAME_PREFIX)
     }
 
-    /// What `Set-Cookie` says to give it this value.
+    /// Returns the `Set-Cookie` header value that sets the cookie to `value`.
     pub fn set_cookie_value(&self, value: &str) -> String {
         let attribute = |(name, value): (&&str, &String)| match value.as_str() {
             "" => format!("; {name}"),
@@ -50,7 +50,7 @@ impl Cookie {
         format!("{}={value}{}", self.name, self.attributes.iter().map(attribute).collect::<String>())
     }
 
-    /// Sets what follows `sticky.cookie.` in a label, as Traefik does.
+    /// Sets an option from a `sticky.cookie.OPTION` label, with Traefik's semantics.
     pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
         let invalid = |kind: &str| Err(format!("`{value}` is no {kind}"));
         let flag = || parse_bool(value).ok_or_else(|| format!("`{value}` is neither `true` nor `false`"));
@@ -68,7 +68,7 @@ impl Cookie {
                 "strict" => ("SameSite", Some("Strict".to_owned())),
                 _ => return Err(format!("`{value}` is not understood: write `none`, `lax` or `strict`")),
             },
-            // Without a time it ends with the browser; a negative one ends it at once.
+            // Zero means a session cookie. A negative value expires the cookie immediately.
             "maxage" => match value.parse::<i64>() {
                 Ok(seconds) => ("Max-Age", Some(seconds.max(0).to_string()).filter(|_| seconds != 0)),
                 Err(_) => return invalid("number of seconds"),

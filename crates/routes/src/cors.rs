@@ -1,25 +1,25 @@
-//! Which pages of other sites may ask, as browsers want to be told (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
+//! Cross-origin resource sharing (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
 
 use crate::values::{parse_bool, split_list};
 
-/// What a browser is told of a route before, or after, a page of another site has asked.
+/// The CORS settings of a route.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cors {
-    /// Those sites, such as `https://app.example.org`; `*` for all.
+    /// The allowed origins, such as `https://app.example.org`. `*` allows all.
     origins: Vec<String>,
-    /// What such a page may do.
+    /// The allowed request methods.
     methods: Vec<String>,
-    /// What it may say.
+    /// The allowed request headers.
     headers: Vec<String>,
-    /// What it may see of the answer.
+    /// The response headers that scripts may read.
     exposed: Vec<String>,
-    /// Whether the client's cookies go with it.
+    /// Whether requests may include credentials such as cookies.
     with_credentials: bool,
-    /// For how many seconds the browser need not ask again.
+    /// How long a browser may cache a preflight response, in seconds.
     max_age: u32,
 }
 
-/// Headers of an answer.
+/// Response headers as name and value.
 type CorsHeaders = Vec<(&'static str, String)>;
 
 const ORIGIN: &str = "access-control-allow-origin";
@@ -28,7 +28,8 @@ const CREDENTIALS: &str = "access-control-allow-credentials";
 // === impl Cors ===
 
 impl Cors {
-    /// One of Traefik's options; `None` when it is none of these, or its value is not understood.
+    /// Sets an option of Traefik's `headers` middleware. Returns `None` if it is not a CORS option or the value is
+    /// invalid.
     pub(crate) fn set(&mut self, option: &str, value: &str) -> Option<()> {
         let all = || split_list(value).map(str::to_owned).collect();
         match option {
@@ -38,14 +39,14 @@ impl Cors {
             "accesscontrolexposeheaders" => self.exposed = all(),
             "accesscontrolallowcredentials" => self.with_credentials = parse_bool(value)?,
             "accesscontrolmaxage" => self.max_age = value.parse().ok()?,
-            // That an answer depends on who asks is said wherever it does.
+            // The proxy always adds `Vary` when the response depends on the origin.
             "addvaryheader" => {}
             _ => return None,
         }
         Some(())
     }
 
-    /// What a browser is told that asks, before a page of this site does, whether it may.
+    /// Returns the headers for the response to a preflight request from `origin`.
     pub fn preflight_headers(&self, origin: &str) -> CorsHeaders {
         let mut headers = self.origin_headers(origin);
         if !headers.is_empty() {
@@ -58,7 +59,7 @@ impl Cors {
         headers
     }
 
-    /// What goes with the answer to a page of this site.
+    /// Returns the headers for the response to an actual request from `origin`.
     pub fn response_headers(&self, origin: &str) -> CorsHeaders {
         let mut headers = self.origin_headers(origin);
         if !headers.is_empty() && !self.exposed.is_empty() {
@@ -67,7 +68,7 @@ impl Cors {
         headers
     }
 
-    /// Whether an answer depends on who asks, which those who keep answers have to know.
+    /// Returns true if responses depend on the origin, so that caches need `Vary: Origin`.
     pub fn varies_by_origin(&self) -> bool {
         !self.origins.iter().any(|known| known == "*")
     }

@@ -1,4 +1,4 @@
-//! Traefik's `forwardauth`: a service is asked of each request whether it may pass.
+//! Traefik's `forwardauth` middleware: an auth service approves or rejects each request.
 
 use crate::middleware::is_forwardable_header;
 use crate::values::{parse_bool, split_list};
@@ -8,27 +8,27 @@ use crate::{Labels, Protocol};
 /// The host follows the prefix. The value is a service name, or empty if the host does not resolve.
 pub const AUTHENTICATOR_PREFIX: &str = "swarmlite.route.authenticator.";
 
-/// Who is asked, and what is said.
+/// The settings of a `forwardauth` middleware.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ForwardAuth {
-    /// Who is asked.
+    /// The service that receives the auth requests.
     pub service: AuthService,
-    /// For which page, with what follows a `?`.
+    /// The path and query of the auth request.
     pub path_and_query: String,
-    /// Headers of the request that are passed on, beside those that say who asks for what; all of them when there are none.
+    /// The request headers to send in addition to the `X-Forwarded-*` headers. An empty list sends all headers.
     pub request_headers: Vec<String>,
-    /// Headers of the answer that the task gets, and nobody else's in their place.
+    /// The headers to copy from the auth response to the request. They replace any that the client sent.
     pub response_headers: Vec<String>,
 }
 
-/// A port of a service that is known by its name in the swarm's networks.
+/// The address of an auth service in the swarm.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct AuthService {
-    /// The service's name, or what it is called in its stack.
+    /// The full service name, or its name within its stack.
     pub host: String,
-    /// The port of its tasks.
+    /// The container port.
     pub port: u16,
-    /// What they speak there.
+    /// The protocol that the tasks serve on that port.
     pub protocol: Protocol,
     /// The service that the manager resolved the host to.
     pub resolution: Resolution,
@@ -55,7 +55,8 @@ impl ForwardAuth {
             "address" => (self.service, self.path_and_query) = parse_address(value)?,
             "authresponseheaders" => self.response_headers = headers()?,
             "authrequestheaders" => self.request_headers = headers()?,
-            // What proxies in front say counts where the swarm trusts them, and whose certificate the service shows counts for nothing.
+            // These options have no effect: the swarm's settings define the trusted proxies, and the service's
+            // certificate is never verified.
             "trustforwardheader" | "tls.insecureskipverify" | "preservelocationheader"
                 if parse_bool(value).is_some() => {}
             "forwardbody" | "preserverequestmethod" if parse_bool(value) == Some(false) => {}
@@ -73,7 +74,8 @@ fn parse_header_name(name: &str) -> Result<String, String> {
     }
 }
 
-/// Traefik would ask anybody. Here it is a service of the swarm: whoever writes labels could look around in the nodes' networks else.
+/// Parses the address of an auth service. Unlike in Traefik, it must name a swarm service. Otherwise, anyone who can
+/// set labels could probe the networks of the nodes.
 fn parse_address(text: &str) -> Result<(AuthService, String), String> {
     let invalid =
         || format!("`{text}` names no service of the swarm: write an address such as http://authelia:9091/api/verify");
@@ -83,7 +85,7 @@ fn parse_address(text: &str) -> Result<(AuthService, String), String> {
         "https" => (Protocol::Https, 443),
         _ => return Err(invalid()),
     };
-    // What follows a `#` is for browsers.
+    // A fragment is never sent to a server.
     let rest = rest.split_once('#').map_or(rest, |(rest, _)| rest);
     let (authority, path_and_query) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (host, port) = match authority.split_once(':') {

@@ -1,26 +1,26 @@
-//! Names of hosts, as requests and certificates have them.
+//! Host names in requests and certificates.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The longest name that DNS has.
+/// The maximum length of a DNS name.
 const MAX_NAME_BYTES: usize = 253;
-/// The longest part between two dots.
+/// The maximum length of a DNS label.
 const MAX_LABEL_BYTES: usize = 63;
 
-/// A host's name in lower case, without a dot at its end; `*.example.org` stands for all names with one part more.
+/// A lowercase host name without a trailing dot. `*.example.org` matches names with exactly one more label.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Host(String);
 
-/// Why a text is no host.
+/// An error from parsing a [`Host`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostError {
-    /// It has letters that DNS does not know.
+    /// The name contains non-ASCII characters.
     #[error("`{0}` is not written as DNS has it: write the name that begins with `xn--` (`idn2 {0}` tells it)")]
     NotAscii(String),
-    /// It is none.
+    /// The name is not a valid host name.
     #[error("`{0}` is no name of a host: letters, digits and hyphens between dots, such as `app.example.org`")]
     Invalid(String),
 }
@@ -34,7 +34,7 @@ impl FromStr for Host {
         }
         let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
         let parts = name.strip_prefix("*.").unwrap_or(&name);
-        // Underscores are no part of a host's name, and in many.
+        // Underscores are not valid in host names, but they are common.
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
         let is_part = |part: &str| (1..=MAX_LABEL_BYTES).contains(&part.len()) && part.bytes().all(is_letter);
         if name.len() > MAX_NAME_BYTES || !parts.split('.').all(is_part) {
@@ -65,7 +65,7 @@ impl fmt::Display for Host {
 }
 
 impl Host {
-    /// Whether a request for this host, without its port, is meant.
+    /// Returns true if the requested host, given without a port, matches.
     pub fn matches(&self, requested: &str) -> bool {
         let requested = requested.strip_suffix('.').unwrap_or(requested);
         match self.0.strip_prefix("*.") {
@@ -76,12 +76,12 @@ impl Host {
         }
     }
 
-    /// Whether requests for one of them can be for the other.
+    /// Returns true if a request can match both hosts.
     pub fn overlaps(&self, other: &Host) -> bool {
         self == other || self.matches(&other.0) || other.matches(&self.0)
     }
 
-    /// Whether it stands for many.
+    /// Returns true if the name starts with `*`.
     pub fn is_wildcard(&self) -> bool {
         self.0.starts_with('*')
     }

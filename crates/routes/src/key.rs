@@ -1,6 +1,6 @@
-//! The names of Traefik's labels, from version 2 on: `traefik.http.SECTION.NAME.OPTION`.
+//! Label keys of Traefik 2 and 3: `traefik.http.SECTION.NAME.OPTION`.
 
-/// What a label is about; case says nothing in it.
+/// A parsed label key. Keys are case-insensitive.
 pub(crate) enum LabelKey {
     Router {
         name: String,
@@ -14,14 +14,14 @@ pub(crate) enum LabelKey {
         name: String,
         option: String,
     },
-    /// Traefik knows no such label, or this does not.
+    /// An unknown or unsupported label.
     Other,
 }
 
 // === impl LabelKey ===
 
 impl LabelKey {
-    /// `None` for a label that is not about HTTP.
+    /// Returns `None` for a label outside `traefik.http.`.
     pub(crate) fn parse(label: &str) -> Option<LabelKey> {
         let label = label.to_ascii_lowercase();
         let mut keys = label.strip_prefix("traefik.http.")?.splitn(3, '.');
@@ -38,7 +38,7 @@ impl LabelKey {
     }
 }
 
-/// A name as labels define it, without `@docker` or `@swarm`; `None` for what other providers have.
+/// Strips `@docker` or `@swarm` from a name. Returns `None` for a name of another provider.
 pub(crate) fn local_name(name: &str) -> Option<String> {
     let (name, provider) = name.split_once('@').unwrap_or((name, "swarm"));
     matches!(provider, "swarm" | "docker").then(|| name.to_ascii_lowercase())

@@ -1,4 +1,4 @@
-//! All labels of a swarm's services together: middlewares of one are used by others.
+//! Parses the labels of all services together, because a router can use middlewares that another service defines.
 
 use crate::middleware::{MiddlewareScope, Middlewares};
 use crate::native::{NativeRoute, ROUTE_LABEL};
@@ -7,21 +7,21 @@ use crate::values::{parse_bool, split_list};
 use crate::{EntryPoints, Limits, MiddlewareChain, Protocol, Route, traefik, traefik1};
 use std::collections::BTreeSet;
 
-/// How the swarm itself says which port routes lead to that name none.
+/// The internal label that holds the container port for routes that specify none.
 pub const PORT_LABEL: &str = "swarmlite.route.port";
-/// Whether Traefik shall look at a service.
+/// The label that enables or disables Traefik for a service.
 const ENABLE: &str = "traefik.enable";
 /// Marks the Traefik labels of a service whose tasks the proxy cannot reach. Proxies of earlier releases ignore such labels.
 const INACTIVE_PREFIX: &str = "swarmlite.route.inactive.";
 
-/// Reads the labels of all services, in their order.
+/// Parses the labels of all services, and returns one result per service in the same order.
 pub fn read<'a>(services: impl IntoIterator<Item = &'a Labels> + Clone) -> Vec<ParsedLabels> {
     let mut all = Middlewares::default();
     services.clone().into_iter().filter(|labels| is_traefik_enabled(labels)).for_each(|labels| all.add(labels));
     services.into_iter().map(|labels| read_service(labels, &all)).collect()
 }
 
-/// Traefik's labels among those of a service. Without `all`, those alone that routes of other services may need.
+/// Returns a service's Traefik labels. If `all` is false, returns only those that routes of other services may need.
 pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
     let is_needed = |label: &str| {
         let label = label.to_ascii_lowercase();
@@ -55,7 +55,7 @@ pub fn authenticator_hosts(labels: &Labels) -> BTreeSet<String> {
 
 fn read_traefik(labels: &Labels, known: &MiddlewareScope<'_>, parsed: &mut ParsedLabels) {
     traefik::reject_non_http_routers(labels, parsed);
-    // Traefik reads the labels of its own version and passes over the others, so people leave them there.
+    // Traefik ignores the labels of other versions, so services often still carry obsolete ones.
     if traefik::is_used(labels) {
         traefik::read(labels, known, parsed);
     } else {
@@ -90,7 +90,7 @@ fn read_service(labels: &Labels, all: &Middlewares) -> ParsedLabels {
     parsed
 }
 
-/// A route for both ports: who comes without TLS is sent to the same page with it.
+/// Converts a native route. It accepts requests on both ports and redirects HTTP to HTTPS.
 fn native_route(route: &NativeRoute) -> Route {
     Route {
         name: format!("{}{}", route.host, route.path),
@@ -108,7 +108,7 @@ fn native_route(route: &NativeRoute) -> Route {
     }
 }
 
-/// Whether Traefik shall look at a service: it does unless the service says otherwise, and anything but a clear yes is a no.
+/// Returns true if `traefik.enable` is absent or true. An invalid value counts as false.
 fn is_traefik_enabled(labels: &Labels) -> bool {
     let enable = labels.iter().find(|(name, _)| name.eq_ignore_ascii_case(ENABLE));
     enable.is_none_or(|(_, value)| parse_bool(value) == Some(true))

@@ -1,8 +1,8 @@
-//! HTTP routes: what a service's labels ask for, and which requests that means.
+//! HTTP routes: parses a service's labels into routes and matches requests against them.
 //!
-//! There are two ways to say it: `swarmlite.route`, and the labels that Traefik reads, of which the common part is understood.
-//! What is not understood is said, with its label, and the route that it belongs to is closed: it could be the one that asks for
-//! a password. A closed route still takes its requests, so that no weaker one gets them.
+//! Routes come from `swarmlite.route` or from the commonly used subset of Traefik's labels. An unsupported label is
+//! reported and closes its route, because that label might be the one that requires authentication. A closed route
+//! still matches its requests and rejects them, so that they cannot fall through to a less strict route.
 
 #![forbid(unsafe_code)]
 
@@ -45,36 +45,37 @@ pub use rule::{RouteRequest, Rule, RuleError};
 pub use step::MiddlewareStep;
 pub use table::{Override, RouteConflict, RouteTable};
 
-/// Where requests of some kind go, and what happens to them on the way.
+/// A rule that selects requests, with their destination and middlewares.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
-    /// What the user calls it: a router's name, or what stands in `swarmlite.route`.
+    /// The name shown to users: the Traefik router's name, or the host and path from `swarmlite.route`.
     pub name: String,
-    /// It is one of `swarmlite.route`, and not of Traefik's labels.
+    /// Whether the route comes from `swarmlite.route` and not from Traefik labels.
     pub is_native: bool,
-    /// Which requests.
+    /// The rule that selects requests.
     pub rule: Rule,
-    /// Nobody gets in when it is false: something about the route is not understood.
+    /// False if a label of the route is invalid or unsupported. A closed route rejects all requests.
     pub is_open: bool,
     /// False if the proxy cannot reach the service's tasks. The route still blocks the requests that it matches.
     pub is_active: bool,
     /// The router's service is `noop@internal`: its middlewares run, and no task receives the request.
     pub is_noop: bool,
-    /// Of two routes for one request, the one with more; the longer rule where nobody said.
+    /// The highest priority wins if several routes match. The default is the length of the rule.
     pub priority: i64,
-    /// Over which doors they come.
+    /// The ports on which the route accepts requests.
     pub entry_points: EntryPoints,
-    /// What Traefik calls those who take the requests: services with the same route and the same name for it take them together.
+    /// The name of the Traefik service. Swarm services with the same route and the same name here share the route's
+    /// requests.
     pub traefik_service: Option<String>,
-    /// The port of the service's tasks; without one, the only port that it has.
+    /// The container port. `None` selects the service's default port.
     pub port: Option<u16>,
-    /// What a task speaks there.
+    /// The protocol that the tasks serve on that port.
     pub protocol: Protocol,
-    /// What happens to a request on the way.
+    /// The middlewares that apply to each request.
     pub middlewares: MiddlewareChain,
 }
 
-/// The ports that requests come in by.
+/// The proxy ports on which a route accepts requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EntryPoints {
     /// Port 80, without TLS.
@@ -83,7 +84,7 @@ pub struct EntryPoints {
     pub https: bool,
 }
 
-/// What a task speaks at its port.
+/// The protocol between the proxy and a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Protocol {
     /// HTTP/1.1.
@@ -91,34 +92,34 @@ pub enum Protocol {
     Http,
     /// HTTP/2 without TLS.
     H2c,
-    /// HTTP/1.1 with TLS, whoever vouches for its certificate.
+    /// HTTP/1.1 over TLS. The task's certificate is not verified.
     Https,
 }
 
-/// What happens to a request before a task gets it, and to the answer.
+/// The processing that a route applies to requests and responses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MiddlewareChain {
     /// Set if the route is meant to redirect clients without TLS once the host has a certificate.
     pub to_https: Option<Redirect>,
     /// The actions of the middlewares, in declared order.
     pub steps: Vec<MiddlewareStep>,
-    /// Leads a client back to the same task.
+    /// The cookie for sticky sessions.
     pub cookie: Option<Cookie>,
     /// Limits for each request.
     pub limits: Limits,
 }
 
-/// How long a browser may remember where it was sent.
+/// Whether a browser may cache a redirect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Redirect {
-    /// For this time only.
+    /// A temporary redirect (307).
     Temporary,
-    /// For ever.
+    /// A permanent redirect (308).
     Permanent,
 }
 
 impl EntryPoints {
-    /// Both.
+    /// Both ports.
     pub const ALL: EntryPoints = EntryPoints { http: true, https: true };
 }
 
@@ -174,12 +175,13 @@ impl Route {
             && self.middlewares.authenticators().next().is_none()
     }
 
-    /// Nobody knows which requests it means, beside some that may be another service's.
+    /// Returns true if the route is closed and its rule is unsupported or names no host, so it may match another
+    /// service's requests.
     pub fn is_indeterminate(&self) -> bool {
         !self.is_open && (self.rule.unsupported_matcher().is_some() || !self.rule.names_hosts())
     }
 
-    /// Whether requests can be told by its rule. One that names no host may only send everybody on to https.
+    /// Checks that the rule is supported and names its hosts. Only a redirect to HTTPS may apply to all hosts.
     pub(crate) fn check_rule(&self, example: &str) -> Result<(), String> {
         match self.rule.unsupported_matcher() {
             Some(condition) => Err(format!("`{condition}` is not understood")),

@@ -1,56 +1,56 @@
-//! What is taken from clients: how much, how often, and from whom.
+//! Request limits: body size, timeout, rate and client networks.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The label with the longest time that a client waits for an answer.
+/// The label for the request timeout.
 pub const TIMEOUT_LABEL: &str = "swarmlite.route.timeout";
-/// The label with the longest body of a request.
+/// The label for the maximum size of a request body.
 pub const BODY_LABEL: &str = "swarmlite.route.body-max";
 
-/// What the requests for a service may ask of it.
+/// The limits for each request to a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// The longest body of a request, in bytes.
+    /// The maximum size of a request body, in bytes.
     pub body_bytes: Option<u64>,
-    /// The longest time in which nothing comes of a request, and nothing of its answer.
+    /// The maximum time to wait for a response after the last request data arrived.
     pub timeout: Option<Duration>,
 }
 
-/// How often one client may ask.
+/// A rate limit for one client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// In the long run, one request in this time.
+    /// The average time between two requests.
     pub interval: Duration,
-    /// So many at once.
+    /// The maximum number of requests in a burst.
     pub burst: u32,
 }
 
 // === impl Limits ===
 
 impl Limits {
-    /// True when there are none.
+    /// Returns true if no limit is set.
     pub fn is_none(&self) -> bool {
         *self == Limits::default()
     }
 
-    /// The labels that say the same, for those who read routes from labels.
+    /// Encodes the limits as labels, the form in which proxies receive them.
     pub fn labels(&self) -> impl Iterator<Item = (String, String)> + use<> {
         let timeout = self.timeout.map(|limit| (TIMEOUT_LABEL.to_owned(), format!("{}ms", limit.as_millis())));
         let body = self.body_bytes.map(|limit| (BODY_LABEL.to_owned(), limit.to_string()));
         timeout.into_iter().chain(body)
     }
 
-    /// What [`Limits::labels`] says.
+    /// Decodes the labels that [`Limits::labels`] produces.
     pub(crate) fn read(labels: &crate::Labels) -> Limits {
         let number = |label: &str, unit: &str| labels.get(label)?.strip_suffix(unit)?.parse().ok();
         Limits { body_bytes: number(BODY_LABEL, ""), timeout: number(TIMEOUT_LABEL, "ms").map(Duration::from_millis) }
     }
 
-    /// The narrower of both.
+    /// Returns the stricter value of each limit.
     pub(crate) fn intersect(self, other: Limits) -> Limits {
         fn min_limit<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
             one.into_iter().chain(other).min()
@@ -67,7 +67,7 @@ pub fn is_allowed(networks: &[IpNet], address: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&address.to_canonical()))
 }
 
-/// Networks, or addresses alone, with commas between them.
+/// Parses a comma-separated list of networks and single addresses.
 pub(crate) fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
     let one = |part: &str| {
         let network = part.parse::<IpNet>().or_else(|_| part.parse::<IpAddr>().map(IpNet::from));

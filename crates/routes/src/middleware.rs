@@ -1,4 +1,4 @@
-//! Traefik's middlewares: what happens to requests on the way, defined in one service's labels and used by any.
+//! Traefik middlewares. One service defines a middleware in its labels, and any service can use it.
 
 use crate::key::{LabelKey, local_name};
 use crate::limits::parse_networks;
@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// How many chains may stand in each other.
+/// The maximum nesting depth of chains.
 const MAX_CHAIN_DEPTH: usize = 8;
 /// The most middlewares of one router, including those in chains.
 const MAX_PER_ROUTER: usize = 100;
-/// The greatest work that a hash may ask for: it doubles with each step, and 14 takes a second.
+/// The maximum bcrypt cost. Each increment doubles the time, and 14 takes about a second.
 const MAX_BCRYPT_COST: u32 = 14;
 
-/// Those that are understood, in whole or in part.
+/// The middleware kinds that are fully or partly supported.
 const SUPPORTED_KINDS: [&str; 17] = [
     "addprefix",
     "basicauth",
@@ -39,11 +39,11 @@ const SUPPORTED_KINDS: [&str; 17] = [
     "stripprefix",
 ];
 
-/// All of the swarm, by name.
+/// Middleware definitions by name.
 #[derive(Default)]
 pub(crate) struct Middlewares(BTreeMap<String, Middleware>);
 
-/// Those that a service's routes can name: where others have one of the same name, its own counts.
+/// The middlewares that a service's routes can reference. The service's own definitions take precedence.
 pub(crate) struct MiddlewareScope<'a> {
     own: Middlewares,
     all: &'a Middlewares,
@@ -51,7 +51,7 @@ pub(crate) struct MiddlewareScope<'a> {
 
 #[derive(Default, Clone, PartialEq)]
 pub(crate) struct Middleware {
-    /// `basicauth`, `headers` …
+    /// The kind, such as `basicauth` or `headers`.
     kind: String,
     /// Its action, where a single option defines that.
     step: Option<MiddlewareStep>,
@@ -61,14 +61,14 @@ pub(crate) struct Middleware {
     request_headers: BTreeMap<String, String>,
     response_headers: BTreeMap<String, String>,
     limits: Limits,
-    /// Others that it stands for, one after the other.
+    /// The middlewares of a `chain`, in order.
     chain: Vec<String>,
-    /// Which addresses or paths become others, and which.
+    /// The `regex` and `replacement` options.
     rewrite: (Option<String>, Option<String>),
     is_permanent: bool,
-    /// What `Strict-Transport-Security` says, by option.
+    /// The `Strict-Transport-Security` options by name.
     hsts_options: BTreeMap<String, String>,
-    /// How often a client may ask: so often in this time, and so many at once.
+    /// The rate limit as average, period and burst.
     rate: (u32, Duration, u32),
     errors: Vec<LabelProblem>,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Middleware {
 // === impl Middlewares ===
 
 impl Middlewares {
-    /// Adds those that stand in a service's labels.
+    /// Adds the middlewares that a service's labels define.
     pub(crate) fn add(&mut self, labels: &Labels) {
         let mut of_service: BTreeMap<String, Middleware> = BTreeMap::new();
         for (label, value) in labels {
@@ -195,10 +195,10 @@ impl Middleware {
             }
             _ => return Err(format!("`{}` needs both `regex` and `replacement`", self.kind)),
         }
-        // Options that switch something off leave the answer to the service.
+        // Options that only disable CORS features leave preflight requests to the service.
         steps.extend((self.cors != Cors::default()).then(|| MiddlewareStep::Preflight(self.cors.clone())));
         let (average, period, burst) = self.rate;
-        // Traefik's defaults: a second, and one at once. Without an average there is no limit.
+        // Traefik's defaults are a period of one second and a burst of one. Without an average, there is no limit.
         let period = if period.is_zero() { Duration::from_secs(1) } else { period };
         steps.extend(
             period
@@ -214,7 +214,7 @@ impl Middleware {
         Ok(steps)
     }
 
-    /// What is wrong with it.
+    /// Returns the errors in the middleware's labels.
     pub(crate) fn errors(&self) -> &[LabelProblem] {
         &self.errors
     }
@@ -228,7 +228,7 @@ impl Middleware {
             Err(format!("a middleware does one thing, and this one is `{}`: give this another name", self.kind))
         } else if !SUPPORTED_KINDS.contains(&kind) {
             if !self.errors.is_empty() {
-                // Its first option has said so for all.
+                // The first option has already reported the unsupported kind.
                 return;
             }
             Err(format!("the swarm's routes have no `{kind}`"))
@@ -257,7 +257,7 @@ impl Middleware {
             ("redirectregex", "permanent") if parse_bool(value).is_some() => {
                 self.is_permanent = parse_bool(value) == Some(true)
             }
-            // The swarm asks another task where nothing of a request has left.
+            // The proxy always retries on another task if no part of the request was sent.
             ("retry", _) | ("contenttype", _) => {}
             ("basicauth", "users") => self.step = Some(MiddlewareStep::BasicAuth(parse_users(value)?)),
             ("basicauth", "realm") => {}
@@ -277,9 +277,9 @@ impl Middleware {
             }
             ("chain", "middlewares") => self.chain = split_list(value).map(str::to_owned).collect(),
             ("forwardauth", _) => self.auth.get_or_insert_default().set(option, value)?,
-            // Only the answer's size is another one.
+            // Ignoring compression changes only the size of the response.
             ("compress", _) => {}
-            // The second is the name in version 2.
+            // `ipwhitelist` is the name in Traefik 2.
             ("ipallowlist" | "ipwhitelist", "sourcerange") => {
                 self.step = Some(MiddlewareStep::AllowList(parse_networks(value)?))
             }
@@ -289,11 +289,11 @@ impl Middleware {
                 self.rate.1 = parse_duration(value).ok_or_else(|| format!("`{value}` is no time, such as 1s or 1m"))?;
             }
             ("buffering", "maxrequestbodybytes") => {
-                // None, in Traefik's words.
+                // In Traefik, zero means unlimited.
                 let bytes = Some(parse_number(value)?).filter(|bytes| *bytes > 0);
                 self.limits = Limits { body_bytes: bytes, timeout: None };
             }
-            // How much of a request, and of an answer, lies where on the way.
+            // These options only tune Traefik's buffers.
             ("buffering", "memrequestbodybytes" | "memresponsebodybytes") => {}
             _ => return Err(unsupported_value(value)),
         }
@@ -302,7 +302,7 @@ impl Middleware {
 
     fn set_headers_option(&mut self, option: &str, label: &str, value: &str) -> Result<(), String> {
         if let Some((direction, _)) = option.split_once('.').filter(|(direction, _)| *direction != "sslproxyheaders") {
-            // A header's name is as the label has it.
+            // Take the header name from the label to preserve its case.
             let name = label.rsplit_once('.').map_or(label, |(_, name)| name);
             if !is_forwardable_header(name) || value.contains(|character: char| character.is_control()) {
                 let text = "this is no header: its name has letters, digits and hyphens, and its value is one line";
@@ -324,7 +324,7 @@ impl Middleware {
             return Ok(());
         }
         let (name, value) = match (option, parse_bool(value)) {
-            // The exact one counts.
+            // A custom value takes precedence.
             ("framedeny", Some(true)) if self.response_headers.contains_key("X-Frame-Options") => return Ok(()),
             ("browserxssfilter", Some(true)) if self.response_headers.contains_key("X-XSS-Protection") => {
                 return Ok(());
@@ -333,10 +333,10 @@ impl Middleware {
             ("contenttypenosniff", Some(true)) => ("X-Content-Type-Options", "nosniff"),
             ("browserxssfilter", Some(true)) => ("X-XSS-Protection", "1; mode=block"),
             ("framedeny" | "contenttypenosniff" | "browserxssfilter" | "sslredirect", Some(false)) => return Ok(()),
-            // About what is done anyway, or about addresses that the proxy makes itself.
+            // These options describe behavior that always applies, or URLs that the proxy builds itself.
             ("forcestsheader" | "ssltemporaryredirect" | "sslforcehost" | "isdevelopment", Some(_))
             | ("sslhost" | "hostsproxyheaders", _) => return Ok(()),
-            // A redirect to https looks at the connection itself.
+            // The redirect to HTTPS depends on the connection, not on headers.
             _ if option.starts_with("sslproxyheaders") => return Ok(()),
             ("sslredirect", Some(true)) => {
                 self.to_https = Some(Redirect::Permanent);
@@ -372,7 +372,7 @@ fn unsupported_value(value: &str) -> String {
     format!("`{value}` is not understood here")
 }
 
-/// A path, with a slash at its beginning whether or not the label has it.
+/// Normalizes a path and adds the leading slash if it is missing.
 fn absolute_path(text: &str) -> Result<String, String> {
     let path = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
     normal_path(&path).filter(|_| !text.is_empty()).ok_or_else(|| format!("`{text}` is no path"))
@@ -382,7 +382,7 @@ fn parse_number<T: FromStr>(value: &str) -> Result<T, String> {
     value.parse().map_err(|_| unsupported_value(value))
 }
 
-/// A time as Go writes it, such as `1m30s`, or a number of seconds.
+/// Parses a Go duration such as `1m30s`, or a number of seconds.
 fn parse_duration(text: &str) -> Option<Duration> {
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
@@ -405,7 +405,8 @@ fn parse_duration(text: &str) -> Option<Duration> {
     (!text.is_empty()).then_some(all)
 }
 
-/// Headers that say how a message is marked off: another one would be read in it than was sent.
+/// Headers that control the connection or message framing. Setting them could make the receiver parse a different
+/// message.
 const HOP_BY_HOP_HEADERS: [&str; 8] =
     ["connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
@@ -415,7 +416,7 @@ pub(crate) fn is_forwardable_header(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-^_`|~".contains(&byte))
 }
 
-/// `name:hash` for each user, with the kinds of hashes that Traefik knows.
+/// Parses a list of `name:hash` entries with the hash formats that Traefik supports.
 pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
     const HASHES: [&str; 7] = ["$apr1$", "$1$", "{SHA}", "$2a$", "$2b$", "$2x$", "$2y$"];
     let users: Vec<String> = split_list(text).map(str::to_owned).collect();

@@ -1,4 +1,4 @@
-//! `HOST[/PATH][=PORT]`, as `--route` and the label `swarmlite.route` have it.
+//! Native routes: the `HOST[/PATH][=PORT]` syntax of `--route` and the `swarmlite.route` label.
 
 use crate::host::{Host, HostError};
 use crate::path::normal_path;
@@ -7,39 +7,39 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The label with a service's routes, several with commas between them.
+/// The label that holds a service's routes, separated by commas.
 pub const ROUTE_LABEL: &str = "swarmlite.route";
 
-/// A host, what its paths begin with, and the port of the tasks.
+/// A route in Swarmlite's own syntax: a host, a path prefix and a container port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NativeRoute {
     /// The host.
     pub host: Host,
-    /// Empty for all paths; never with a slash at its end.
+    /// The path prefix without a trailing slash. Empty for all paths.
     pub path: String,
-    /// The tasks' port.
+    /// The container port.
     pub port: Option<u16>,
 }
 
-/// Why a text is no route.
+/// An error from parsing a [`NativeRoute`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NativeRouteError {
-    /// Its host.
+    /// The host is invalid.
     #[error(transparent)]
     Host(#[from] HostError),
-    /// It is an address, with `http://` before it.
+    /// The route starts with a scheme such as `http://`.
     #[error("`{0}` begins with a scheme: leave it out, a route is for both http and https")]
     Scheme(String),
-    /// Its port.
+    /// The port is invalid.
     #[error("`{0}` is no port of a task: write a number from 1 to 65535 after `=`, such as `app.example.org=8080`")]
     Port(String),
-    /// A port after the host.
+    /// The host is followed by `:PORT`.
     #[error(
         "`{0}` names a port after its host: requests come to 80 and 443; the tasks' port stands after `=`, at the end"
     )]
     Colon(String),
-    /// Its path.
+    /// The path is invalid.
     #[error("`{0}` is no path: it has no `?` and no `#`, and two digits follow each `%`")]
     Path(String),
 }
@@ -92,14 +92,15 @@ impl From<NativeRoute> for String {
 }
 
 impl NativeRoute {
-    /// As much as Traefik gives the same rule, so that both kinds find their order; and a host comes before a wildcard.
+    /// Returns the priority that Traefik gives the equivalent rule, so that both kinds of routes sort together. An
+    /// exact host outranks a wildcard.
     pub fn priority(&self) -> i64 {
         let host = "Host(``)".len() + self.host.to_string().trim_start_matches('*').len();
         let path = if self.path.is_empty() { 0 } else { " && PathPrefix(``)".len() + self.path.len() };
         (host + path) as i64
     }
 
-    /// Which requests it means: `/api` is the page and all below it, and not `/apis`.
+    /// Returns the matching rule. `/api` matches `/api` and everything below it, but not `/apis`.
     pub fn rule(&self) -> Rule {
         let host = Rule::Host(self.host.clone());
         if self.path.is_empty() {

@@ -1,4 +1,4 @@
-//! What labels ask for, and what is wrong with them.
+//! The result of parsing a service's labels: routes and errors.
 
 use crate::Route;
 use std::collections::BTreeMap;
@@ -7,23 +7,23 @@ use std::fmt;
 /// A service's labels.
 pub type Labels = BTreeMap<String, String>;
 
-/// What a service's labels ask for.
+/// The routes and errors from one service's labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ParsedLabels {
-    /// Its routes.
+    /// The routes, including closed ones.
     pub routes: Vec<Route>,
-    /// What was not understood.
+    /// The invalid or unsupported labels.
     pub errors: Vec<LabelError>,
 }
 
-/// A label that is not understood.
+/// An invalid or unsupported label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelError {
-    /// Its name.
+    /// The label's key.
     pub label: String,
-    /// What is wrong with it, and what to do.
+    /// The problem and how to fix it.
     pub message: String,
-    /// The route that nobody gets through because of it.
+    /// The name of the route that the error closes.
     pub route: String,
 }
 
@@ -34,7 +34,7 @@ impl fmt::Display for LabelError {
 }
 
 impl ParsedLabels {
-    /// Notes a label that closes a route.
+    /// Records an error that closes a route.
     pub(crate) fn add_error(&mut self, label: &str, reason: impl fmt::Display, route: &str) {
         self.errors.push(LabelError { label: label.to_owned(), message: reason.to_string(), route: route.to_owned() });
     }

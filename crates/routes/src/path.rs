@@ -1,7 +1,6 @@
-//! Paths in the one form in which they are compared, and in which tasks get them: `/%61dmin`, `//admin` and `/x/../admin` are
-//! `/admin`.
+//! Path normalization for route matching: `/%61dmin`, `//admin` and `/x/../admin` all become `/admin`.
 
-/// A request's path, without its query, in that form; `None` when it is none.
+/// Normalizes a request path, given without its query. Returns `None` if the path is invalid.
 pub fn normal_path(path: &str) -> Option<String> {
     let is_absolute = path.starts_with('/');
     let encoded = normalize_encoding(path)?;
@@ -19,7 +18,7 @@ pub fn normal_path(path: &str) -> Option<String> {
     is_absolute.then(|| format!("/{}{slash}", parts.join("/")))
 }
 
-/// Each letter in the one way in which an address has it (RFC 3986, 6.2.2).
+/// Normalizes percent-encoding (RFC 3986, 6.2.2).
 fn normalize_encoding(path: &str) -> Option<String> {
     let mut encoded = String::with_capacity(path.len());
     let mut bytes = path.bytes();
@@ -29,7 +28,7 @@ fn normalize_encoding(path: &str) -> Option<String> {
             byte => (byte, false),
         };
         let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-        // These mean something else when they are encoded.
+        // Reserved characters change their meaning when they are encoded.
         let is_reserved = b"!$&'()*+,;=:@/".contains(&byte);
         if is_unreserved || is_reserved && !was_encoded {
             encoded.push(char::from(byte));

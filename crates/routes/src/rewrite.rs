@@ -1,32 +1,32 @@
-//! Addresses and paths that become others, by a pattern.
+//! Rewriting of URLs and paths.
 
 use regex::{Regex, RegexBuilder};
 
-/// The memory that a pattern may take.
+/// The memory limit for a compiled regular expression.
 const MAX_REGEX_BYTES: usize = 1 << 20;
 
-/// Makes another text of one that fits a pattern. Its language is that of Traefik's labels, as far as Go and Rust agree.
+/// A regular expression and its replacement. The syntax is Traefik's, as far as Go and Rust agree.
 #[derive(Debug, Clone)]
 pub struct Rewrite {
     regex: Regex,
     replacement: String,
 }
 
-/// What becomes of a request's path before a task gets it.
+/// A change to a request's path before it reaches a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PathChange {
-    /// The first of these that fits is taken from its beginning.
+    /// Removes the first of these prefixes that matches.
     Strip(Vec<String>),
-    /// This comes before it.
+    /// Prepends this prefix.
     Add(String),
-    /// What fits a pattern is replaced.
+    /// Replaces the matches of a regular expression.
     Replace(Rewrite),
 }
 
 // === impl Rewrite ===
 
 impl Rewrite {
-    /// `to` can have parts of the text, as `${1}`.
+    /// Compiles a rewrite. `to` can reference capture groups, such as `${1}`.
     pub(crate) fn new(from: &str, to: &str) -> Result<Rewrite, String> {
         let from = RegexBuilder::new(from).size_limit(MAX_REGEX_BYTES).build();
         let from = from.map_err(|error| {
@@ -36,7 +36,7 @@ impl Rewrite {
         Ok(Rewrite { regex: from, replacement: to.to_owned() })
     }
 
-    /// What becomes of this text; `None` when it stays as it is.
+    /// Returns the rewritten text, or `None` if it is unchanged.
     pub fn apply(&self, text: &str) -> Option<String> {
         let other = self.regex.replace_all(text, &self.replacement);
         (other != text).then(|| other.into_owned())
@@ -55,7 +55,7 @@ impl Eq for Rewrite {}
 mod tests {
     use super::Rewrite;
 
-    /// As guides have them.
+    /// The patterns come from published Traefik guides.
     #[test]
     fn common_redirect_patterns_work() {
         for (from, to, address, expected) in [

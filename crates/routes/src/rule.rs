@@ -1,15 +1,16 @@
-//! Which requests a route means, and how Traefik 2 and 3 write that: ``Host(`a.org`) && (Path(`/x`) || PathPrefix(`/y/`))``.
+//! Routing rules, and a parser for the syntax of Traefik 2 and 3: ``Host(`a.org`) && (Path(`/x`) ||
+//! PathPrefix(`/y/`))``.
 
 use crate::host::{Host, HostError};
 use crate::path::normal_path;
 use crate::pattern::Pattern;
 
-/// The longest rule, in bytes.
+/// The maximum length of a rule.
 const MAX_RULE_BYTES: usize = 16 << 10;
-/// How many brackets may stand in each other.
+/// The maximum nesting depth of parentheses and negations.
 const MAX_DEPTH: usize = 32;
 
-/// Conditions of Traefik's that are not understood; the last ones are of version 1.
+/// Traefik matchers that are not supported. The last ones are from Traefik 1.
 const UNSUPPORTED_MATCHERS: [&str; 13] = [
     "Header",
     "Headers",
@@ -25,82 +26,82 @@ const UNSUPPORTED_MATCHERS: [&str; 13] = [
     "PathPrefixStripRegex",
     "PathStripRegex",
 ];
-/// What people write for all hosts, mostly to send everybody to https; in versions 1 and 2 as `{name:…}`.
+/// Common patterns for "any host", mostly used to redirect to HTTPS. Traefik 1 and 2 write them as `{name:…}`.
 const ANY_HOST: [&str; 8] = [".+", ".*", "(.+)", "(.*)", "[a-z-.]+", "[a-z0-9-.]+", "[a-zA-Z0-9.-]+", "[a-z0-9.-]+"];
-/// What people put into brackets for any letter of a part of a host's name.
+/// Common character classes in a pattern for one DNS label.
 const LABEL_CHAR_CLASSES: [&str; 7] = ["a-z", "A-Z", "0-9", "\\w", "\\-", "-", "_"];
 
-/// Which requests.
+/// A predicate on requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rule {
-    /// Those for this host.
+    /// Matches this host.
     Host(Host),
-    /// Those for this path.
+    /// Matches exactly this path.
     Path(String),
-    /// Those whose path begins so.
+    /// Matches paths with this prefix.
     PathPrefix(String),
-    /// Those with this method.
+    /// Matches this method.
     Method(String),
     /// Requests whose host or path matches a regular expression.
     Pattern(Pattern),
-    /// Some, by a condition that Traefik knows and this does not.
+    /// A Traefik matcher that is not supported, so its result is unknown.
     Unsupported(String),
-    /// All others.
+    /// Matches if the inner rule does not.
     Not(Box<Rule>),
-    /// Those that all of these mean.
+    /// Matches if all rules match.
     All(Vec<Rule>),
-    /// Those that any of these means.
+    /// Matches if any rule matches.
     Any(Vec<Rule>),
 }
 
-/// What a rule looks at of a request.
+/// The parts of a request that rules match against.
 #[derive(Debug, Clone, Copy)]
 pub struct RouteRequest<'a> {
-    /// Without a port.
+    /// The host, without a port.
     pub host: &'a str,
-    /// In its [normal form](crate::normal_path).
+    /// The [normalized](crate::normal_path) path.
     pub path: &'a str,
-    /// In capitals.
+    /// The method, in uppercase.
     pub method: &'a str,
 }
 
-/// Why a rule is not understood.
+/// An error from parsing a [`Rule`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
-    /// Something else should stand there.
+    /// An expected token is missing.
     #[error("{expected} is missing at `{rest}`")]
     Missing {
-        /// What should.
+        /// A description of the expected token.
         expected: &'static str,
-        /// What stands there.
+        /// The input at that position.
         rest: String,
     },
-    /// No condition at all.
+    /// The matcher is unknown.
     #[error("there is no condition `{0}`: `Host`, `Path`, `PathPrefix` and `Method` are understood")]
     Unknown(String),
-    /// A condition without a value.
+    /// A matcher has no value.
     #[error("`{0}` takes one value, such as {0}(`{1}`)")]
     Values(&'static str, &'static str),
-    /// A path from somewhere else.
+    /// A path is invalid.
     #[error("`{0}` is no path: it begins with `/`, has no `//`, `.` or `..` segment, and two digits follow each `%`")]
     Path(String),
-    /// A host that is none.
+    /// A host is invalid.
     #[error(transparent)]
     Host(#[from] HostError),
-    /// Nobody writes such a rule by hand.
+    /// The rule exceeds the size or nesting limit.
     #[error("it is longer than {MAX_RULE_BYTES} bytes, or has more than {MAX_DEPTH} brackets in each other")]
     TooLarge,
 }
 
 impl Rule {
-    /// Whether it means this request, or may mean it.
+    /// Returns true if the rule matches the request, or might match it because of an unsupported matcher.
     pub fn matches(&self, request: &RouteRequest<'_>) -> bool {
         self.evaluate(request).unwrap_or(true)
     }
 
-    /// `None` when that depends on what is not understood.
+    /// Returns `None` if the result depends on an unsupported matcher.
     fn evaluate(&self, request: &RouteRequest<'_>) -> Option<bool> {
-        // What each says, until one of them settles it.
+        // Evaluates rules until one returns the decisive value.
         let short_circuit = |rules: &[Rule], decisive: bool| {
             let mut all = Some(!decisive);
             for rule in rules {
@@ -125,7 +126,7 @@ impl Rule {
         }
     }
 
-    /// The first condition that is not understood.
+    /// Returns the name of the first unsupported matcher.
     pub fn unsupported_matcher(&self) -> Option<&str> {
         match self {
             Rule::Unsupported(condition) => Some(condition),
@@ -135,12 +136,12 @@ impl Rule {
         }
     }
 
-    /// All hosts that it names, which need certificates.
+    /// Returns the hosts that the rule names, which need certificates.
     pub fn hosts(&self) -> Vec<&Host> {
         match self {
             Rule::Host(host) => vec![host],
             Rule::All(rules) | Rule::Any(rules) => rules.iter().flat_map(Rule::hosts).collect(),
-            // Those are the hosts that it does not mean.
+            // Negated hosts are not served.
             Rule::Not(_) => Vec::new(),
             Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Pattern(_) | Rule::Unsupported(_) => {
                 Vec::new()
@@ -148,7 +149,8 @@ impl Rule {
         }
     }
 
-    /// Whether each request that it means is for a host that it names: without one, a service would get everybody's.
+    /// Returns true if the rule matches only hosts that it names. Otherwise, it could capture the requests of every
+    /// service.
     pub fn names_hosts(&self) -> bool {
         match self {
             Rule::Host(_) => true,
@@ -174,7 +176,7 @@ impl Rule {
         }
     }
 
-    /// Reads what Traefik 2 and 3 take for a rule.
+    /// Parses a rule in the syntax of Traefik 2 and 3.
     pub fn parse(text: &str) -> Result<Rule, RuleError> {
         Rule::parse_with(text, false)
     }
@@ -188,7 +190,7 @@ impl Rule {
         if skip_space(parser.rest).is_empty() { Ok(rule) } else { Err(parser.missing("`&&` or `||`")) }
     }
 
-    /// The condition of this name, with these values: one of them must hold.
+    /// Builds the matcher with this name. It matches if any of the values does.
     pub(crate) fn condition(name: &str, values: &[String]) -> Result<Rule, RuleError> {
         let (known, example) = match name.to_ascii_lowercase().as_str() {
             "host" => ("Host", "app.example.org"),
@@ -209,7 +211,7 @@ impl Rule {
             }
             _ => return Err(RuleError::Unknown(name.to_owned())),
         };
-        // Traefik 1 and 2 take braces in a path for a pattern.
+        // Traefik 1 and 2 treat braces in a path as a template.
         if known.starts_with("Path") && values.iter().any(|value| value.contains('{')) {
             return Ok(unsupported(name, values, Pattern::path_template));
         }
@@ -248,7 +250,7 @@ impl Rule {
         }
     }
 
-    /// One of one is that one.
+    /// Unwraps an `All` or `Any` with a single element.
     pub(crate) fn simplified(self) -> Rule {
         match self {
             Rule::All(mut rules) | Rule::Any(mut rules) if rules.len() == 1 => rules.remove(0),
@@ -296,9 +298,9 @@ fn is_any_host(pattern: &str) -> bool {
     ANY_HOST.contains(&pattern.trim_start_matches('^').trim_end_matches('$'))
 }
 
-/// The hosts that all of these patterns stand for.
+/// Converts `HostRegexp` values to host rules. Returns `None` if a value has no equivalent host or wildcard.
 fn host_patterns(values: &[String]) -> Option<Vec<Rule>> {
-    // Where braces are patterns, in versions 1 and 2, all else is as it stands there.
+    // In the templates of Traefik 1 and 2, text outside braces is literal.
     let has_braces = values.iter().any(|value| value.starts_with('{'));
     let literal = |value: &String| value.parse().ok().filter(|host: &Host| has_braces && !host.is_wildcard());
     // The wildcard selects the certificate, and the pattern decides: `[a-z]+` matches no digits.
@@ -308,7 +310,7 @@ fn host_patterns(values: &[String]) -> Option<Vec<Rule>> {
     hosts.collect::<Option<Vec<Rule>>>().filter(|hosts| !hosts.is_empty())
 }
 
-/// Whether a pattern fits any one part of a host's name.
+/// Returns true if the pattern is a common way to match one DNS label.
 fn matches_any_label(pattern: &str) -> bool {
     let letters = pattern.strip_prefix('[').and_then(|rest| rest.strip_suffix("]+"));
     pattern == "[^.]+"
@@ -328,18 +330,18 @@ fn wildcard(pattern: &str) -> Option<Host> {
         None => {
             let pattern = pattern.strip_prefix('^')?.strip_suffix('$')?.replace("[.]", "\\.");
             let (part, rest) = pattern.split_once("\\.")?;
-            // Each dot has to be one.
+            // Every dot must be escaped.
             (matches_any_label(part) && !rest.replace("\\.", "").contains('.')).then(|| rest.replace("\\.", "."))?
         }
     };
     format!("*.{rest}").parse().ok()
 }
 
-/// What is still to be read.
+/// A recursive-descent parser for rules.
 struct RuleParser<'a> {
     rest: &'a str,
     depth: usize,
-    /// Values that only Traefik accepts become unclear conditions instead of errors.
+    /// Turns values that only Traefik accepts into unsupported matchers instead of errors.
     is_lenient: bool,
 }
 
@@ -429,8 +431,8 @@ impl<'a> RuleParser<'a> {
         }
     }
 
-    /// A text in backticks, or in double quotes, where a backslash takes the next letter as it is. `None` for a text with a numeric
-    /// escape such as `\x61`.
+    /// Parses a string in backticks, or in double quotes with backslash escapes. Returns `None` for a string with a
+    /// numeric escape such as `\x61`.
     fn parse_value(&mut self) -> Result<Option<String>, RuleError> {
         let rest = skip_space(self.rest);
         let mut chars = rest.char_indices();

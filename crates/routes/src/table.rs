@@ -1,37 +1,37 @@
-//! All routes of a swarm, found by request.
+//! The route table, which finds the route for a request among all services.
 
 use crate::parsed::ParsedLabels;
 use crate::{Host, Route, RouteRequest};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// The most hosts, paths and methods that [`RouteTable::overrides`] samples for two routes.
+/// The maximum number of hosts, paths and methods that [`RouteTable::overrides`] samples for two routes.
 const MAX_SAMPLES: usize = 8;
 
-/// The routes, and which of them each host has to do with.
+/// All routes of a swarm, indexed by host.
 #[derive(Debug, Default)]
 pub struct RouteTable {
-    /// The first one that means a request has it.
+    /// The routes with the index of their service, in matching order.
     routes: Vec<(usize, Route)>,
-    /// Positions of those that can mean requests for a host, in order: by the host's name, and by `*.` and what follows the first
-    /// dot.
+    /// The indexes of the routes that can match a host, in order. A key is a host name or a wildcard such as
+    /// `*.example.org`.
     by_host: BTreeMap<String, Vec<usize>>,
-    /// The same for all other hosts.
+    /// The indexes of the routes that can match any other host.
     any_host: Vec<usize>,
 }
 
-/// A route that an older service has, too.
+/// A route that duplicates a route of another service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteConflict {
-    /// The younger service.
+    /// The index of the service whose route comes later, usually the newer service.
     pub service: usize,
-    /// Its route.
+    /// The name of that service's route.
     pub route: String,
-    /// The older service.
+    /// The index of the service whose route takes precedence.
     pub by_service: usize,
-    /// And its route.
+    /// The name of the route that takes precedence.
     pub by_route: String,
-    /// Both take its requests, as their labels name the same service of Traefik's for it; else the older one does.
+    /// Whether both services receive the requests, because their labels name the same Traefik service.
     pub is_shared: bool,
     /// The other route takes the requests because it restricts access more, whichever service is older.
     pub is_stricter: bool,
@@ -49,7 +49,7 @@ pub struct Override<'a> {
 }
 
 impl RouteTable {
-    /// Puts the routes of all services together, the oldest service first; services are known by their positions.
+    /// Builds the table from the routes of all services, oldest service first. Services are identified by their index.
     pub fn new(readings: impl IntoIterator<Item = ParsedLabels>) -> (RouteTable, Vec<RouteConflict>) {
         let services = readings.into_iter().enumerate();
         let mut routes: Vec<(usize, Route)> =
@@ -101,7 +101,7 @@ impl RouteTable {
             route: route.name.clone(),
             by_service: *by_service,
             by_route: other.name.clone(),
-            // Each has a port of its own.
+            // Each service may use a different port.
             is_shared: route.traefik_service.is_some() && Route { port: other.port, ..route.clone() } == *other,
             is_stricter: other.strictness() > route.strictness(),
         })
@@ -113,7 +113,7 @@ impl RouteTable {
         self.by_host.get(&host).or_else(|| self.by_host.get(&wildcard(&host)?)).unwrap_or(&self.any_host)
     }
 
-    /// The service and the route that a request is for.
+    /// Returns the service index and the route for a request.
     pub fn find(&self, with_tls: bool, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
         let is_match = |(_, route): &&(usize, Route)| {
             let is_on_port = if with_tls { route.entry_points.https } else { route.entry_points.http };
@@ -297,7 +297,7 @@ mod tests {
             let labels: Labels = rules.iter().enumerate().map(label).collect();
             let (table, _) = RouteTable::new(read([&labels]));
             let request = RouteRequest { host: &host, path: &path, method: "GET" };
-            // All are one service's.
+            // All routes belong to one service.
             let expected = table.routes.iter().find(|(_, route)| route.rule.matches(&request)).map(|(_, route)| &route.name);
             prop_assert_eq!(table.find(true, &request).map(|(_, route)| &route.name), expected);
         }

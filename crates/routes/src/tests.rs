@@ -1,4 +1,4 @@
-//! Labels as people have them.
+//! Tests with labels from real deployments.
 
 use crate::{
     EntryPoints, Labels, Limits, MiddlewareStep, ParsedLabels, PathChange, Protocol, Rate, Redirect, Route,
@@ -6,7 +6,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Labels written as in a Compose file, a line each.
+/// Parses labels in Compose list syntax, one per line.
 pub(crate) fn labels(text: &str) -> Labels {
     let pairs = text.lines().filter_map(|line| line.trim().split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -191,7 +191,6 @@ fn chain_expands_to_its_middlewares() {
     }
 }
 
-/// Traefik looks at all that do not say otherwise.
 #[test]
 fn traefik_is_enabled_by_default() {
     for (enable, expected) in [("traefik.enable=true\n", 1), ("", 1), ("traefik.enable=no\n", 0)] {
@@ -203,7 +202,7 @@ fn traefik_is_enabled_by_default() {
     }
 }
 
-/// Two stacks define `https`, each for itself.
+/// Two stacks each define a middleware named `https`.
 #[test]
 fn own_middleware_takes_precedence() {
     let stack = |permanent: &str| {
@@ -281,7 +280,7 @@ fn parses_sticky_cookie_and_regex_redirect() {
     assert_eq!(one.routes[0].middlewares.steps[1..], [response_headers(&headers)]);
 }
 
-/// They would replace each other in the browser.
+/// Cookies with the same name would overwrite each other in the browser.
 #[test]
 fn services_on_one_host_get_distinct_cookies() {
     let later = |name: &str| {
@@ -303,7 +302,7 @@ fn services_on_one_host_get_distinct_cookies() {
     assert_eq!(cookie(first("shop", backend)), cookie(first("blog", backend)), "both lead to the same");
 }
 
-/// Its requests must not fall to a weaker one.
+/// The requests must not fall through to a less strict route.
 #[test]
 fn closed_route_still_matches_requests() {
     let parsed = parse_labels(
@@ -321,7 +320,7 @@ fn closed_route_still_matches_requests() {
     assert!(!parsed.routes[0].is_open, "the misspelt label may be the one that asks for a password: {parsed:?}");
 }
 
-/// Traefik 3 has them for pages that answer what nobody else does.
+/// Traefik 3 uses negative priorities for fallback pages.
 #[test]
 fn priority_can_be_negative() {
     let parsed = parse_labels(
@@ -338,7 +337,7 @@ fn priority_can_be_negative() {
     assert_eq!(labels, ["traefik.http.routers.odd.priority"; 3], "Traefik ignores all routers of the service");
 }
 
-/// A router that sends everybody on to https, beside one that speaks of TLS, must not answer there.
+/// Otherwise, a router that only redirects to HTTPS would also match on port 443.
 #[test]
 fn plain_router_leaves_https_to_tls_router() {
     let parsed = parse_labels(
@@ -357,7 +356,7 @@ fn plain_router_leaves_https_to_tls_router() {
     assert_eq!((global_redirect.errors.len(), global_redirect.routes[0].is_open), (0, true), "{global_redirect:?}");
 }
 
-/// As a Dutch manual of 2018 has it, for Portainer.
+/// The labels come from a 2018 guide for Portainer.
 #[test]
 fn parses_typical_traefik_1_labels() {
     let parsed = parse_labels(

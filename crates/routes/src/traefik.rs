@@ -1,4 +1,4 @@
-//! The labels of Traefik 2 and 3: `traefik.http.routers.NAME.rule` and its like.
+//! The labels of Traefik 2 and 3, such as `traefik.http.routers.NAME.rule`.
 
 use crate::key::{LabelKey, local_name};
 use crate::middleware::MiddlewareScope;
@@ -13,7 +13,7 @@ const ROUTER_OPTIONS: [&str; 8] =
 /// Traefik's built-in service that responds with 418.
 const NOOP: &str = "noop@internal";
 
-/// What a router is told, and by which label.
+/// A router's options. `rule` and `middlewares` hold the label's key and value.
 #[derive(Default)]
 struct Router<'a> {
     rule: Option<(&'a str, &'a str)>,
@@ -27,36 +27,36 @@ struct Router<'a> {
     errors: Vec<LabelProblem>,
 }
 
-/// Where a router's requests go.
+/// The options of a Traefik service, which is the destination of a router's requests.
 #[derive(Default)]
 struct TraefikService {
     port: Option<u16>,
     protocol: Protocol,
-    /// Whether a client comes back to the same task, and by which cookie.
+    /// Whether sessions are sticky, if a label specifies it.
     sticky: Option<bool>,
     cookie: Option<Cookie>,
     errors: Vec<LabelProblem>,
 }
 
-/// The tasks' only port.
+/// The destination if no label defines one: the swarm service's default port.
 static DEFAULT_SERVICE: TraefikService =
     TraefikService { port: None, protocol: Protocol::Http, sticky: None, cookie: None, errors: Vec::new() };
 
-/// All labels of a service that are about HTTP.
+/// All `traefik.http` routers and services in one swarm service's labels.
 #[derive(Default)]
 struct HttpLabels<'a> {
     routers: BTreeMap<String, Router<'a>>,
     services: BTreeMap<String, TraefikService>,
-    /// They could be part of any router.
+    /// Errors that close all routers, because the label could belong to any of them.
     errors: Vec<LabelProblem>,
 }
 
-/// Whether a service has any of these labels.
+/// Returns true if a service has any `traefik.http` label.
 pub(crate) fn is_used(labels: &Labels) -> bool {
     labels.keys().any(|label| LabelKey::parse(label).is_some())
 }
 
-/// Says of routes for other things than HTTP that there are none.
+/// Reports an error for each TCP or UDP router.
 pub(crate) fn reject_non_http_routers(labels: &Labels, parsed: &mut ParsedLabels) {
     for label in labels.keys() {
         let keys: Vec<&str> = label.split('.').collect();
@@ -66,7 +66,7 @@ pub(crate) fn reject_non_http_routers(labels: &Labels, parsed: &mut ParsedLabels
     }
 }
 
-/// Adds the routes of a service that has these labels.
+/// Parses a service's labels and adds its routes.
 pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &mut ParsedLabels) {
     let mut service = HttpLabels::default();
     for (label, value) in labels {
@@ -83,7 +83,7 @@ pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &
         }
     }
     if let Some(name) = service.services.keys().next().filter(|_| service.routers.is_empty()) {
-        // Traefik would take the service's name for the host.
+        // Traefik would use the service name as the host. Add an empty router to report the missing rule.
         service.routers.insert(name.clone(), Router::default());
     }
     for (name, router) in &service.routers {
@@ -122,7 +122,8 @@ fn unknown_service(name: Option<&str>) -> String {
 // === impl HttpLabels ===
 
 impl HttpLabels<'_> {
-    /// A router's route, which is closed when anything is wrong with it. One without a rule takes no requests in Traefik either.
+    /// Builds a router's route, which is closed if it has any error. A router without a rule has no route, as in
+    /// Traefik.
     fn route(
         &self,
         name: &str,
@@ -187,14 +188,14 @@ impl HttpLabels<'_> {
                     && other.rule.is_some_and(|(_, text)| text == rule_text)
             };
             route.entry_points.https |= route.strictness() > 0 && !self.routers.values().any(is_twin);
-            // Most people say it for all routers at once, in Traefik's own settings.
+            // Most Traefik users configure this redirect globally, outside the labels.
             route.middlewares.to_https = (route.entry_points == EntryPoints::ALL).then_some(Redirect::Temporary);
         }
         (Some(route), errors)
     }
 
-    /// With TLS, a router has no part in what comes without. One that says nothing of either has both doors to itself, or leaves
-    /// the one with TLS to the router beside it that speaks of it.
+    /// Returns a router's entry points. A TLS router never matches plain HTTP. A router that specifies neither TLS nor
+    /// entry points gets both ports, unless another router of the service uses TLS.
     fn entry_points(&self, router: &Router<'_>) -> EntryPoints {
         let others = self.routers.values().any(|router| router.tls == Some(true));
         match (router.tls, router.entry_points) {
@@ -204,7 +205,7 @@ impl HttpLabels<'_> {
         }
     }
 
-    /// The one that a router names, or the only one, and its name where it has one.
+    /// Returns the name and options of the Traefik service that a router names, or of the only one.
     fn service_for(&self, router: &Router<'_>) -> Option<(Option<&String>, &TraefikService)> {
         let named = |(name, traefik_service)| (Some(name), traefik_service);
         match router.service.map(local_name) {
@@ -223,11 +224,11 @@ impl<'a> Router<'a> {
         let mut fail = |text: String| self.errors.push((label.to_owned(), text));
         match option {
             "rule" => self.rule = Some((label, value)),
-            // Which certificate is the swarm's matter.
+            // The swarm selects the certificate itself.
             "tls" if value.is_empty() => self.tls = Some(true),
             "tls" if parse_bool(value).is_some() => self.tls = parse_bool(value),
             "tls.certresolver" => self.tls = Some(true),
-            // Those that count without it, too.
+            // The default options apply anyway.
             "tls.options" if value == "default" => self.tls = Some(true),
             _ if option.starts_with("tls.domains[") => self.tls = Some(true),
             "entrypoints" => match parse_entry_points(value) {
@@ -236,7 +237,7 @@ impl<'a> Router<'a> {
                 Err(_) if value.trim().is_empty() => {}
                 Err(text) => self.unserved = Some((label.to_owned(), text)),
             },
-            // It may be any: nothing else shall get these requests.
+            // An invalid priority could mean any value. Use the highest, so that no other route gets these requests.
             "priority" => self.priority = Some(value.parse().unwrap_or(i64::MAX)),
             "service" => self.service = Some(value),
             "middlewares" => self.middlewares = Some((label, value)),
@@ -275,12 +276,13 @@ impl TraefikService {
             "loadbalancer.sticky" | "loadbalancer.sticky.cookie" if parse_bool(value).is_some() || value.is_empty() => {
                 self.sticky = Some(parse_bool(value) != Some(false));
             }
-            // Which certificates Traefik believes: here none is looked at, as the way to tasks is the swarm's own.
+            // This option selects the trusted certificates. The proxy verifies none, because the path to tasks is
+            // internal to the swarm.
             "loadbalancer.serverstransport" => {}
             "loadbalancer.passhostheader" if parse_bool(value) == Some(true) => {}
-            // Tasks that are not well get no requests anyway.
+            // Unhealthy tasks receive no requests anyway.
             _ if option.starts_with("loadbalancer.healthcheck.") => {}
-            // Answers go on as they come.
+            // Responses are always streamed without buffering.
             _ if option.starts_with("loadbalancer.responseforwarding.") => {}
             _ => fail("this is not understood".to_owned()),
         }

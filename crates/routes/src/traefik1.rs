@@ -8,16 +8,16 @@ use crate::{EntryPoints, MiddlewareChain, MiddlewareStep, PathChange, Protocol, 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Keys by which Traefik knows a segment's label.
+/// Keys that Traefik recognizes after a segment name.
 const SEGMENT_KEYS: [&str; 5] = ["port", "portIndex", "weight", "protocol", "backend"];
 
-/// The labels of a segment: their key, without `traefik.` and the segment's name, their whole name, and their value.
+/// Maps each key of a segment, without `traefik.` and the segment name, to the full label key and its value.
 type Segment<'a> = BTreeMap<&'a str, (&'a str, &'a str)>;
 
-/// Adds the routes of a service that has these labels.
+/// Parses a service's labels and adds its routes.
 pub(crate) fn read(labels: &Labels, parsed: &mut ParsedLabels) {
     for (name, segment) in segments(labels) {
-        // A port alone, or only a network, asks for nothing.
+        // A port or network label alone defines no route.
         if !segment.keys().any(|key| key.starts_with("frontend.")) {
             continue;
         }
@@ -28,7 +28,8 @@ pub(crate) fn read(labels: &Labels, parsed: &mut ParsedLabels) {
     }
 }
 
-/// Labels by segment. What has none is for all segments, and is one itself where there is no other.
+/// Groups labels by segment. Labels without a segment apply to all segments, or form the only segment if there is no
+/// other.
 fn segments(labels: &Labels) -> BTreeMap<&str, Segment<'_>> {
     let mut segments: BTreeMap<&str, Segment<'_>> = BTreeMap::new();
     for (label, value) in labels {
@@ -45,7 +46,7 @@ fn segments(labels: &Labels) -> BTreeMap<&str, Segment<'_>> {
     segments
 }
 
-/// A segment's name, which may have dots itself: it ends where the first known key begins.
+/// Splits a key into the segment name and the rest. The name may contain dots, and ends before the first known key.
 fn segment_of(key: &str) -> (&str, &str) {
     let is_key = |rest: &str| SEGMENT_KEYS.contains(&rest) || rest.starts_with("frontend.");
     let is_for_all = key.starts_with("frontend.") || key.starts_with("backend.");
@@ -55,7 +56,7 @@ fn segment_of(key: &str) -> (&str, &str) {
     found.filter(|_| !is_for_all).unwrap_or(("", key))
 }
 
-/// A segment's route, which is closed when anything is wrong with it. One without a rule takes no requests in Traefik either.
+/// Builds a segment's route, which is closed if it has any error. A segment without a rule has no route, as in Traefik.
 fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<LabelProblem>) {
     let Some((rule_label, rule_text)) = segment.get("frontend.rule") else {
         let text = "this is missing: write Host:app.example.org".to_owned();
@@ -100,14 +101,14 @@ fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<LabelProblem>
     let middlewares = &mut route.middlewares;
     middlewares.steps.extend(middlewares.to_https.take().map(MiddlewareStep::RedirectToHttps));
     middlewares.steps.sort_by_key(position);
-    // Without a name of their own, those behind a route are told from others of its host by its rule.
+    // Without a backend name, the rule distinguishes this cookie from those of the host's other routes.
     let server = segment.get("backend").map_or(*rule_text, |(_, backend)| *backend);
     route.middlewares.cookie = route.middlewares.cookie.map(|cookie| cookie.with_default_name(server));
     if !has_errors && let Err(text) = route.check_rule("Host:app.example.org") {
         errors.push(((*rule_label).to_owned(), text));
     }
     if !segment.contains_key("frontend.entryPoints") {
-        // As most people have it, in Traefik's own settings.
+        // Most Traefik users configure this redirect globally, outside the labels.
         route.middlewares.to_https.get_or_insert(Redirect::Temporary);
     }
     route.is_open = errors.is_empty();
@@ -126,7 +127,7 @@ fn position(step: &MiddlewareStep) -> u8 {
     }
 }
 
-/// Headers, and redirects by a pattern, are as later versions have them, but for their names. Returns what is wrong with them.
+/// Converts header and regex redirect labels to the equivalent Traefik 2 middlewares, and returns the errors.
 fn apply_header_and_redirect_labels(
     segment: &Segment<'_>,
     rule_label: &str,
@@ -173,13 +174,14 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
             Ok(0) => {}
             Ok(priority) => route.priority = priority,
             Err(_) => {
-                // It may be any: nothing else shall get these requests.
+                // An invalid priority could mean any value. Use the highest, so that no other route gets these
+                // requests.
                 route.priority = i64::MAX;
                 return Err(format!("`{value}` is no priority: write a whole number"));
             }
         },
         "frontend.redirect.entryPoint" => {
-            // Both of them: who comes without TLS is sent on, and who has it stays.
+            // The route stays on both ports, and only clients without TLS are redirected.
             if !parse_entry_points(value)?.https {
                 return Err(format!("requests are sent on to https alone, and `{value}` is not that"));
             }
@@ -204,7 +206,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
             route.port = Some(port.ok_or_else(|| format!("`{value}` is no port: write a number from 1 to 65535"))?);
         }
         "protocol" => route.protocol = parse_protocol(value)?,
-        // How tasks share requests is the swarm's matter.
+        // The swarm does its own load balancing.
         "backend" | "weight" => {}
         "backend.loadbalancer.sticky" | "backend.loadbalancer.stickiness" if parse_bool(value) == Some(true) => {
             middlewares.cookie.get_or_insert_default();
@@ -216,13 +218,14 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
         _ if key.starts_with("frontend.") || key == "portIndex" => {
             return Err("this is not understood".to_owned());
         }
-        // `traefik.enable`, `traefik.tags`, `traefik.docker.network`: which services Traefik looks at, and how it gets there.
+        // `traefik.enable`, `traefik.tags` and `traefik.docker.network` only control how Traefik discovers and reaches
+        // services.
         _ => {}
     }
     Ok(())
 }
 
-/// `Host:a.org,b.org;PathPrefix:/x`: each part must hold, with any of its values.
+/// Parses a rule such as `Host:a.org,b.org;PathPrefix:/x`. Every part must match, with any of its values.
 fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
     let (mut rules, mut strip) = (Vec::new(), Vec::new());
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
@@ -237,7 +240,7 @@ fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
             strip.extend(values.iter().cloned());
         }
         if name == "Path" {
-            // A slash at the end makes no other page of it.
+            // A path matches with or without a trailing slash.
             let other = |path: &String| path.strip_suffix('/').map_or_else(|| format!("{path}/"), str::to_owned);
             let others: Vec<String> = values.iter().map(other).filter(|path| !path.is_empty()).collect();
             values.extend(others);
@@ -247,7 +250,7 @@ fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
         }
         rules.push(Rule::condition(name, &values).map_err(|error| error.to_string())?);
     }
-    // The longest first: a shorter one may begin it.
+    // Longest first, because a shorter prefix may also match.
     strip.sort_by_key(|path: &String| Reverse(path.len()));
     steps.extend((!strip.is_empty()).then_some(MiddlewareStep::Path(PathChange::Strip(strip))));
     Ok(Rule::All(rules).simplified())

@@ -1,11 +1,11 @@
-//! What stands in Traefik's labels, of whatever version.
+//! Parsers for label values that all Traefik versions share.
 
 use crate::{EntryPoints, Protocol};
 
-/// A label, and what is wrong with it.
+/// A label key and an error message.
 pub(crate) type LabelProblem = (String, String);
 
-/// What Go takes for a truth value.
+/// Parses a boolean as Go's `strconv.ParseBool` does.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -14,12 +14,12 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// The parts of a list with commas.
+/// Splits a comma-separated list, skipping empty items.
 pub(crate) fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
-/// The doors that entry points stand for, by the names that people give them. As in Traefik, others count for nothing beside them.
+/// Maps commonly used entry point names to ports. As in Traefik, unknown names are ignored if at least one is known.
 pub(crate) fn parse_entry_points(names: &str) -> Result<EntryPoints, String> {
     let mut entry_points = EntryPoints { http: false, https: false };
     for name in split_list(names) {
@@ -38,7 +38,7 @@ pub(crate) fn parse_entry_points(names: &str) -> Result<EntryPoints, String> {
     ))
 }
 
-/// What a task speaks, as Traefik calls it.
+/// Parses Traefik's name for a backend protocol.
 pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
     match text {
         "http" => Ok(Protocol::Http),
