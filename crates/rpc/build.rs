@@ -4,7 +4,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let schemas =
         ["raft", "ca", "cluster", "dispatcher", "logs", "exec"].map(|name| format!("../../proto/{name}.proto"));
     let descriptors = protox::compile(&schemas, ["../../proto"])?;
-    // Their `Debug` is in src/redacted.rs: they carry keys and the data of secrets.
+    // These messages carry keys and secret data, so src/redacted.rs implements their `Debug`.
     let redacted = [
         "dispatcher.v1.AssignmentsMessage",
         "dispatcher.v1.NetworkChange",
@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     .map(|name| format!(".swarmlite.{name}"));
     tonic_prost_build::configure()
         .skip_debug(redacted)
-        // What many nodes are sent lies in memory once.
+        // `Bytes` fields let data that is sent to many nodes share one allocation.
         .bytes(".swarmlite.dispatcher.v1.AssignmentsMessage")
         .bytes(".swarmlite.dispatcher.v1.NetworkChange")
         .compile_fds(descriptors)?;

@@ -1,39 +1,39 @@
-//! The authorisation table: every RPC, and who may call it. What has no row is denied.
+//! The authorization table: every RPC and the role that it requires. An RPC without a rule is denied.
 
 use ca::{IssuanceClaim, Peer};
 use model::{ClusterId, NodeId, Role};
 
-/// Who may call an RPC.
+/// The role that a caller needs for an RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequiredRole {
-    /// Anybody who can open a connection.
+    /// Any client that can open a connection.
     Anonymous,
-    /// A node with a certificate of this cluster that is still a member of it, worker or manager.
+    /// A current member of this cluster, worker or manager, with a valid certificate.
     Member,
-    /// A node whose certificate says manager and whose current role is manager.
+    /// A node that is a manager according to both its certificate and the cluster state.
     Manager,
-    /// As [`RequiredRole::Manager`], but judged by [`Admission::is_raft_peer`]: Raft has to reach a manager whose copy of the state is
-    /// too old to know its caller.
+    /// Like [`RequiredRole::Manager`], but decided by [`Admission::is_raft_peer`], because Raft must reach a manager
+    /// whose state is too old to contain the caller.
     RaftPeer,
 }
 
-/// The shape of an RPC, which decides how long it may take.
+/// The kind of an RPC, which determines its timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RpcKind {
-    /// One message each way: the server bounds the whole call.
+    /// One message in each direction. The server applies a timeout to the whole call.
     Unary,
-    /// A stream in either direction: its ends bound it.
+    /// A stream in either direction. The client and the handler apply their own timeouts.
     Streaming,
 }
 
-/// One RPC's row.
+/// The authorization rule for one RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccessRule {
     /// `/package.Service/Method`, as in the HTTP/2 request.
     pub path: &'static str,
-    /// Who may call it.
+    /// The role that the caller needs.
     pub required_role: RequiredRole,
-    /// Its shape.
+    /// Whether the RPC is unary or streaming.
     pub kind: RpcKind,
 }
 
@@ -41,10 +41,10 @@ const fn rule(path: &'static str, required_role: RequiredRole, kind: RpcKind) ->
     AccessRule { path, required_role, kind }
 }
 
-/// All rows.
+/// The rules for all RPCs.
 pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.ca.v1.NodeCa/GetRootCertificate", RequiredRole::Anonymous, RpcKind::Unary),
-    // Authorised by the join token in the request.
+    // Authorized by the join token in the request.
     rule("/swarmlite.ca.v1.NodeCa/IssueNodeCertificate", RequiredRole::Anonymous, RpcKind::Unary),
     rule("/swarmlite.ca.v1.NodeCa/RenewNodeCertificate", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.cluster.v1.Cluster/Propose", RequiredRole::Manager, RpcKind::Unary),
@@ -70,61 +70,62 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.raft.v1.Raft/TransferLeader", RequiredRole::RaftPeer, RpcKind::Unary),
 ];
 
-/// What the cluster's state says of a node *now*. A certificate lives for months; this is how removing or demoting a node
-/// takes its rights at once.
+/// Looks up a node's *current* role in the cluster state. Certificates are valid for months, so this check is what
+/// makes a removal or demotion take effect immediately.
 ///
-/// `issued` says from which state the caller's certificate was granted. A state of that index or a later one knows at least
-/// what the certificate knows; an earlier one may not know the node, or its role, yet. Whether any state granted it is the
-/// implementation's to judge ([`IssuanceClaim::from_state`]).
+/// `issued` identifies the state from which the caller's certificate was issued. A state at that index or later is at
+/// least as current as the certificate; an earlier one may not yet contain the node or its role. The implementation
+/// must verify that the certificate was issued from a state at all ([`IssuanceClaim::from_state`]).
 pub trait Admission: Send + Sync + 'static {
-    /// The role that a node with such a certificate has by the applied state; `None` when it is not (or no longer) a node.
+    /// Returns the node's role in the applied state, or `None` if it is not, or no longer, a member.
     fn current_role(&self, node: &NodeId, issued: &IssuanceClaim) -> Option<Role>;
 
-    /// Whether a node whose certificate says manager may speak Raft to this one.
+    /// Returns whether a node with a manager certificate may make Raft calls to this node.
     ///
-    /// By default what [`Admission::current_role`] says. A manager that has applied nothing yet, or whose copy is behind,
-    /// does not know a manager that joined meanwhile; if that one is elected and refused here, this copy can never catch
-    /// up. So an implementation should refuse those that it *knows* to be removed or demoted, and accept the unknown
-    /// while it cannot know better.
+    /// Defaults to [`Admission::current_role`]. A manager whose state is empty or behind does not know a manager that
+    /// joined later. If that manager is elected and rejected here, this one can never catch up. An implementation
+    /// should therefore reject nodes that it *knows* to be removed or demoted, and accept unknown nodes while its state
+    /// may be stale.
     fn is_raft_peer(&self, node: &NodeId, issued: &IssuanceClaim) -> bool {
         self.current_role(node, issued) == Some(Role::Manager)
     }
 
-    /// Whether a manager has this address. It admits nobody: who comes from there need not wait among the workers to show who it is.
+    /// Returns whether a manager has this address. This grants no access; it only lets the connection's handshake
+    /// bypass those of workers.
     fn has_manager_at(&self, _address: std::net::IpAddr) -> bool {
         false
     }
 }
 
-/// A call that was not let through.
+/// The reason why a call was denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessDenied {
-    /// No row in the table.
+    /// The RPC has no rule in the table.
     #[error("permission denied: this RPC is not open to anybody")]
     Unlisted,
-    /// No certificate was shown.
+    /// The client presented no certificate.
     #[error("permission denied: this RPC needs a node certificate; join the swarm first")]
     NoCertificate,
-    /// The certificate ran out while the connection stood: when, and what the clock shows.
+    /// The certificate expired while the connection was open. The text gives the expiry time and the current time.
     #[error("permission denied: {0}; renew it and connect again")]
     Expired(String),
-    /// The certificate leads to a root that is not trusted any more.
+    /// The certificate chains to a root CA that is no longer trusted.
     #[error(
         "permission denied: the certificate of node {0} is of a root that this swarm does not trust any more; renew it"
     )]
     UntrustedRoot(NodeId),
-    /// A certificate of another cluster.
+    /// The certificate belongs to another cluster.
     #[error("permission denied: the node certificate belongs to cluster {theirs}, this is cluster {ours}")]
     OtherCluster {
-        /// The caller's.
+        /// The caller's cluster.
         theirs: ClusterId,
-        /// This one.
+        /// This cluster.
         ours: ClusterId,
     },
     /// The node was removed.
     #[error("permission denied: node {0} is not a member of this swarm (any more)")]
     NotMember(NodeId),
-    /// Worker, or demoted manager.
+    /// The node is a worker or a demoted manager.
     #[error("permission denied: node {0} is not a manager")]
     NotManager(NodeId),
 }
@@ -132,8 +133,8 @@ pub enum AccessDenied {
 // === impl AccessDenied ===
 
 impl AccessDenied {
-    /// What the caller is told. A certificate that is worth nothing any more makes the caller somebody unknown, who should
-    /// come again with another one; who is known and may not do this should not.
+    /// Returns the status for the caller. `UNAUTHENTICATED` means that the certificate is no longer valid and the
+    /// caller should retry with a new one. `PERMISSION_DENIED` means that it should not retry.
     pub fn status(&self) -> tonic::Status {
         match self {
             AccessDenied::Expired(_) | AccessDenied::UntrustedRoot(_) => {
@@ -144,16 +145,16 @@ impl AccessDenied {
     }
 }
 
-/// The row of a path.
+/// Returns the rule for a path.
 pub fn find(path: &str) -> Option<&'static AccessRule> {
     TABLE.iter().find(|row| row.path == path)
 }
 
-/// Decides one call. `caller` is what the verified client certificate says, if there was one, and of which state. The answer is who the caller is with the rights that it has now: a manager only when both certificate and
-/// state say so.
+/// Authorizes one call. `caller` comes from the verified client certificate, if there is one. Returns the caller with
+/// its current role, which is manager only if both the certificate and the state agree.
 ///
 /// # Errors
-/// [`AccessDenied`].
+/// Returns the reason if the call is denied.
 pub fn authorize(
     required_role: RequiredRole,
     caller: Option<(&Peer, &IssuanceClaim)>,
@@ -201,7 +202,7 @@ mod tests {
         String::from(c).repeat(25).parse().unwrap()
     }
 
-    /// (path, client streaming, server streaming) of every RPC in the schemas.
+    /// Returns the path of every RPC in the schemas, and whether it is streaming.
     fn all_rpcs() -> Vec<(String, bool)> {
         let schemas =
             ["raft", "ca", "cluster", "dispatcher", "logs", "exec"].map(|name| format!("../../proto/{name}.proto"));
@@ -263,7 +264,7 @@ mod tests {
         let foreign = Peer { cluster_id: id('x'), ..peer('m', Role::Manager) };
         let (manager, worker) = (Role::Manager, Role::Worker);
         let (yes, no) = (true, false);
-        // (who calls, member RPC, manager RPC, raft RPC)
+        // (description, caller, member RPC, manager RPC, Raft RPC)
         for (what, caller, member, managers, raft) in [
             ("nobody", None, no, no, no),
             ("manager", Some(peer('m', manager)), yes, yes, yes),

@@ -1,4 +1,4 @@
-//! The layer in front of every handler.
+//! The authorization layer in front of every handler.
 
 use crate::access::{self, AccessDenied, AccessRule, Admission, RpcKind};
 use crate::status::RemoteAddr;
@@ -21,40 +21,40 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 
-/// What is known of a connection, once for all its requests.
+/// Per-connection state, shared by all its requests.
 pub(crate) struct Connection {
     pub(crate) remote: SocketAddr,
-    /// From the verified client certificate; `None` when none was shown.
+    /// The verified client certificate, or `None` if the client presented none.
     pub(crate) client_cert: Option<ClientCert>,
     pub(crate) our_cluster: ClusterId,
     pub(crate) admission: Arc<dyn Admission>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// Whose roots are trusted now.
+    /// This node's identity, which holds the currently trusted root CAs.
     pub(crate) identity: watch::Receiver<Option<Arc<Identity>>>,
     pub(crate) unary_timeout: Duration,
 }
 
-/// A client's certificate.
+/// A verified client certificate.
 pub(crate) struct ClientCert {
     peer: Peer,
     expires_at: Duration,
-    /// Of the state that granted it.
+    /// Identifies the cluster state from which the certificate was issued.
     issued: IssuanceClaim,
     chain: Vec<CertificateDer<'static>>,
-    /// The identity with whose roots the chain was judged last, and the verdict.
+    /// The identity whose root CAs the chain was last verified against, and the result.
     last_check: Mutex<(Arc<Identity>, bool)>,
 }
 
-/// Lets a request through to `inner` only when the table allows it. The body is not touched before that. What a stream
-/// carries is judged anew piece by piece: a node that is removed or demoted loses its streams, too. So is the body of a call with
-/// one message, to its end: no call that was begun in time is held open and finished later.
+/// Passes a request to `inner` only if the table allows it, without reading the body first. Every data frame of a
+/// stream is authorized again, so a removed or demoted node also loses its open streams. The body of a unary call is
+/// authorized up to its end, so a caller cannot start a call in time, hold it open and finish it later.
 #[derive(Clone)]
 pub(crate) struct Authorize<S> {
     pub(crate) inner: S,
     pub(crate) connection: Arc<Connection>,
 }
 
-/// One direction of a stream, or the request of a call with one message.
+/// A body whose frames are authorized: one direction of a stream, or the request of a unary call.
 struct AuthorizedBody {
     inner: Body,
     connection: Arc<Connection>,
@@ -72,7 +72,7 @@ enum Direction {
 // === impl ClientCert ===
 
 impl ClientCert {
-    /// What a certificate says whose chain the handshake has just verified with the roots of `identity`.
+    /// Parses a certificate whose chain the handshake has just verified against the root CAs of `identity`.
     pub(crate) fn new(
         chain: &[CertificateDer<'_>],
         identity: Arc<Identity>,
@@ -87,12 +87,13 @@ impl ClientCert {
         }))
     }
 
-    /// The role that it names, which its node may have lost since.
+    /// Returns the role in the certificate, which the node may have lost since.
     pub(crate) fn role(&self) -> Role {
         self.peer.role
     }
 
-    /// Whether the roots that are trusted now still vouch for the certificate. They change about never, so the verdict is kept.
+    /// Returns whether the currently trusted root CAs still verify the certificate. They rarely change, so the result
+    /// is cached.
     fn is_trusted(&self, identity: &Arc<Identity>, now: Duration) -> bool {
         let mut last_check = self.last_check.lock();
         if !Arc::ptr_eq(&last_check.0, identity) {
@@ -181,7 +182,8 @@ where
                     Body::new(AuthorizedBody { inner, connection, rule, direction, ended: false })
                 }));
                 Box::pin(async move {
-                    // Bounds a request body that never ends, too: a unary handler answers only after it.
+                    // This also covers a request body that never ends, because a unary handler responds only after the
+                    // body is complete.
                     tokio::time::timeout(timeout, future).await.unwrap_or_else(|_elapsed| {
                         let text = format!("the call took longer than {} s", timeout.as_secs());
                         Ok(Status::deadline_exceeded(text).into_http())
@@ -195,7 +197,8 @@ where
 // === impl AuthorizedBody ===
 
 impl AuthorizedBody {
-    /// A handler of one message acts when its request is whole. The end of a stream, and what ends it, passes always.
+    /// Returns whether the end of the body must be authorized too. A unary handler acts once its request is complete,
+    /// whereas the end of a stream and its trailers always pass.
     fn checks_end_of_body(&self) -> bool {
         self.rule.kind == RpcKind::Unary
     }

@@ -18,15 +18,15 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
-/// Channels kept. A cluster has at most a dozen managers; beyond this the cache starts over.
+/// The maximum number of cached channels. A cluster has at most a dozen managers; the cache is cleared when it is full.
 const MAX_CACHED_CHANNELS: usize = 128;
-/// A root certificate has about 600 bytes.
+/// A root certificate is about 600 bytes.
 const MAX_ROOT_RESPONSE_BYTES: usize = 64 * 1024;
 
-/// Makes channels to managers and keeps them. Cheap to clone; clones share the channels.
+/// Creates and caches channels to managers. Clones are cheap and share the cache.
 ///
-/// A channel connects when it is first used and connects again by itself. A channel that was made under an identity that
-/// has since been renewed is replaced at the next request for it.
+/// A channel connects on first use and reconnects automatically. A channel created before the identity was renewed is
+/// replaced the next time it is requested.
 #[derive(Clone)]
 pub struct Channels {
     shared: Arc<Shared>,
@@ -37,30 +37,32 @@ struct Shared {
     identity: watch::Receiver<Option<Arc<Identity>>>,
     timings: ChannelTimings,
     cache: Mutex<BTreeMap<CacheKey, CachedChannel>>,
-    /// A manager's own: the key of the marks in certificates.
+    /// On a manager, the key that verifies the attestations in certificates.
     attestation_key: watch::Sender<Option<AttestationKey>>,
-    /// Where channels do their work. It would be wherever the first caller is, and that may be among a manager's thousands of workers.
+    /// The runtime that drives the channels. Otherwise they would run on the first caller's runtime, which may be the
+    /// one that serves thousands of workers.
     runtime: Option<Handle>,
 }
 
 type CacheKey = (SocketAddr, Option<NodeId>);
 
 struct CachedChannel {
-    /// The identity it was made under; `None` when there was none yet.
+    /// The identity at the time the channel was created, or `None` if there was none yet.
     identity: Option<Arc<Identity>>,
     channel: Channel,
 }
 
-/// How long a channel waits for what.
+/// The timeouts of a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChannelTimings {
-    /// For TCP; TLS may take four times as long.
+    /// The TCP connect timeout. The TLS handshake may take four times as long.
     pub connect_timeout: Duration,
-    /// Between HTTP/2 pings. A connection that a partition has half killed is found by these and by nothing else.
+    /// The interval between HTTP/2 pings, which are the only way to detect a connection that a partition left half
+    /// open.
     pub keep_alive_interval: Duration,
-    /// For the answer to a ping.
+    /// The timeout for the response to a ping.
     pub keep_alive_timeout: Duration,
-    /// For the whole call of [`Channels::fetch_root`].
+    /// The timeout for the whole [`Channels::fetch_root`] call.
     pub fetch_root_timeout: Duration,
 }
 
@@ -68,8 +70,8 @@ impl Default for ChannelTimings {
     fn default() -> Self {
         ChannelTimings {
             connect_timeout: Duration::from_secs(3),
-            // 6 s to notice a dead path: slower than elections and sessions, which have timeouts of their own, and slow
-            // enough that machines which get the processor every few seconds do not lose their connections.
+            // Detects a dead path in 6 s. This is slower than elections and sessions, which have their own timeouts,
+            // and slow enough that hosts that get CPU time only every few seconds keep their connections.
             keep_alive_interval: Duration::from_secs(2),
             keep_alive_timeout: Duration::from_secs(4),
             fetch_root_timeout: Duration::from_secs(10),
@@ -77,26 +79,26 @@ impl Default for ChannelTimings {
     }
 }
 
-/// Not an address that can be connected to.
+/// An error for a string that is not an IP address with a port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an address: give an IP address and a port, as in 192.0.2.1:2377 (host names are not resolved)")]
 pub struct InvalidAddress(pub String);
 
-/// The cluster's root certificate could not be had from a manager.
+/// An error from fetching the cluster's root certificate from a manager.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The address.
+    /// The address is invalid.
     #[error(transparent)]
     Address(#[from] InvalidAddress),
-    /// It is another cluster's.
+    /// The certificate belongs to another cluster.
     #[error(transparent)]
     WrongRoot(#[from] RootMismatch),
-    /// The manager did not answer.
+    /// The manager did not respond.
     #[error("cannot get the root certificate from {addr}: {reason}")]
     NoResponse {
-        /// The manager.
+        /// The manager's address.
         addr: String,
-        /// In words.
+        /// The cause.
         reason: String,
     },
 }
@@ -104,7 +106,7 @@ pub enum JoinError {
 // === impl Channels ===
 
 impl Channels {
-    /// Channels that show the identity in `identity` (its latest value, at each new connection).
+    /// Creates a cache whose channels present the latest value of `identity` on each new connection.
     pub fn new(env: Env, identity: watch::Receiver<Option<Arc<Identity>>>, timings: ChannelTimings) -> Channels {
         Channels {
             shared: Arc::new(Shared {
@@ -118,8 +120,8 @@ impl Channels {
         }
     }
 
-    /// A channel to whichever manager of our cluster listens at `addr` (`IP:port`). Does not wait: connecting happens at
-    /// the first call, and fails that call with `UNAVAILABLE` (see [`crate::describe`] and [`crate::not_sent`]).
+    /// Returns a channel to any manager of this cluster at `addr` (`IP:port`). The channel connects on the first call,
+    /// which fails with `UNAVAILABLE` if it cannot (see [`crate::describe`] and [`crate::not_sent`]).
     ///
     /// # Errors
     /// [`InvalidAddress`].
@@ -127,7 +129,7 @@ impl Channels {
         Ok(self.get_or_open(parse(addr)?, None))
     }
 
-    /// As [`Channels::manager`], but the other end must be this very node.
+    /// Like [`Channels::manager`], but the server must be `node`.
     ///
     /// # Errors
     /// [`InvalidAddress`].
@@ -135,8 +137,8 @@ impl Channels {
         Ok(self.get_or_open(parse(addr)?, Some(node.clone())))
     }
 
-    /// As [`Channels::manager_node`], but a connection of its own that is not kept: for a caller whose messages must not wait
-    /// behind others'.
+    /// Like [`Channels::manager_node`], but with a dedicated, uncached connection, for messages that must not queue
+    /// behind others.
     ///
     /// # Errors
     /// [`InvalidAddress`].
@@ -145,7 +147,8 @@ impl Channels {
         Ok(self.open(to, self.member_tls_source(to, Some(node.clone()))))
     }
 
-    /// For a manager: from now on new connections are judged by this key of the marks in certificates, too (docs/internals/adr/0009).
+    /// Sets the key with which a manager verifies the attestation in the server's certificate on new connections
+    /// (docs/internals/adr/0009).
     pub fn set_attestation_key(&self, attestation_key: Option<AttestationKey>) {
         let changed = self.shared.attestation_key.send_if_modified(|known| {
             let changed = *known != attestation_key;
@@ -157,21 +160,21 @@ impl Channels {
         }
     }
 
-    /// Changes with the key that new connections are judged by: whoever keeps a channel of its own has to open another one then, since
-    /// connections that stand were judged by the key of before, or by none.
+    /// Watches the attestation key. When it changes, the holder of a dedicated channel must open a new one, because
+    /// existing connections were verified with the previous key or with none.
     pub fn watch_attestation_key(&self) -> watch::Receiver<Option<AttestationKey>> {
         self.shared.attestation_key.subscribe()
     }
 
-    /// Forgets the channels to an address, so that the next one connects afresh. Calls under way are not disturbed.
+    /// Evicts the channels to an address, so that the next one reconnects. Calls in flight are not affected.
     pub fn evict(&self, addr: &str) {
         if let Ok(addr) = parse(addr) {
             self.shared.cache.lock().retain(|(cached, _), _| *cached != addr);
         }
     }
 
-    /// For a joiner: fetches the root certificate (PEM) from a manager that may be anybody, and checks it against the
-    /// token. Nothing but the empty request is sent.
+    /// For a joining node: fetches the root certificate (PEM) from an unverified manager and checks it against the
+    /// token. Only an empty request is sent.
     ///
     /// # Errors
     /// [`JoinError`].
@@ -192,8 +195,8 @@ impl Channels {
         Ok(response.certificate_pem)
     }
 
-    /// For a joiner that knows the root: a channel without a client certificate to a manager of that root's cluster.
-    /// Not kept.
+    /// For a joining node that has the root certificate: returns an uncached channel, without a client certificate, to
+    /// a manager of that cluster.
     ///
     /// # Errors
     /// [`InvalidAddress`].
@@ -228,7 +231,8 @@ impl Channels {
             let attestation_key = shared.upgrade().and_then(|shared| shared.attestation_key.borrow().clone());
             let identity = identity.borrow().clone().ok_or(ConnectError::NoIdentity { to })?;
             let subject = format!("this node ({})", identity.node_id);
-            // One whose time has not come is as good: members bear with clocks that were ahead.
+            // A certificate that is not valid yet is accepted, because members tolerate an issuer whose clock was
+            // ahead.
             if let Some(reason) =
                 ca::validity_error(&subject, (Duration::ZERO, identity.validity().1), clock.unix_now())
             {
@@ -243,7 +247,7 @@ impl Channels {
         let ChannelTimings { connect_timeout, keep_alive_interval, keep_alive_timeout, .. } = self.shared.timings;
         let net = self.shared.seams.net.clone();
         let _entered = self.shared.runtime.as_ref().map(Handle::enter);
-        // TLS is the connector's, so the scheme is plain as far as tonic knows. The authority is not used by anybody.
+        // The connector handles TLS, so tonic sees a plain scheme. The URI's authority is unused.
         Endpoint::from_static("http://swarm-manager")
             .http2_keep_alive_interval(keep_alive_interval)
             .keep_alive_timeout(keep_alive_timeout)

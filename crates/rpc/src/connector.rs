@@ -1,4 +1,4 @@
-//! Opens one connection: TCP through the seam, then TLS.
+//! Opens a connection: TCP through [`Net`], then TLS.
 
 use bytes::{Bytes, BytesMut};
 use hyper_util::rt::TokioIo;
@@ -15,47 +15,47 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// A connection that could not be made. No byte of the call was sent.
+/// An error from establishing a connection. No part of the call was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// TCP.
+    /// The TCP connection failed.
     #[error("cannot connect to {to}")]
     Tcp {
         /// The address.
         to: SocketAddr,
-        /// What the system said.
+        /// The system's error.
         #[source]
         source: io::Error,
     },
-    /// TLS: the other end is not who it should be, or does not accept our certificate.
+    /// The TLS handshake failed: the server is not the expected one, or it rejected this node's certificate.
     #[error("cannot secure the connection to {to}")]
     Tls {
         /// The address.
         to: SocketAddr,
-        /// What rustls said.
+        /// The error from rustls.
         #[source]
         source: io::Error,
     },
-    /// Neither succeeded in time.
+    /// The TCP connection or the TLS handshake timed out.
     #[error("cannot connect to {to}: no answer within {} ms", .after.as_millis())]
     Timeout {
         /// The address.
         to: SocketAddr,
-        /// The bound.
+        /// The timeout.
         after: Duration,
     },
-    /// This node has no certificate (yet, or any more).
+    /// This node has no certificate.
     #[error("cannot connect to {to}: this node has no certificate; it is not part of a swarm")]
     NoIdentity {
         /// The address.
         to: SocketAddr,
     },
-    /// This node's certificate is not valid now: when it is, and what the clock shows.
+    /// This node's certificate is not currently valid.
     #[error("cannot connect to {to}: {reason}")]
     NotValid {
         /// The address.
         to: SocketAddr,
-        /// In words.
+        /// The validity period and the current time.
         reason: String,
     },
     /// This node's certificate is unusable.
@@ -63,13 +63,14 @@ pub enum ConnectError {
     TlsConfig {
         /// The address.
         to: SocketAddr,
-        /// Why.
+        /// The cause.
         #[source]
         source: ca::TlsError,
     },
 }
 
-/// Where the TLS settings of the next connection come from: asked anew each time, so that a renewed certificate is used.
+/// Returns the TLS configuration for the next connection. It is called each time, so that a renewed certificate is
+/// used.
 pub(crate) type TlsSource = Arc<dyn Fn() -> Result<Arc<ClientConfig>, ConnectError> + Send + Sync>;
 
 /// The connector of one channel.
@@ -83,24 +84,25 @@ pub(crate) struct Connector {
 
 type Io = TokioIo<EstablishedStream>;
 
-/// A connection on which the other end has spoken.
+/// A TLS connection on which the server's first bytes have arrived.
 pub(crate) struct EstablishedStream {
-    /// What it said first, and has not been read yet.
+    /// The unread part of those bytes.
     first: Bytes,
     tls: TlsStream<BoxStream>,
 }
 
-/// A machine that has taken the connection is there, and may be short of CPU: TLS and the first word, for which both ends have to work
-/// twice, are waited for so many times as long.
+/// The handshake timeout as a multiple of the connect timeout. A host that accepted the connection is up but may be
+/// short of CPU, and TLS plus the first bytes need two rounds of work at each end.
 const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
-/// HTTP/2 settings have some tens of bytes.
+/// An HTTP/2 SETTINGS frame is a few dozen bytes.
 const FIRST_BYTES_MAX: usize = 1024;
 
 // === impl EstablishedStream ===
 
 impl EstablishedStream {
-    /// Waits for the first bytes of the other end, which speaks first in HTTP/2. In TLS 1.3 a client is through with its side of
-    /// the handshake before the server has judged its certificate: only these bytes, or an alert in their place, tell.
+    /// Waits for the first bytes from the server, which sends its HTTP/2 settings unprompted. In TLS 1.3 the client
+    /// finishes its handshake before the server has verified the client certificate, so only these bytes, or an alert
+    /// instead, reveal the result.
     async fn new(mut tls: TlsStream<BoxStream>) -> io::Result<EstablishedStream> {
         let mut first = BytesMut::with_capacity(FIRST_BYTES_MAX);
         if tls.read_buf(&mut first).await? == 0 {
@@ -169,8 +171,8 @@ impl Connector {
     }
 }
 
-/// rustls prints our verifier's verdict in debug form; this puts the words themselves in its place. Of times it says how far
-/// they are apart; this says which they are.
+/// Makes a TLS error readable. rustls prints our verifier's error in debug format, so this uses its message instead.
+/// For validity errors rustls gives only the time difference, so this reports the actual times.
 fn clarify_tls_error(error: io::Error, to: SocketAddr) -> io::Error {
     let inner = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     if let Some(message) = inner.and_then(|e| ca::time_error(e, &format!("the manager at {to}"))) {

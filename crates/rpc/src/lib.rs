@@ -1,11 +1,11 @@
-//! gRPC between nodes: the generated messages, who may call what, and the connections.
+//! gRPC between nodes: generated messages, authorization and connections.
 //!
-//! **Owns** the generated code of `proto/`, the one authorisation table ([`access::TABLE`]), the server that enforces it
-//! before any handler runs or any body is read ([`serve`]), and the channels to managers ([`Channels`]): mutual TLS over
-//! the [`seams::Net`] seam, keep-alive, limits.
+//! **Owns** the code generated from `proto/`, the authorization table ([`access::TABLE`]), the server that enforces it
+//! before any handler runs or any body is read ([`serve`]), and the channels to managers ([`Channels`]): mutual TLS
+//! over [`seams::Net`], keep-alive and limits.
 //!
-//! **Must never** know what a call means, or carry a caller's identity any further: a handler finds the authenticated
-//! [`ca::Peer`] in its request ([`caller`]) and acts in its own name.
+//! **Must never** interpret a call or forward a caller's identity. A handler finds the authenticated [`ca::Peer`] in
+//! its request ([`caller`]) and acts in its own name.
 
 #![forbid(unsafe_code)]
 

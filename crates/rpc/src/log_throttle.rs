@@ -1,20 +1,20 @@
-//! Warnings that are given no more often than a person reads.
+//! Rate limiting for warnings.
 
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two warnings of a kind.
+/// The minimum interval between two warnings of one kind.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Of one kind of warning: when the last was given, and how many were left unsaid since.
+/// Throttles one kind of warning. Holds the time of the last one and the number suppressed since.
 #[derive(Debug, Default)]
 pub(crate) struct LogThrottle(Mutex<Option<(Instant, u64)>>);
 
 // === impl LogThrottle ===
 
 impl LogThrottle {
-    /// Takes note of one. When it is to be given: how many were left unsaid before it.
+    /// Records a warning. If it should be logged, returns the number suppressed since the previous one.
     pub(crate) fn record(&self) -> Option<u64> {
         match &mut *self.0.lock() {
             Some((logged_at, suppressed)) if logged_at.elapsed() < PERIOD => {

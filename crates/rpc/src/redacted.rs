@@ -1,4 +1,4 @@
-//! Messages that must not show all that they carry: neither a log nor an error prints keys or the data of secrets.
+//! Redacted `Debug` implementations, so that logs and errors never print keys or secret data.
 
 use crate::proto::ca::{GossipKey as JoinersGossipKey, IssueNodeCertificateRequest, UnlockKey};
 use crate::proto::cluster::ProposeRequest;
@@ -25,7 +25,7 @@ impl fmt::Debug for AssignmentsMessage {
     }
 }
 
-// What is nested in a message whose `Debug` is not derived has none either.
+// Types nested in a message without a derived `Debug` get none either.
 impl fmt::Debug for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str_name())
@@ -62,14 +62,14 @@ impl fmt::Debug for UnlockKey {
     }
 }
 
-// It has the join token.
+// Contains the join token.
 impl fmt::Debug for IssueNodeCertificateRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("IssueNodeCertificateRequest").field("availability", &self.availability).finish_non_exhaustive()
     }
 }
 
-// The state, or a change of it, has all secrets, and the root's key.
+// The state and its transactions contain all secrets and the root CA key.
 
 impl fmt::Debug for ProposeRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,7 +89,7 @@ impl fmt::Debug for SnapshotChunk {
     }
 }
 
-// What is typed into a terminal, and what it shows, is nobody else's business.
+// Terminal input and output are confidential.
 
 impl fmt::Debug for Create {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

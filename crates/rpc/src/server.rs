@@ -23,46 +23,49 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::service::Routes;
 
-/// What a server needs besides its routes.
+/// The configuration of a server, apart from its routes.
 #[derive(Clone)]
 pub struct ServeConfig {
-    /// Its certificate; the latest value is used for each new connection. While there is none, connections are closed.
+    /// The server's certificate. Each new connection uses the latest value, and is closed if there is none.
     pub identity: watch::Receiver<Option<Arc<Identity>>>,
-    /// What the state says of a caller.
+    /// Looks up callers in the cluster state.
     pub admission: Arc<dyn Admission>,
-    /// Judges certificates.
+    /// The clock for checking certificate validity.
     pub clock: Arc<dyn Clock>,
-    /// Bounds.
+    /// Resource limits and timeouts.
     pub limits: ServerLimits,
-    /// Where workers are served once there are many. Managers are not: their connections carry Raft, whose heartbeats must not wait
-    /// behind thousands of others.
+    /// The runtime that serves workers once there are many. Managers are never served there, because their Raft
+    /// heartbeats must not queue behind thousands of other connections.
     pub workers: DedicatedRuntime,
 }
 
-/// Bounds on what others can take from a server.
+/// Limits on the resources that clients can use on a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServerLimits {
-    /// Connections in all. A worker has one or two to one manager, and all may have the same.
+    /// The maximum number of connections. A worker has one or two to a single manager, and all workers may pick the
+    /// same one.
     pub connections_max: usize,
-    /// Connections that are too few to be in each other's way. Those of workers that come later go to [`ServeConfig::workers`].
+    /// The number of connections that are served on the main runtime. Further worker connections go to
+    /// [`ServeConfig::workers`].
     pub main_runtime_connections: usize,
-    /// Connections that have not shown a certificate (handshakes under way included); as many again from the managers' addresses.
+    /// The maximum number of connections without a certificate, including handshakes in progress. Managers' addresses
+    /// have a separate quota of the same size.
     pub anonymous_max: usize,
-    /// The same, from one IP address.
+    /// The maximum number of connections without a certificate from one source.
     pub anonymous_per_source_max: usize,
-    /// How long a connection without a certificate may stand. Joining takes a second.
+    /// How long a connection without a certificate may stay open. Joining takes about a second.
     pub anonymous_lifetime: Duration,
-    /// For the TLS handshake.
+    /// The timeout for the TLS handshake.
     pub handshake_timeout: Duration,
-    /// Requests at once on one connection.
+    /// The maximum number of concurrent requests on one connection.
     pub streams_max: u32,
-    /// For the whole of a call that has one message each way.
+    /// The timeout for a whole unary call.
     pub unary_timeout: Duration,
-    /// Between HTTP/2 pings, so that vanished clients free their connections.
+    /// The interval between HTTP/2 pings, which free the connections of vanished clients.
     pub keep_alive_interval: Duration,
-    /// For the answer to a ping.
+    /// The timeout for the response to a ping.
     pub keep_alive_timeout: Duration,
-    /// For calls under way when the server stops.
+    /// How long calls in flight may continue when the server stops.
     pub drain_timeout: Duration,
 }
 
@@ -84,20 +87,21 @@ impl Default for ServerLimits {
     }
 }
 
-/// Connections without a certificate.
+/// The maximum number of connections without a certificate.
 const ANONYMOUS_MAX: usize = 512;
-/// Streams at once on a connection without a certificate.
+/// The maximum number of concurrent streams on a connection without a certificate.
 const ANONYMOUS_STREAMS_MAX: u32 = 8;
-/// Bytes on their way on one stream of a member whose reader does not read ...
+/// The HTTP/2 flow-control window of one stream on a member's connection.
 pub(crate) const STREAM_WINDOW: u32 = 512 << 10;
-/// ... and on all streams of its connection: room for all the logs and terminals that a node serves at once (64 of each), should
-/// somebody have paused every one, so that they never keep heartbeats and assignments waiting, which share the connection.
+/// The flow-control window of a member's connection. It fits all log and terminal streams that a node serves (64 of
+/// each) even if every one is paused, so that they never block the heartbeats and assignments on the same connection.
 pub(crate) const CONNECTION_WINDOW: u32 = 72 << 20;
-/// Bytes on their way on a connection without a certificate.
+/// The flow-control window of a connection without a certificate.
 const ANONYMOUS_WINDOW: u32 = 256 << 10;
 
-/// Serves `routes` on `listener` until `tasks` stops: TLS, then the authorisation table, then the handler, which finds the
-/// [`ca::Peer`] and the [`crate::RemoteAddr`] in the request's extensions. Returns at once; the work is done in `tasks`.
+/// Serves `routes` on `listener` until `tasks` stops. A request passes TLS and the authorization table before it
+/// reaches the handler, which finds the [`ca::Peer`] and the [`crate::RemoteAddr`] in its extensions. Returns
+/// immediately; the work runs in `tasks`.
 pub fn serve(listener: Box<dyn Listener>, config: ServeConfig, routes: Routes, tasks: &Tasks) {
     let limits = config.limits;
     let server = Arc::new(Server {
@@ -119,13 +123,14 @@ struct Server {
     routes: Routes,
     connections: Arc<Semaphore>,
     anonymous: ConnectionLimiter,
-    /// When a manager is lost, all its workers come to the others at once; and so does it, when it is back.
+    /// A separate quota for managers' addresses. When a manager fails, all its workers reconnect to the others at the
+    /// same time, and the manager must not compete with them when it returns.
     from_managers: ConnectionLimiter,
-    /// TLS settings, and the identity that they were made from.
+    /// The cached TLS acceptor and the identity that it was built from.
     tls_acceptor: Mutex<Option<(Arc<Identity>, TlsAcceptor)>>,
-    /// Warnings that a certificate's time is over, or has not come.
+    /// Throttles warnings about certificates that have expired or are not valid yet.
     validity_warnings: LogThrottle,
-    /// Warnings that there is no room for a connection.
+    /// Throttles warnings about connection limits.
     limit_warnings: LogThrottle,
     tasks: Tasks,
 }
@@ -134,7 +139,7 @@ struct Server {
 #[derive(Clone)]
 struct StreamExecutor(Tasks);
 
-/// Why a connection came to nothing.
+/// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 enum AcceptError {
     #[error("this node has no certificate")]
@@ -155,7 +160,7 @@ impl Server {
     async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
         loop {
             let (tcp, remote) = seams::accept_with_retry("a connection", || listener.accept_detached()).await;
-            // Over a bound the connection is closed before it costs anything.
+            // A connection over the limit is closed before it uses any resources.
             let Ok(permit) = self.connections.clone().try_acquire_owned() else {
                 let max = self.config.limits.connections_max;
                 warn_refused(&self.limit_warnings, remote, format_args!("too many, at most {max}"));
@@ -197,7 +202,8 @@ impl Server {
         };
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let client_cert = ClientCert::new(chain, identity.clone())?;
-        // Who has shown a certificate is in nobody's way any more. (Not moved here the slot would live as long as the connection does.)
+        // An authenticated connection releases its slot. Without this move, the slot would live as long as the
+        // connection.
         let slot = Some(slot).filter(|_| client_cert.is_none());
         let is_manager = client_cert.as_ref().is_some_and(|client_cert| client_cert.role() == Role::Manager);
         let connection = Connection {
@@ -210,9 +216,9 @@ impl Server {
             unary_timeout: self.config.limits.unary_timeout,
         };
         let server = Arc::clone(self);
-        // Boxed, or this task would keep room for all that it hands over.
+        // Boxed, because this task would otherwise reserve memory for the future that it hands over.
         let served = Box::pin(async move { server.serve_http2(tls, connection, slot).await });
-        // One that is behind a router, or new, may come from any address.
+        // The certificate decides, because a manager that is new or behind NAT may connect from any address.
         match is_manager {
             true => served.await,
             false => runtime.run(served).await,
@@ -220,7 +226,7 @@ impl Server {
         Ok(())
     }
 
-    /// Serves a connection; one without a certificate for as long as it may stand, and as there is room for it.
+    /// Serves a connection. One without a certificate is closed when its lifetime ends or its slot is evicted.
     async fn serve_http2(&self, tls: TlsStream<BoxStream>, connection: Connection, slot: Option<ConnectionSlot>) {
         let limits = &self.config.limits;
         let streams = Tasks::new();
@@ -233,7 +239,7 @@ impl Server {
         let mut served = pin!(
             http2::Builder::new(StreamExecutor(streams.clone()))
                 .timer(TokioTimer::new())
-                // It would read the machine's clock, and nobody reads it.
+                // The header would read the system clock, and no client uses it.
                 .auto_date_header(false)
                 .max_concurrent_streams(streams_max)
                 .initial_stream_window_size(STREAM_WINDOW.min(window))
@@ -254,7 +260,7 @@ impl Server {
             biased;
             () = self.tasks.stopped() => {
                 served.as_mut().graceful_shutdown();
-                // What is not done by then is cut off; its caller sees an unknown outcome.
+                // Calls that are unfinished by then are aborted, and their callers see an unknown outcome.
                 let _ = tokio::time::timeout(limits.drain_timeout, served).await;
             }
             done = &mut served => {
@@ -267,7 +273,7 @@ impl Server {
         streams.stop();
     }
 
-    /// Says why a connection came to nothing: aloud when it is about time, since that is for a person to mend.
+    /// Logs why a connection failed. Certificate validity errors are warnings, because an operator must fix them.
     fn log_failure(&self, remote: SocketAddr, error: &AcceptError) {
         let reason = match error {
             AcceptError::Handshake(e) => time_error(e, remote),
@@ -279,7 +285,7 @@ impl Server {
         }
     }
 
-    /// The TLS settings for the identity of now.
+    /// Returns the current identity and its TLS acceptor.
     fn tls_acceptor(&self) -> Result<(Arc<Identity>, TlsAcceptor), AcceptError> {
         let identity = self.config.identity.borrow().clone().ok_or(AcceptError::NoIdentity)?;
         let mut settings = self.tls_acceptor.lock();
@@ -294,7 +300,7 @@ impl Server {
     }
 }
 
-/// Says that a connection was refused, but not more often than a person reads: thousands may be in a second.
+/// Logs a refused connection, throttled because there may be thousands per second.
 fn warn_refused(throttle: &LogThrottle, remote: SocketAddr, reason: fmt::Arguments<'_>) {
     match throttle.record() {
         Some(0) => tracing::warn!(%remote, "connection refused: {reason}"),
@@ -305,7 +311,7 @@ fn warn_refused(throttle: &LogThrottle, remote: SocketAddr, reason: fmt::Argumen
     }
 }
 
-/// What is wrong with the time of a client's certificate, in words.
+/// Describes a validity error of a client's certificate.
 fn time_error(error: &std::io::Error, remote: SocketAddr) -> Option<String> {
     let rustls = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>())?;
     ca::time_error(rustls, &format!("the node at {remote}"))

@@ -1,4 +1,4 @@
-//! Clients and servers of our services with the message limits set. Nobody makes one without them.
+//! Constructors for gRPC clients and servers that set the message size limits. Always use these.
 
 use crate::proto::ca::node_ca_client::NodeCaClient;
 use crate::proto::ca::node_ca_server::{NodeCa, NodeCaServer};
@@ -15,16 +15,16 @@ use crate::proto::raft::raft_server::{Raft, RaftServer};
 use model::limits::{RPC_MESSAGE_BYTES_MAX, SESSION_MESSAGE_BYTES_MAX};
 use tonic::transport::Channel;
 
-/// Anybody may send to this service: a token and a certificate request have about 1 KiB.
+/// Any client may call this service. A token and a certificate signing request total about 1 KiB.
 const CA_REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// The largest message is the engine's description of a container, which the agent bounds.
+/// The largest message is the engine's description of a container, whose size the agent limits.
 const EXEC_MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 macro_rules! clients {
     ($($name:ident, $client:ident, $service:literal;)*) => {$(
         #[doc = concat!("A client of the ", $service, " service, answers limited to [`RPC_MESSAGE_BYTES_MAX`].")]
-        // What is sent is judged by the server alone: its refusal is `OUT_OF_RANGE`, tonic's own on this side is a broken
-        // stream, which would pass for an unknown outcome.
+        // Only the server limits requests. It rejects them with `OUT_OF_RANGE`, whereas tonic's client-side limit
+        // breaks the stream, which would look like an unknown outcome.
         pub fn $name(channel: Channel) -> $client<Channel> {
             $client::new(channel).max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)
         }

@@ -1,4 +1,4 @@
-//! What handlers and callers read out of requests and statuses.
+//! Helpers for reading requests and statuses.
 
 use crate::connector::ConnectError;
 use ca::Peer;
@@ -6,31 +6,31 @@ use std::error::Error;
 use std::net::SocketAddr;
 use tonic::{Code, Request, Status};
 
-/// The address that a request's connection came from. In the extensions of every request.
+/// The remote address of a request's connection, stored in the extensions of every request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemoteAddr(pub SocketAddr);
 
-/// The authenticated caller of a request, with the rights that it has now.
+/// Returns the authenticated caller of a request, with its current role.
 ///
 /// # Errors
-/// `PERMISSION_DENIED` when there is none: the RPC is anonymous, or the request did not come through [`crate::serve`].
+/// `PERMISSION_DENIED` if the RPC is anonymous or the request did not come through [`crate::serve`].
 #[allow(clippy::result_large_err)] // tonic's own error type
 pub fn caller<T>(request: &Request<T>) -> Result<Peer, Status> {
     let peer = request.extensions().get::<Peer>().cloned();
     peer.ok_or_else(|| Status::permission_denied("permission denied: the caller is not authenticated"))
 }
 
-/// The address that a request came from.
+/// Returns the remote address of a request.
 pub fn remote_addr<T>(request: &Request<T>) -> Option<SocketAddr> {
     request.extensions().get::<RemoteAddr>().map(|a| a.0)
 }
 
-/// `INTERNAL`, with an error's whole chain of causes.
+/// Returns an `INTERNAL` status with the error's whole chain of causes.
 pub fn internal(error: &dyn Error) -> Status {
     Status::internal(error_chain(error))
 }
 
-/// A status in words, with the causes that tonic's own text hides (which address, which timeout).
+/// Describes a status, including the causes that tonic's own text hides, such as the address or the timeout.
 pub fn describe(status: &Status) -> String {
     if let Some(error) = find_connect_error(status) {
         return error_chain(error);
@@ -40,8 +40,9 @@ pub fn describe(status: &Status) -> String {
     with_causes(text.to_owned(), status.source())
 }
 
-/// True when it is certain that the call had no effect: the connection was never made, or the server refused the caller
-/// before any handler. (Too long a message is not among them: the answer may have been the long one.) Everything else that is not an answer is an unknown outcome.
+/// Returns true if the call certainly had no effect: the connection was never established, or the server denied the
+/// caller before any handler ran. An oversized message does not count, because it may have been the response. Any other
+/// transport failure is an unknown outcome.
 pub fn not_sent(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) || find_connect_error(status).is_some()
 }
@@ -61,7 +62,7 @@ fn error_chain(error: &dyn Error) -> String {
     with_causes(error.to_string(), error.source())
 }
 
-/// Appends what the causes say, leaving out what was said already: each layer of the transport repeats its cause.
+/// Appends the messages of the causes. Duplicates are skipped, because each transport layer repeats its cause.
 fn with_causes(mut text: String, mut cause: Option<&(dyn Error + 'static)>) -> String {
     while let Some(error) = cause {
         let message = error.to_string();

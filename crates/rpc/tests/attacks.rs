@@ -1,4 +1,4 @@
-//! Attacks on the port that nodes talk on, named after the points of the attack list.
+//! Attacks on the control port, numbered as in the attack list.
 
 use crate::common::{self, MANAGER_ADDR, START, TestCluster};
 use model::Role;
@@ -17,7 +17,7 @@ use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-/// Shows a root certificate, and notes everything that it is sent.
+/// Serves a root certificate and records every request.
 #[derive(Clone, Default)]
 struct RecordingCa {
     root_pem: String,
@@ -64,7 +64,7 @@ async fn world(limits: ServerLimits) -> (TestCluster, RecordingCa) {
 async fn attack_05_token_is_not_sent_to_an_impostor() {
     let (world, ours) = world(ServerLimits::default()).await;
     let token = ca::generate_join_tokens(&world.root.cert_pem, &OsRand).manager;
-    // In the middle: with a root of its own, and with ours but without its key.
+    // A man in the middle, first with its own root CA, then with our root certificate but without its key.
     let evil_root = ca::generate_root(START, &OsRand).unwrap();
     let received: Arc<Mutex<Vec<String>>> = Arc::default();
     let channels = world.channels(None);
@@ -142,13 +142,13 @@ async fn attack_18_idle_connection_flood_is_closed() {
     for n in 0..10_000 {
         let mut stream = world.net.connect(addr).await.unwrap();
         if n % 2 == 0 {
-            // The beginning of a handshake, and no more. Over the bound the connection is closed already.
+            // Sends only the start of a handshake. A connection over the limit is already closed.
             let _ = stream.write_all(b"\x16\x03\x01\x02\x00\x01").await;
         }
         idle.push(stream);
     }
     for mut stream in idle {
-        // An alert or nothing, and then the end.
+        // The server sends at most an alert, then closes the connection.
         let mut rest = Vec::new();
         let _ = stream.read_to_end(&mut rest).await;
         assert!(rest.len() < 64, "{rest:?}");
@@ -185,7 +185,7 @@ async fn attack_18_connection_limit_applies_to_members() {
 async fn attack_18_anonymous_streams_are_limited() {
     let (world, service) = world(ServerLimits::default()).await;
     let channel = world.channels(None).anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap();
-    // Requests whose body does not end hold their streams ...
+    // Requests with an endless body occupy their streams ...
     for _ in 0..8 {
         let mut grpc = tonic::client::Grpc::new(channel.clone());
         world.tasks.spawn("endless request", async move {
@@ -196,7 +196,7 @@ async fn attack_18_anonymous_streams_are_limited() {
             drop(grpc.client_streaming(endless, path, codec).await);
         });
     }
-    // (Virtual time: everything that can happen has happened then.)
+    // Time is paused, so the sleep ends only when all other tasks are idle.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let mut client = node_ca_client(channel);
     let ninth = client.get_root_certificate(GetRootCertificateRequest {});

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-/// Calls a path with an empty message. A server without handlers answers UNIMPLEMENTED to what it lets through.
+/// Calls a path with an empty message. A server without handlers returns `UNIMPLEMENTED` for calls that it authorizes.
 async fn call(channel: Channel, path: &str) -> Status {
     let mut grpc = tonic::client::Grpc::new(channel);
     let path = PathAndQuery::try_from(path).unwrap();
@@ -73,8 +73,7 @@ async fn foreign_certificate_is_rejected() {
     assert!(not_sent(&status), "{status:?}");
     assert!(describe(&status).starts_with("cannot secure the connection to 10.0.0.1:2377: "), "{}", describe(&status));
 
-    // Signed by the right root, but it says another cluster: our own client would not even connect to it, so the
-    // connection is made by one that does not look.
+    // Signed by the right root CA, but for another cluster ID. The client itself rejects the connection.
     let wrong_cluster = world.identity('w', Role::Worker, 'x', &world.root, HOUR);
     let status = call(world.channels(Some(wrong_cluster)).manager(MANAGER_ADDR).unwrap(), path).await;
     assert!(describe(&status).contains("belongs to cluster cccc"), "{}", describe(&status));

@@ -1,4 +1,4 @@
-//! Certificates that end, are replaced or lose their worth while connections and streams stand.
+//! Certificates that expire, are renewed or are revoked while connections and streams are open.
 
 use crate::common::{self, HOUR, MANAGER_ADDR, START, TestCluster, id};
 use ca::{Identity, cross_sign};
@@ -26,7 +26,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// Streams that say what the test tells them to say, and report what comes in.
+/// A log service that sends a message on the test's signal and reports what it receives.
 struct ScriptedLogs {
     trigger: watch::Receiver<u32>,
     received: mpsc::UnboundedSender<Result<(), Code>>,
@@ -76,7 +76,7 @@ async fn setup() -> Fixture {
     Fixture { world, trigger, received, identity }
 }
 
-/// The stream up and the stream down of a worker, both in use.
+/// A worker's active upload and download streams.
 struct Streams {
     up: mpsc::Sender<PublishRequest>,
     published: tokio::task::JoinHandle<Result<(), Status>>,
@@ -100,7 +100,7 @@ impl Fixture {
         Streams { up, published, down }
     }
 
-    /// Both streams end with the next thing they carry, and say why.
+    /// Asserts that both streams fail on their next message with the given code and text.
     async fn assert_both_terminated(&mut self, mut streams: Streams, code: Code, message: &str) {
         streams.up.send(PublishRequest::default()).await.unwrap();
         assert_eq!(self.received.recv().await, Some(Err(code)), "the handler sees no more");
@@ -137,7 +137,7 @@ async fn attack_08_expiry_ends_open_streams() {
 async fn attack_08_root_removal_ends_open_streams() {
     let mut fixture = setup().await;
     let streams = fixture.streams().await;
-    // The manager has moved to a new root, and trusts both: the streams go on.
+    // The manager has moved to a new root CA and trusts both, so the streams continue.
     let (old, new) = (fixture.world.root.clone(), ca::generate_root(START, &OsRand).unwrap());
     let moved = |trust: String| {
         let identity = fixture.world.identity('m', Role::Manager, 'c', &new, HOUR);
@@ -151,7 +151,7 @@ async fn attack_08_root_removal_ends_open_streams() {
     assert_eq!(fixture.received.recv().await, Some(Ok(())));
     fixture.trigger.send_modify(|n| *n += 1);
     assert!(down.message().await.unwrap().is_some());
-    // A newcomer who knows only the old root is understood, too.
+    // A new client that trusts only the old root CA can connect too.
     let late = fixture.world.channels(Some(fixture.world.member('x', Role::Worker))).manager(MANAGER_ADDR).unwrap();
     assert!(logs_client(late).listen(ListenRequest::default()).await.is_ok());
 
@@ -206,7 +206,7 @@ impl NodeCa for CountingCa {
     }
 }
 
-/// Tells how often it was asked.
+/// Counts admission checks.
 struct CountingAdmission {
     state: common::FakeAdmission,
     count: watch::Sender<u32>,
@@ -219,8 +219,8 @@ impl Admission for CountingAdmission {
     }
 }
 
-/// Begins a call with one message, lets the node be removed (or not) when the manager has judged `pieces` of it, and finishes it
-/// only then.
+/// Starts a unary call, waits for `checks` admission checks, optionally removes the node, and only then finishes the
+/// call.
 #[allow(clippy::disallowed_methods)] // a call that goes on beside the test
 async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32) {
     let (world, reached) = (TestCluster::new(), CountingCa::default());
@@ -253,7 +253,7 @@ async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32)
         world.state.0.lock().remove(&id::<NodeId>('w'));
     }
     if checks == 1 {
-        // A call that is refused already takes nothing more.
+        // The send fails if the call has already been denied.
         _ = trigger.send(RenewNodeCertificateRequest::default()).await;
     }
     drop(trigger);
@@ -262,7 +262,7 @@ async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32)
 
 #[tokio::test]
 async fn attack_08_held_call_fails_after_removal() {
-    // (what was there before the removal)
+    // The part of the request that arrives before the removal.
     for (what, checks) in [("the head", 1), ("all but the end", 2)] {
         let (done, reached) = hold_call_open(checks, false).await;
         assert!(done.is_ok() && reached == 1, "{what}: {done:?}");
@@ -276,7 +276,7 @@ async fn renew_error(channels: &Channels) -> Status {
     client.renew_node_certificate(RenewNodeCertificateRequest::default()).await.unwrap_err()
 }
 
-/// Channels of a node with another clock.
+/// Returns the channels of a node whose clock shows `now`.
 fn channels_at(world: &TestCluster, identity: Arc<Identity>, now: Duration) -> Channels {
     let mut env = world.env();
     let clock = common::TestCluster::new().clock;
@@ -303,20 +303,21 @@ async fn expiry_and_clock_skew_are_reported() {
         let status = renew_error(&channels_at(&fixture.world, worker.clone(), now)).await;
         assert!(not_sent(&status) && describe(&status).starts_with(&message), "{what}: {}", describe(&status));
     }
-    // The clock that signed was ahead, which locks nobody out: the manager was asked, and has no such service here.
+    // An issuer whose clock was ahead locks no node out: the call reaches the manager, which lacks this service.
     assert_eq!(
         renew_error(&channels_at(&fixture.world, worker.clone(), START - 2 * HOUR)).await.code(),
         Code::Unimplemented
     );
 
-    // Only the manager's is over, by the caller's clock.
+    // Only the manager's certificate has expired, by the caller's clock.
     let long = fixture.world.identity('w', Role::Worker, 'c', &fixture.world.root, 1000 * HOUR);
     let status = renew_error(&channels_at(&fixture.world, long.clone(), START + 25 * HOUR)).await;
     let message =
         "cannot secure the connection to 10.0.0.1:2377: the certificate of the manager at 10.0.0.1:2377 has expired at";
     assert!(describe(&status).starts_with(message), "{}", describe(&status));
 
-    // Only by the manager's clock is the caller's certificate over: the manager refuses it, and the caller is told so.
+    // The caller's certificate has expired only by the manager's clock. The manager rejects it, and the caller reports
+    // that.
     let short = fixture.world.identity('w', Role::Worker, 'c', &fixture.world.root, 2 * HOUR);
     fixture.world.clock.set(START + 5 * HOUR);
     let status = renew_error(&channels_at(&fixture.world, short, START)).await;
@@ -330,7 +331,7 @@ async fn attack_09_forged_certificate_is_rejected() {
     let fixture = setup().await;
     let own: RootCa = ca::generate_root(START, &OsRand).unwrap();
     let forged = fixture.world.identity('m', Role::Manager, 'c', &own, HOUR);
-    // He trusts the cluster's root, so only the manager's judgement is in his way.
+    // The attacker trusts the cluster's root CA, so only the manager's verification can stop the connection.
     let chain = format!("{}{}", forged.cert_chain_pem, fixture.world.root.cert_pem);
     let forged =
         Identity::new(chain, forged.key_pem.clone(), format!("{}{}", fixture.world.root.cert_pem, own.cert_pem));
@@ -339,7 +340,7 @@ async fn attack_09_forged_certificate_is_rejected() {
     let status = renew_error(&channels).await;
     assert!(status.code() != Code::Unimplemented && status.code() != Code::Ok, "{status:?}");
 
-    // A manager calls nobody whose certificate the swarm did not grant, though its root signed it.
+    // A manager does not call a server whose certificate lacks the swarm's attestation, even if the root CA signed it.
     let member = fixture.world.member('w', Role::Manager);
     let channels = fixture.world.channels(Some(member));
     let attestation_key = model::AttestationKey { key: [7; 32], required: true };
@@ -349,7 +350,7 @@ async fn attack_09_forged_certificate_is_rejected() {
         assert_eq!(message.contains("was signed, but not granted by the swarm"), is_rejected, "{message}");
     }
 
-    // Without a certificate only what a joiner needs is open.
+    // Without a certificate, only the join RPCs are allowed.
     let anonymous = fixture.world.channels(None).anonymous(MANAGER_ADDR, &fixture.world.root.cert_pem).unwrap();
     let is_rejected = logs_client(anonymous).listen(ListenRequest::default()).await.unwrap_err();
     assert_eq!(is_rejected.code(), Code::PermissionDenied);

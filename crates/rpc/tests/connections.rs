@@ -1,4 +1,4 @@
-//! Joining, limits, timeouts, partitions, stopping.
+//! Joining, limits, timeouts, partitions and shutdown.
 
 use crate::common::{HOUR, MANAGER_ADDR, OTHER_MANAGER, START, TestCluster, id};
 use model::Role;
@@ -21,7 +21,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// Writes down what it was called with.
+/// A CA service that records its calls.
 #[derive(Clone, Default)]
 struct RecordingCa {
     root_pem: String,
@@ -57,7 +57,7 @@ impl NodeCa for RecordingCa {
     }
 }
 
-/// Streams that never say anything, and a Publish that counts bytes.
+/// A log service whose streams never send, and whose `Publish` discards its input.
 struct IdleLogs;
 
 #[tonic::async_trait]
@@ -115,7 +115,7 @@ async fn impostor_manager_receives_no_token() {
     let channels = world.channels(None);
     let error = channels.fetch_root(addr, &tokens.worker.parse().unwrap()).await.unwrap_err();
     assert!(matches!(error, JoinError::WrongRoot(_)), "{error}");
-    // Even when it shows the right root certificate, it does not have its key.
+    // An impostor can serve the right root certificate, but lacks its key.
     let relayed = RecordingCa { root_pem: world.root.cert_pem.clone(), calls: evil.calls.clone() };
     let addr = "10.0.0.67:2377";
     let routes = Routes::new(node_ca_server(relayed));
@@ -136,7 +136,7 @@ async fn handler_sees_the_caller() {
     assert_eq!(response.role, format!("Worker {}", id::<model::NodeId>('w')));
 }
 
-/// Never gives its thread back to a worker before it is told to.
+/// A log service whose `Listen` blocks its thread until the test releases it.
 struct BlockingLogs {
     started: Arc<tokio::sync::Notify>,
     resume_rx: Mutex<std::sync::mpsc::Receiver<()>>,
@@ -177,7 +177,7 @@ async fn busy_workers_do_not_block_managers() {
     let meanwhile = async {
         started.notified().await;
         manager_behind_nat.relay(Subscription::default()).await.unwrap();
-        // It has the one place for a handshake.
+        // This connection takes the only handshake slot.
         let _anonymous = world.net.connect(MANAGER_ADDR.parse().unwrap()).await.unwrap();
         *world.net.source.lock() = Some(OTHER_MANAGER);
         client('o', Role::Manager).relay(Subscription::default()).await.unwrap();
@@ -212,7 +212,7 @@ async fn unreachable_address_errors_are_descriptive() {
     assert_eq!((status.code(), not_sent(&status)), (Code::Unavailable, true));
     assert_eq!(describe(&status), "cannot connect to 10.0.0.2:2377: connection refused");
 
-    // Accepts, and never says a word.
+    // Accepts connections but never responds.
     let _unresponsive = world.net.listen("10.0.0.3:2377".parse().unwrap()).await.unwrap();
     let status = call("10.0.0.3:2377").await;
     assert!(not_sent(&status), "{status:?}");
@@ -250,7 +250,7 @@ async fn half_open_connection_is_detected_and_replaced() {
 async fn anonymous_connections_have_count_and_time_limits() {
     let limits = ServerLimits { anonymous_max: 3, anonymous_per_source_max: 3, ..ServerLimits::default() };
     let (world, _) = world(limits).await;
-    // Three connections that never start TLS take all places ...
+    // Three connections that never start TLS take all slots ...
     let addr = MANAGER_ADDR.parse().unwrap();
     let mut slow = Vec::new();
     for _ in 0..3 {
@@ -264,7 +264,7 @@ async fn anonymous_connections_have_count_and_time_limits() {
     tokio::time::sleep(limits.handshake_timeout).await;
     client.renew_node_certificate(renew()).await.unwrap();
 
-    // A stranger with TLS may stay as long as joining takes, a member for good.
+    // An anonymous TLS client may stay long enough to join; a member may stay indefinitely.
     let anonymous = channels.anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap();
     let mut joiner = node_ca_client(anonymous);
     joiner.get_root_certificate(GetRootCertificateRequest {}).await.unwrap();
@@ -298,7 +298,7 @@ async fn members_can_share_one_source_address() {
     let limits = ServerLimits { anonymous_max: 2, anonymous_per_source_max: 1, ..ServerLimits::default() };
     let (world, _) = world(limits).await;
     let mut clients = Vec::new();
-    // A channel of its own for each: so many connections, all from one address, and all of them stay.
+    // Each member has its own connection. All come from one address, and all stay open.
     for name in ['a', 'b', 'c', 'd', 'e'] {
         let channels = world.channels(Some(world.member(name, Role::Worker)));
         let mut client = node_ca_client(channels.manager(MANAGER_ADDR).unwrap());

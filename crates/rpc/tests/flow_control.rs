@@ -1,4 +1,4 @@
-//! Streams that stand still, because somebody has paused a log or a terminal, do not keep the rest of their connection waiting.
+//! Stalled streams, such as paused logs or terminals, must not block other calls on their connection.
 
 use crate::common::{MANAGER_ADDR, TestCluster};
 use model::Role;
@@ -16,9 +16,9 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Streams that stand still on one connection: as many as a node's agent serves.
+/// The number of stalled streams on one connection: as many as an agent serves.
 const STREAMS: usize = 128;
-/// Bytes of a message.
+/// The size of one message.
 const MESSAGE_BYTES: usize = 64 << 10;
 
 fn batch() -> LogBatch {
@@ -26,7 +26,7 @@ fn batch() -> LogBatch {
     LogBatch { lines: vec![line], ..LogBatch::default() }
 }
 
-/// Reads nothing that is published, and relays more than anybody reads.
+/// A log service that never reads published data and relays an endless stream.
 #[derive(Clone)]
 struct StalledLogs {
     sent: Arc<AtomicUsize>,
@@ -91,7 +91,7 @@ async fn world() -> (TestCluster, StalledLogs, Channel) {
     (world, logs, channel)
 }
 
-/// Waits until every stream has sent what fits and nothing moves any more.
+/// Waits until every stream has filled its window and stalled.
 async fn wait_until_stalled(sent: &AtomicUsize) {
     let mut last = 0;
     loop {

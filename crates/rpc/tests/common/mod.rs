@@ -1,4 +1,4 @@
-//! A network in memory, a clock that is set by hand, and identities.
+//! Test support: an in-memory network, a manual clock and identities.
 
 use async_trait::async_trait;
 use ca::{CertificateGrant, Csr, Identity, LocalCa, NodeKey};
@@ -30,7 +30,7 @@ where
     String::from(c).repeat(25).parse().unwrap()
 }
 
-/// Seconds since the epoch, set by hand.
+/// A clock that the test sets, in seconds since the epoch.
 #[derive(Clone)]
 pub(crate) struct ManualClock(Arc<AtomicU64>);
 
@@ -48,13 +48,13 @@ impl Clock for ManualClock {
 
 type Incoming = (BoxStream, SocketAddr);
 
-/// Delivers connections; can be told to swallow everything on the wire, as a partition does.
+/// An in-memory network that can drop all traffic to simulate a partition.
 #[derive(Clone, Default)]
 pub(crate) struct MemNet {
     listeners: Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Incoming>>>>,
     pub(crate) partitioned: Arc<AtomicBool>,
     pub(crate) connections: Arc<AtomicU64>,
-    /// Where the next connections come from, if not from the usual address.
+    /// Overrides the source address of new connections.
     pub(crate) source: Arc<Mutex<Option<Ipv4Addr>>>,
 }
 
@@ -100,7 +100,7 @@ impl Net for MemNet {
         let from = SocketAddr::from((self.source.lock().unwrap_or(Ipv4Addr::new(10, 0, 9, 9)), 40_000 + n as u16));
         let listeners = self.listeners.lock();
         let listener = listeners.get(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
-        // One flag for both directions of a connection; later connections get a fresh one.
+        // Both directions of the connection share the partition flag.
         let partitioned = self.partitioned.clone();
         listener
             .send((Box::new(Wire { inner: far, partitioned: partitioned.clone() }), from))
@@ -129,7 +129,7 @@ impl Listener for MemListener {
     }
 }
 
-/// What the state says, changed by hand.
+/// The roles in the cluster state, which the test sets.
 #[derive(Clone, Default)]
 pub(crate) struct FakeAdmission(pub(crate) Arc<Mutex<BTreeMap<NodeId, Role>>>);
 
@@ -143,14 +143,14 @@ impl Admission for FakeAdmission {
     }
 }
 
-/// A cluster with one manager `m` that listens, and whoever else is asked for.
+/// A test cluster that creates identities, servers and channels on demand.
 pub(crate) struct TestCluster {
     pub(crate) net: MemNet,
     pub(crate) clock: ManualClock,
     pub(crate) state: FakeAdmission,
     pub(crate) root: RootCa,
     pub(crate) tasks: Tasks,
-    /// None, unless a test gives it some: most stop the clock of their own runtime.
+    /// Has no threads by default, because most tests pause the clock of their own runtime.
     pub(crate) workers: DedicatedRuntime,
 }
 
@@ -176,7 +176,7 @@ impl TestCluster {
         Env { clock, rand: Arc::new(OsRand), net, disk: Arc::new(FileDisk) }
     }
 
-    /// An identity, and its node in the state.
+    /// Issues an identity and adds its node to the state.
     pub(crate) fn member(&self, node: char, role: Role) -> Arc<Identity> {
         self.state.0.lock().insert(id(node), role);
         self.identity(node, role, 'c', &self.root, 24 * HOUR)
