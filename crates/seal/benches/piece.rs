@@ -1,4 +1,4 @@
-//! What sealing and opening one piece costs: `cargo bench -p swarmlite-seal`.
+//! Measures the cost of encrypting and decrypting one message: `cargo bench -p swarmlite-seal`.
 #![allow(clippy::disallowed_methods)] // measures with the real clock
 
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use swarmlite_seal::Keyring;
 
-/// The best of some rounds: what else runs on the machine only ever makes it slower.
+/// Returns the fastest of several rounds, because other load on the host can only slow a round down.
 fn best(mut round: impl FnMut()) -> Duration {
     const TIMES: u32 = 1000;
     let one = |_| {

@@ -1,11 +1,11 @@
-//! The sealed form.
+//! The ciphertext format.
 //!
 //! ```text
-//! clear:   version u8 | key id u32 | nonce 24
-//! sealed:  the piece (+ tag 16)
-//! AAD:     "swarmlite-seal" | version | key id | context
+//! header:     version u8 | key id u32 | nonce 24
+//! encrypted:  the message (+ tag 16)
+//! AAD:        "swarmlite-seal" | version | key id | context
 //! ```
-//! Numbers are big-endian. Nonces are random: 192 bits never repeat in practice.
+//! Numbers are big-endian. Nonces are random, because 192 bits never repeat in practice.
 
 use crate::KeyId;
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -19,22 +19,22 @@ const VERSION: u8 = 1;
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 const HEADER_BYTES: usize = 1 + 4 + NONCE_BYTES;
-/// How much longer a sealed piece is.
+/// The number of bytes that encryption adds to a message.
 pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
 
-/// Why a sealed piece cannot be opened.
+/// An error from decrypting a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptError {
-    /// It is too short to be one.
+    /// The input is too short.
     #[error("it is cut off")]
     Truncated,
-    /// Its first byte says that another release wrote it, or that it is no sealed piece at all.
+    /// The version byte is unknown: another release wrote the input, or it is not encrypted.
     #[error("it is not sealed in a form that this release reads (form {0}, not {VERSION})")]
     Version(u8),
-    /// It needs a key that is not here.
+    /// The required key is missing.
     #[error("it is sealed with data key {0}, which this node does not have")]
     UnknownKey(KeyId),
-    /// Its tag is wrong.
+    /// The authentication tag does not match.
     #[error("its seal is broken: it was changed, moved here from another place, or sealed with another key")]
     AuthenticationFailed,
 }
@@ -52,13 +52,13 @@ fn associated_data(key: KeyId, context: &[u8]) -> Vec<u8> {
     aad
 }
 
-/// What comes in clear before the sealed piece, and what authenticates its place.
+/// The unencrypted prefix of a ciphertext, and the context that binds it to its location.
 pub(crate) struct Framing<'a> {
     pub(crate) prefix: &'a [u8],
     pub(crate) context: &'a [u8],
 }
 
-/// One buffer of the right size, encrypted in place.
+/// Encrypts in place in a single, exactly sized buffer.
 pub(crate) fn seal(cipher: &Cipher, key: KeyId, rand: &dyn Rand, framing: Framing<'_>, plaintext: &[u8]) -> Vec<u8> {
     let Framing { prefix, context } = framing;
     let mut nonce = [0; NONCE_BYTES];
@@ -77,7 +77,7 @@ pub(crate) fn seal(cipher: &Cipher, key: KeyId, rand: &dyn Rand, framing: Framin
     out
 }
 
-/// Which key a sealed piece needs; `None` when it is no sealed piece.
+/// Returns the ID of the key that a ciphertext needs, or `None` if its header is invalid.
 pub fn key_id_of(ciphertext: &[u8]) -> Option<KeyId> {
     key_id(ciphertext).ok()
 }
@@ -94,7 +94,7 @@ pub(crate) fn key_id(ciphertext: &[u8]) -> Result<KeyId, DecryptError> {
     Ok(KeyId(u32::from_be_bytes(*id)))
 }
 
-/// Opens in place when nobody else holds the bytes.
+/// Decrypts a message, in place if its buffer is not shared.
 pub(crate) fn open(cipher: &Cipher, context: &[u8], ciphertext: Bytes) -> Result<Bytes, DecryptError> {
     let key = key_id(&ciphertext)?;
     let mut buffer = ciphertext.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
@@ -121,7 +121,7 @@ mod tests {
             let key = Key::generate(&OsRand);
             let ciphertext = Bytes::from(key.seal(&OsRand, &context, &plaintext));
             prop_assert_eq!(ciphertext.len(), plaintext.len() + OVERHEAD_BYTES);
-            // With the bytes held elsewhere, and in place.
+            // First with a shared buffer, then in place.
             prop_assert_eq!(&key.open(&context, ciphertext.clone()).unwrap(), &plaintext);
             prop_assert_eq!(&key.open(&context, ciphertext).unwrap(), &plaintext);
         }

@@ -1,4 +1,4 @@
-//! A disk that seals files as they are written.
+//! A [`Disk`] that encrypts files as they are written.
 
 use crate::aead::Framing;
 use crate::{KeyId, Keyring, key_id_of};
@@ -10,37 +10,37 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::RwLock;
 
-/// In front of every sealed file, so that a file that never was sealed is told from a broken one.
+/// The prefix of every encrypted file. It distinguishes a file that was never encrypted from a corrupt one.
 const MAGIC: &[u8; 8] = b"SWLSEAL1";
-/// Directories below the root; a link in a circle ends there.
+/// The maximum directory depth below the root. It stops symlink loops.
 const DEPTH_MAX: usize = 8;
-/// What opening a socket as a file says (the same number on every Linux).
+/// The error from opening a socket as a file. The number is the same on every Linux architecture.
 const ENXIO: i32 = 6;
 
-/// Seals every file below a directory, but for those that are named. A file opens only under its own name: swapping two of them
-/// breaks both. What lies elsewhere passes through as it is.
+/// Encrypts every file below a directory, except for a list of plaintext files. A file decrypts only under its own
+/// name, so swapping two files makes both unreadable. Paths outside the directory pass through unchanged.
 pub struct EncryptedDisk {
     inner: Arc<dyn Disk>,
     root: PathBuf,
-    /// Relative to the root.
+    /// The files that stay unencrypted, relative to the root.
     plaintext_files: &'static [&'static str],
     keyring: Arc<Keyring>,
-    /// Writers share it; who seals files anew has it alone, so that nobody's write is undone.
+    /// Writers hold it shared. Re-encryption holds it exclusively, so that it cannot overwrite a concurrent write.
     write_lock: RwLock<()>,
 }
 
-/// Why a file was not sealed anew.
+/// An error from re-encrypting a file.
 enum ReencryptError {
-    /// It cannot be read, or not be opened.
+    /// The file cannot be read or decrypted.
     Unreadable(io::Error),
-    /// It cannot be written.
+    /// The file cannot be written.
     Disk(io::Error),
 }
 
 // === impl EncryptedDisk ===
 
 impl EncryptedDisk {
-    /// Seals what is below `root`, except the files `clear` (paths relative to it).
+    /// Creates a disk that encrypts everything below `root`, except `plaintext_files` (relative to `root`).
     pub fn new(
         inner: Arc<dyn Disk>,
         root: impl Into<PathBuf>,
@@ -50,7 +50,7 @@ impl EncryptedDisk {
         EncryptedDisk { inner, root: root.into(), plaintext_files, keyring, write_lock: RwLock::new(()) }
     }
 
-    /// What authenticates a file's place; `None` when it is not to be sealed.
+    /// Returns the associated data that binds a file to its path, or `None` if the file stays unencrypted.
     fn context(&self, path: &Path) -> Option<Vec<u8>> {
         let relative = path.strip_prefix(&self.root).ok()?;
         let is_encrypted = self.plaintext_files.iter().all(|plaintext_files| Path::new(plaintext_files) != relative);
@@ -61,7 +61,7 @@ impl EncryptedDisk {
         self.keyring.seal_framed(Framing { prefix: MAGIC, context }, plaintext).1
     }
 
-    /// The errors do not name the file: whoever reads one says which, as with the system's own errors.
+    /// Decrypts a file. As with OS errors, the caller must add the file name to an error.
     fn decrypt(&self, context: &[u8], mut file: Bytes) -> io::Result<Bytes> {
         let bad = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
         if !file.starts_with(MAGIC) {
@@ -74,23 +74,23 @@ impl EncryptedDisk {
         self.keyring.open(context, ciphertext).map_err(|e| bad(e.to_string()))
     }
 
-    /// Seals every file below the root anew that is sealed with another key than the current one, but for what is below the paths
-    /// `skip`. Afterwards no file needs an older key. Gives the number of files.
+    /// Re-encrypts every file below the root that uses an older key, except below the paths in `skip`. Afterward, no
+    /// file needs an older key. Returns the number of re-encrypted files.
     ///
-    /// A file of the `copies` that cannot be opened is left as it is: it is damaged, nobody depends on it, and it must not keep the
-    /// older keys for ever.
+    /// A file in `backups` that cannot be decrypted is left unchanged. It is corrupt, nothing depends on it, and it
+    /// must not keep older keys alive indefinitely.
     ///
     /// # Errors
-    /// When the disk says no, or another file cannot be opened; the others may have been sealed anew.
+    /// Fails on a disk error, or if any other file cannot be decrypted. Some files may have been re-encrypted by then.
     pub async fn reencrypt(&self, skip: &[PathBuf], backups: &[PathBuf]) -> io::Result<usize> {
-        // Whoever sealed with an older key has written when this is had.
+        // Wait for in-flight writes, which may have used an older key.
         drop(self.write_lock.write().await);
         let current = self.keyring.current();
         let mut reencrypted = 0;
         let mut dirs = vec![(self.root.clone(), 0)];
         while let Some((dir, depth)) = dirs.pop() {
             for path in self.inner.list(&dir).await? {
-                // A temporary file that a crash has left is never read.
+                // A temporary file left by a crash is never read.
                 if skip.contains(&path) || path.extension().is_some_and(|e| e == "tmp") {
                     continue;
                 }
@@ -108,7 +108,7 @@ impl EncryptedDisk {
         Ok(reencrypted)
     }
 
-    /// `None` when it is no file.
+    /// Re-encrypts one file and returns whether it changed. Returns `None` if the path is not a file.
     async fn reencrypt_file(&self, path: &Path, current: KeyId) -> Result<Option<bool>, ReencryptError> {
         let unreadable =
             |e: io::Error| ReencryptError::Unreadable(io::Error::new(e.kind(), format!("{}: {e}", path.display())));
@@ -116,20 +116,20 @@ impl EncryptedDisk {
         let file = match self.inner.read(path).await {
             Ok(Some(file)) => file,
             Err(e) if e.kind() == io::ErrorKind::IsADirectory => return Ok(None),
-            // Gone since it was listed, or a directory of a disk that does not say so.
+            // Deleted since it was listed, or a directory on a disk that does not report `IsADirectory`.
             Ok(None) => return Ok(None),
-            // A socket; nobody ever sealed one.
+            // A socket, which is never encrypted.
             Err(e) if e.raw_os_error() == Some(ENXIO) => return Ok(Some(false)),
             Err(e) => return Err(unreadable(e)),
         };
         let Some(context) = self.context(path) else { return Ok(Some(false)) };
         match file.strip_prefix(MAGIC).and_then(key_id_of) {
             Some(id) if id != current => {}
-            // Not ours, or up to date.
+            // Not encrypted, or already up to date.
             _ => return Ok(Some(false)),
         }
         let plaintext = self.decrypt(&context, file).map_err(unreadable)?;
-        // Whatever its mode was, a sealed file is the owner's alone.
+        // An encrypted file is private to its owner, whatever its previous mode.
         self.inner.write_atomic(path, self.encrypt(&context, &plaintext), 0o600).await.map_err(ReencryptError::Disk)?;
         Ok(Some(true))
     }

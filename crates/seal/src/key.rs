@@ -1,4 +1,4 @@
-//! A key, and how it is written for people.
+//! Encryption keys and their text form.
 
 use crate::aead::{self, Cipher, Framing};
 use crate::{DecryptError, KeyId};
@@ -10,29 +10,29 @@ use std::fmt;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
-/// Bytes of a key.
+/// The length of a key in bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// A key for XChaCha20-Poly1305. Never shown by `Debug`, compared in constant time, wiped from memory when it is dropped.
+/// An XChaCha20-Poly1305 key. It is omitted from `Debug`, compared in constant time and zeroized on drop.
 #[derive(Clone)]
 pub struct Key(Zeroizing<[u8; KEY_BYTES]>);
 
-/// How a key is written for people: what it unlocks, then 43 characters of base64 without padding.
+/// The text form of a key: a prefix for its purpose, then 43 characters of unpadded base64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyFormat {
     /// `SWMKEY-1-…`: unlocks managers (SwarmKit `manager/encryption`).
     Unlock,
-    /// `SWMBAK-1-…`: opens a backup.
+    /// `SWMBAK-1-…`: decrypts a backup.
     Backup,
 }
 
-/// A text that is no key of the wanted form. It does not repeat the text, which may be half a secret.
+/// An error from parsing a key. It does not quote the input, which may be part of a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
-    /// It begins otherwise.
+    /// The prefix is wrong.
     #[error("invalid key string: it must begin with `{}`", .0.prefix())]
     Prefix(KeyFormat),
-    /// What follows is not 32 bytes of base64.
+    /// The text after the prefix is not 32 bytes of base64.
     #[error("invalid key string: after `{}` there must be 43 characters of base64; was it copied whole?", .0.prefix())]
     Base64(KeyFormat),
 }
@@ -40,7 +40,7 @@ pub enum InvalidKey {
 // === impl KeyFormat ===
 
 impl KeyFormat {
-    /// The beginning of the text.
+    /// Returns the prefix of the text form.
     pub fn prefix(self) -> &'static str {
         match self {
             KeyFormat::Unlock => "SWMKEY-1-",
@@ -52,32 +52,32 @@ impl KeyFormat {
 // === impl Key ===
 
 impl Key {
-    /// A new random key.
+    /// Generates a random key.
     pub fn generate(rand: &dyn Rand) -> Key {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         rand.fill(&mut *bytes);
         Key(bytes)
     }
 
-    /// The key of these bytes.
+    /// Creates a key from raw bytes.
     pub fn from_bytes(bytes: [u8; KEY_BYTES]) -> Key {
         Key(Zeroizing::new(bytes))
     }
 
-    /// Its bytes: a secret.
+    /// Returns the raw bytes, which are secret.
     pub fn as_bytes(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }
 
-    /// Its text: a secret.
+    /// Returns the text form, which is secret.
     pub fn to_text(&self, format: KeyFormat) -> String {
         format!("{}{}", format.prefix(), STANDARD_NO_PAD.encode(*self.0))
     }
 
-    /// Reads a text; white space around it is forgiven, as it comes with copying.
+    /// Parses the text form, ignoring surrounding whitespace from copying and pasting.
     ///
     /// # Errors
-    /// [`InvalidKey`] says what is wrong.
+    /// Fails if the prefix or the base64 part is invalid.
     pub fn parse(format: KeyFormat, text: &str) -> Result<Key, InvalidKey> {
         let code = text.trim().strip_prefix(format.prefix()).ok_or(InvalidKey::Prefix(format))?;
         let bytes = Zeroizing::new(STANDARD_NO_PAD.decode(code).map_err(|_| InvalidKey::Base64(format))?);
@@ -85,16 +85,16 @@ impl Key {
         Ok(Key::from_bytes(bytes))
     }
 
-    /// Seals a piece. It opens only with the same key and the same context: say there what the piece is and where it belongs.
-    /// The result is [`crate::OVERHEAD_BYTES`] longer than `plain`.
+    /// Encrypts a message. Decryption requires the same key and `context`, which should identify the message's kind and
+    /// location. The result is [`crate::OVERHEAD_BYTES`] longer than the plaintext.
     pub fn seal(&self, rand: &dyn Rand, context: &[u8], plaintext: &[u8]) -> Vec<u8> {
         aead::seal(&self.cipher(), KeyId::NONE, rand, Framing { prefix: b"", context }, plaintext)
     }
 
-    /// Opens what [`Key::seal`] made.
+    /// Decrypts the output of [`Key::seal`].
     ///
     /// # Errors
-    /// [`DecryptError::Broken`] when key or context is another one, or anything was changed.
+    /// Returns [`DecryptError::AuthenticationFailed`] if the key or context differs or the ciphertext was modified.
     pub fn open(&self, context: &[u8], ciphertext: Bytes) -> Result<Bytes, DecryptError> {
         match aead::key_id(&ciphertext)? {
             KeyId::NONE => aead::open(&self.cipher(), context, ciphertext),

@@ -1,8 +1,8 @@
-//! The key file's form: JSON, with the data keys in the clear or locked under the unlock key.
+//! The key file format: JSON with the data keys, either unencrypted or locked with the unlock key.
 //!
 //! ```text
 //! {"Format":1,"Keys":[{"Id":1,"CreatedAt":1700000000,"Key":"<base64>"}]}
-//! {"Format":1,"Locked":{"Generation":2,"Keys":"<base64 of the sealed list above>"}}
+//! {"Format":1,"Locked":{"Generation":2,"Keys":"<base64 of the encrypted list above>"}}
 //! ```
 
 use crate::{Key, KeyId};
@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 const FORMAT: u32 = 1;
-/// Data keys in one file at most. There is one, and two while a change is under way.
+/// The maximum number of data keys in a file. There is normally one, and two during a rotation.
 pub const KEYS_MAX: usize = 16;
-/// Far above the largest file that is ever written.
+/// The maximum file size, far above that of any valid file.
 const BYTES_MAX: usize = 64 << 10;
 const CONTEXT: &[u8] = b"data keys";
 
@@ -24,32 +24,32 @@ const CONTEXT: &[u8] = b"data keys";
 #[derive(Clone)]
 pub(crate) struct DataKey {
     pub(crate) id: KeyId,
-    /// When it was made, seconds since the Unix epoch.
+    /// The creation time, in seconds since the Unix epoch.
     pub(crate) created_unix_s: u64,
     pub(crate) key: Key,
 }
 
-/// What a key file holds.
+/// The content of a key file.
 pub(crate) enum KeyFile {
-    /// The keys, rising ids, at least one.
+    /// At least one key, in ascending order of ID.
     Unlocked(Vec<DataKey>),
     Locked(LockedKeys),
 }
 
-/// Data keys that nobody can read without the unlock key.
+/// Data keys that are encrypted with the unlock key.
 #[derive(Debug, Clone)]
 pub(crate) struct LockedKeys {
     pub(crate) generation: u64,
     ciphertext: Bytes,
 }
 
-/// A text that is no key file.
+/// An error from parsing a key file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFileError {
-    /// It is no such JSON.
+    /// The file is not valid key file JSON.
     #[error("it is damaged: {0}")]
     Damaged(String),
-    /// Another release wrote it.
+    /// The file has an unsupported format version.
     #[error("it has format {0}, this release reads format {FORMAT}; was it written by a newer release?")]
     Format(u32),
 }
@@ -83,7 +83,7 @@ fn damaged(reason: impl std::fmt::Display) -> KeyFileError {
     KeyFileError::Damaged(reason.to_string())
 }
 
-/// The file's bytes.
+/// Encodes a key file.
 pub(crate) fn encode(keys: &[DataKey], lock: Option<(u64, &Key)>, rand: &dyn Rand) -> Zeroizing<Vec<u8>> {
     let list: Vec<JsonKey> = keys
         .iter()
@@ -100,7 +100,7 @@ pub(crate) fn encode(keys: &[DataKey], lock: Option<(u64, &Key)>, rand: &dyn Ran
     Zeroizing::new(to_vec(&json))
 }
 
-/// Reads a file's bytes.
+/// Parses a key file.
 pub(crate) fn parse(bytes: &[u8]) -> Result<KeyFile, KeyFileError> {
     if bytes.len() > BYTES_MAX {
         return Err(damaged(format_args!("{} bytes are too many", bytes.len())));
@@ -110,7 +110,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<KeyFile, KeyFileError> {
     struct Head {
         format: u32,
     }
-    // serde's texts may quote what they trip over, which here may be a key.
+    // serde's error messages can quote the input, which may contain a key.
     let head: Head = serde_json::from_slice(bytes).map_err(syntax_error)?;
     if head.format != FORMAT {
         return Err(KeyFileError::Format(head.format));
@@ -156,7 +156,7 @@ fn to_vec(value: &impl Serialize) -> Vec<u8> {
 // === impl LockedKeys ===
 
 impl LockedKeys {
-    /// The keys; `None` when the unlock key is another one.
+    /// Decrypts the keys. Returns `None` if the unlock key is wrong.
     pub(crate) fn unlock(&self, key: &Key) -> Option<Result<Vec<DataKey>, KeyFileError>> {
         let plaintext = key.open(&context(self.generation), self.ciphertext.clone()).ok()?;
         Some(serde_json::from_slice(&plaintext).map_err(syntax_error).and_then(validate_keys))

@@ -1,4 +1,4 @@
-//! A node's data keys: one to seal with, older ones to open with.
+//! A node's data keys: the current one for encryption, and older ones for decryption.
 
 use crate::aead::{self, Cipher, DecryptError, Framing};
 use crate::{Key, key_file::DataKey};
@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Which of a node's data keys. They count from one.
+/// The ID of one of a node's data keys. IDs start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId(pub u32);
 
-/// The data keys that are in use. Cheap to share; sealing and opening wait for nobody but a change of keys.
+/// The data keys in use. It is cheap to share: encryption and decryption block only during a key change.
 pub struct Keyring {
     ring: RwLock<Ring>,
     rand: Arc<dyn Rand>,
@@ -27,7 +27,7 @@ struct Ring {
 // === impl KeyId ===
 
 impl KeyId {
-    /// The id of a key that is no data key.
+    /// The ID for a key that is not a data key.
     pub(crate) const NONE: KeyId = KeyId(0);
 }
 
@@ -40,33 +40,34 @@ impl fmt::Display for KeyId {
 // === impl Keyring ===
 
 impl Keyring {
-    /// A ring of one new key that nobody else knows and no file holds: for tests and measurements.
+    /// Creates a keyring with one random key that is never stored, for tests and benchmarks.
     pub fn ephemeral(rand: Arc<dyn Rand>) -> Arc<Keyring> {
         let first = DataKey { id: KeyId(1), created_unix_s: 0, key: Key::generate(&*rand) };
         Keyring::from_keys(std::slice::from_ref(&first), rand)
     }
 
-    /// The ring of these keys; the newest seals.
+    /// Creates a keyring from these keys. The newest encrypts.
     pub(crate) fn from_keys(keys: &[DataKey], rand: Arc<dyn Rand>) -> Arc<Keyring> {
         Arc::new(Keyring { ring: RwLock::new(Ring::from_keys(keys)), rand })
     }
 
-    /// Takes these keys in place of what there was; the newest seals from now on.
+    /// Replaces all keys. The newest encrypts from now on.
     pub(crate) fn replace(&self, keys: &[DataKey]) {
         *self.ring.write() = Ring::from_keys(keys);
     }
 
-    /// The key that seals.
+    /// Returns the ID of the key that encrypts.
     pub fn current(&self) -> KeyId {
         self.ring.read().current
     }
 
-    /// Whether there are keys that only open.
+    /// Returns true if there are older keys, which only decrypt.
     pub fn has_older(&self) -> bool {
         self.ring.read().ciphers.len() > 1
     }
 
-    /// Seals a piece with the current key. It opens only with the same context: say there what it is and where it belongs.
+    /// Encrypts a message with the current key. Decryption requires the same `context`, which should identify the
+    /// message's kind and location.
     pub fn seal(&self, context: &[u8], plaintext: &[u8]) -> (KeyId, Bytes) {
         self.seal_framed(Framing { prefix: b"", context }, plaintext)
     }
@@ -79,10 +80,10 @@ impl Keyring {
         (id, aead::seal(&cipher, id, &*self.rand, framing, plaintext).into())
     }
 
-    /// Opens a piece, in place when nobody else holds its bytes.
+    /// Decrypts a message, in place if its buffer is not shared.
     ///
     /// # Errors
-    /// [`DecryptError`] when it is damaged, belongs elsewhere, or needs a key that is not here.
+    /// Fails if the ciphertext is corrupt, has a different context, or needs a missing key.
     pub fn open(&self, context: &[u8], ciphertext: Bytes) -> Result<Bytes, DecryptError> {
         let id = aead::key_id(&ciphertext)?;
         let cipher = self.ring.read().ciphers.get(&id).cloned().ok_or(DecryptError::UnknownKey(id))?;

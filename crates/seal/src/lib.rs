@@ -1,24 +1,27 @@
-//! Encryption at rest: what lies on a node's disk is sealed.
+//! Encryption at rest for the data on a node's disk.
 //!
-//! **Owns** the sealed form (XChaCha20-Poly1305 with random nonces), keys and their texts (`SWMKEY-1-…`), the key file with the
-//! node's data keys, in the clear or locked under the cluster's unlock key, and a [`seams::Disk`] that seals whole files.
+//! **Owns** the ciphertext format (XChaCha20-Poly1305 with random nonces), keys and their text form (`SWMKEY-1-…`), the
+//! key file that holds the node's data keys (unencrypted, or locked with the cluster's unlock key), and a
+//! [`seams::Disk`] that encrypts whole files.
 //!
-//! **Must never** know what it seals, decide when a key is to be changed, or show a key in a text, a log or a `Debug` output.
+//! **Must never** interpret the data that it encrypts, decide when to rotate a key, or reveal a key in a message, a log
+//! or `Debug` output.
 //!
-//! # Parts
+//! # Components
 //!
-//! * [`Key`] seals and opens single pieces: a backup, a key file. [`KeyFormat`] is how a key is written for people.
-//! * [`Keyring`] seals with the newest data key and opens with any that is still there; every sealed piece says which one it
-//!   needs. The Raft log's rows are sealed with it one by one.
-//! * [`KeyStore`] is the keyring with its file: it changes both so that a crash at any moment leaves a file with every key
-//!   that something on the disk needs.
-//! * [`EncryptedDisk`] seals files as they are written.
+//! * [`Key`] encrypts and decrypts single messages, such as a backup or a key file. [`KeyFormat`] is a key's text form.
+//! * [`Keyring`] encrypts with the newest data key and decrypts with any key that it still has. Each ciphertext names
+//!   its key. Raft log entries are encrypted with it individually.
+//! * [`KeyStore`] is a keyring with its file. It orders changes so that, after a crash at any point, the file has every
+//!   key that the data on disk needs.
+//! * [`EncryptedDisk`] encrypts files as they are written.
 //!
-//! # What it is good for
+//! # Guarantees
 //!
-//! A sealed piece cannot be read or changed without its key, and not be put in another's place: its context (a file's name, a log
-//! entry's index) is authenticated with it. What it does not show is age: who can write to the disk can put an *older* sealed
-//! piece of the same place back. And with the key file in the clear (autolock off), whoever reads the whole directory reads all.
+//! A ciphertext cannot be read or modified without its key. It also cannot be swapped with another, because its context
+//! (a file name or a log index) is authenticated with it. There is no rollback protection: an attacker with write
+//! access to the disk can restore an *older* ciphertext of the same context. With autolock off, the key file is
+//! unencrypted, so read access to the whole directory reveals everything.
 #![forbid(unsafe_code)]
 
 mod aead;

@@ -1,4 +1,4 @@
-//! A node's data keys with their file.
+//! A node's data keys, persisted in the key file.
 
 use crate::key_file::{self, DataKey, KEYS_MAX, KeyFile, KeyFileError, LockedKeys};
 use crate::{Key, KeyId, Keyring};
@@ -11,25 +11,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 
-/// What a key file is locked under: the cluster's unlock key.
+/// The cluster's unlock key, which a key file can be locked with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyFileLock {
-    /// Which one: it rises with every rotation.
+    /// The key's generation, which increases with every rotation.
     pub generation: u64,
     /// The key.
     pub key: Key,
 }
 
-/// The data keys of a node that is not locked, and their file.
+/// The data keys of an unlocked node, and their file.
 ///
-/// Every change is written before it takes effect, and a key leaves the file only when nothing needs it any more. So whenever a
-/// crash comes, the file has every key that the disk needs.
+/// Every change is written before it takes effect, and a key is removed from the file only when nothing needs it. After
+/// a crash at any point, the file therefore has every key that the data on disk needs.
 pub struct KeyStore {
     file: KeyFileLocation,
     keyring: Arc<Keyring>,
     /// Held while the file is written.
     state: Mutex<State>,
-    /// Counts changes of the keys.
+    /// Counts key changes.
     changes: watch::Sender<u64>,
 }
 
@@ -39,11 +39,11 @@ pub struct LockedStore {
     keys: LockedKeys,
 }
 
-/// What [`KeyStore::load`] found.
+/// The result of [`KeyStore::load`].
 pub enum LoadedKeyStore {
-    /// Keys in the clear.
+    /// The keys are unencrypted and ready for use.
     Unlocked(Arc<KeyStore>),
-    /// Locked keys.
+    /// The keys need the unlock key.
     Locked(Arc<LockedStore>),
 }
 
@@ -58,41 +58,41 @@ struct KeyFileLocation {
 struct State {
     keys: Vec<DataKey>,
     lock: Option<KeyFileLock>,
-    /// A write has failed, or its caller went away before its end: the file may say this, or what was to be.
+    /// A write failed or was canceled, so the file holds either this state or the attempted one.
     in_doubt: bool,
 }
 
-/// The unlock key is another one.
+/// The error for an incorrect unlock key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the key does not fit: the data keys are locked under another one (generation {generation})")]
 pub struct WrongKey {
-    /// Of the key that would fit.
+    /// The generation of the correct key.
     pub generation: u64,
 }
 
-/// A key file that cannot be used.
+/// An error from reading, writing or changing the key file.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyStoreError {
-    /// The disk said no.
+    /// An I/O error.
     #[error("cannot {verb} the key file {}: {source}", path.display())]
     Io {
         /// `read` or `write`.
         verb: &'static str,
-        /// Which file.
+        /// The path of the key file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// It is damaged, or a newer release's.
+    /// The file is corrupt or was written by a newer release.
     #[error("the key file {} cannot be used: {reason}. Without it nothing in the data directory can be read: restore it, or start over and join again as a new node (the operator's guide says how, under Starting over)", path.display())]
     Unusable {
-        /// Which file.
+        /// The path of the key file.
         path: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         reason: KeyFileError,
     },
-    /// Too many keys wait for their end.
+    /// Too many keys are waiting to be retired.
     #[error("the key file {} holds {KEYS_MAX} data keys already: older ones have to be out of use first", .0.display())]
     TooMany(PathBuf),
 }
@@ -100,10 +100,10 @@ pub enum KeyStoreError {
 // === impl KeyStore ===
 
 impl KeyStore {
-    /// Makes a first data key, and writes the file: locked from its first moment when there is a lock.
+    /// Generates the first data key and writes the file. If `lock` is set, the file is never written unencrypted.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// Fails if the file cannot be written.
     pub async fn create(
         disk: Arc<dyn Disk>,
         rand: Arc<dyn Rand>,
@@ -118,10 +118,10 @@ impl KeyStore {
         Ok(KeyStore::new(file, state))
     }
 
-    /// Reads the file; `None` when there is none.
+    /// Reads the key file. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// When it cannot be read, is damaged, or has a newer form.
+    /// Fails if the file cannot be read, is corrupt, or has a newer format.
     pub async fn load(
         disk: Arc<dyn Disk>,
         rand: Arc<dyn Rand>,
@@ -145,62 +145,64 @@ impl KeyStore {
         Arc::new(KeyStore { file, keyring, state: Mutex::new(state), changes })
     }
 
-    /// The keys, to seal and open with; it follows every change.
+    /// Returns the keyring, which reflects all later key changes.
     pub fn keyring(&self) -> Arc<Keyring> {
         self.keyring.clone()
     }
 
-    /// Where the file is.
+    /// Returns the path of the key file.
     pub fn path(&self) -> &Path {
         &self.file.path
     }
 
-    /// Counts the changes of the keys: wakes whoever has to bring the disk up to the newest one.
+    /// Subscribes to key changes, so that the caller can re-encrypt the disk with the newest key.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Whether a restart needs the unlock key.
+    /// Returns true if a restart needs the unlock key.
     pub async fn is_locked(&self) -> bool {
         self.state.lock().await.lock.is_some()
     }
 
-    /// Whether the file is known to be locked under exactly this (`None`: in the clear).
+    /// Returns true if the file is known to be locked with exactly this key, or unlocked for `None`.
     pub async fn is_locked_with(&self, lock: Option<&KeyFileLock>) -> bool {
         let state = self.state.lock().await;
         !state.in_doubt && state.lock.as_ref() == lock
     }
 
-    /// When the current data key was made, since the Unix epoch.
+    /// Returns the creation time of the current data key, since the Unix epoch.
     pub async fn current_since(&self) -> Duration {
         let state = self.state.lock().await;
         Duration::from_secs(state.keys.last().map_or(0, |k| k.created_unix_s))
     }
 
-    /// Locks the file under another key, or unlocks it (`None`). True when that is a change.
+    /// Locks the file with another key, or unlocks it for `None`. Returns true if anything changed.
     ///
-    /// A new lock comes with a new data key in the same write: who could read the file before could know the old one. It seals
-    /// from now on; the older ones only open, until [`KeyStore::retire_older`].
+    /// A new lock also adds a new data key in the same write, because anyone who could read the file before may know
+    /// the old one. The new key encrypts from now on. Older keys only decrypt, until [`KeyStore::retire_older`] removes
+    /// them.
     ///
     /// # Errors
-    /// When the file cannot be written; then nothing has changed, or all of it has after a restart.
+    /// Fails if the file cannot be written. The change then has no effect, or takes full effect after a restart.
     pub async fn relock(&self, lock: Option<KeyFileLock>, now: Duration) -> Result<bool, KeyStoreError> {
         let mut state = self.state.lock().await;
         if state.lock == lock && !state.in_doubt {
             return Ok(false);
         }
         let mut next = State { lock, ..state.clone() };
-        // With too many keys already, the lock is what matters more; the caller is busy retiring them.
+        // At the key limit, locking matters more than a new key. The caller is already retiring old keys.
         if next.lock.is_some() && next.keys.len() < KEYS_MAX {
             next.keys.push(next.new_key(&*self.file.rand, now));
         }
         self.commit(&mut state, next).await.map(|()| true)
     }
 
-    /// Makes a new data key. It seals from now on; the older ones only open, until [`KeyStore::retire_older`].
+    /// Generates a new data key, which encrypts from now on. Older keys only decrypt, until [`KeyStore::retire_older`]
+    /// removes them.
     ///
     /// # Errors
-    /// When the file cannot be written, or [`KEYS_MAX`] keys are in it.
+    /// Fails if the file cannot be written or already holds [`KEYS_MAX`] keys.
     pub async fn rotate(&self, now: Duration) -> Result<KeyId, KeyStoreError> {
         let mut state = self.state.lock().await;
         if state.keys.len() >= KEYS_MAX {
@@ -212,10 +214,11 @@ impl KeyStore {
         Ok(self.keyring.current())
     }
 
-    /// Drops every data key older than `keep`. Only when nothing on the disk is sealed with one: what is will never be read again.
+    /// Removes every data key older than `keep`. Any data that is still encrypted with such a key becomes permanently
+    /// unreadable.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// Fails if the file cannot be written.
     pub async fn retire_older(&self, keep: KeyId) -> Result<(), KeyStoreError> {
         let mut state = self.state.lock().await;
         let mut next = state.clone();
@@ -226,7 +229,8 @@ impl KeyStore {
         self.commit(&mut state, next).await
     }
 
-    /// The file first: what is sealed with a key that it lacks would be lost.
+    /// Writes the file before it updates the keyring, because data encrypted with a key that the file lacks would be
+    /// lost.
     async fn commit(&self, state: &mut State, next: State) -> Result<(), KeyStoreError> {
         state.in_doubt = true;
         self.file.write(&next).await?;
@@ -249,15 +253,16 @@ impl fmt::Debug for KeyStore {
 // === impl LockedStore ===
 
 impl LockedStore {
-    /// Which unlock key it takes.
+    /// Returns the generation of the required unlock key.
     pub fn generation(&self) -> u64 {
         self.keys.generation
     }
 
-    /// Opens the keys. The file stays locked as it is.
+    /// Decrypts the keys. The file stays locked.
     ///
     /// # Errors
-    /// [`WrongKey`]; the outer error when the key fits, and what it opens is damaged.
+    /// The inner error means that the key is wrong. The outer error means that the key is correct but the content is
+    /// corrupt.
     pub fn unlock(&self, key: &Key) -> Result<Result<Arc<KeyStore>, WrongKey>, KeyStoreError> {
         let generation = self.keys.generation;
         match self.keys.unlock(key) {

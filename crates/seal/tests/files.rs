@@ -1,5 +1,5 @@
-//! Sealed files and the key file, on a real disk.
-#![allow(clippy::disallowed_methods)] // looks at the files behind the disk's back
+//! Tests of encrypted files and the key file on a real disk.
+#![allow(clippy::disallowed_methods)] // inspects files directly, bypassing `Disk`
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -120,7 +120,7 @@ async fn attack_25_key_file_is_private_and_lockable() {
     let keys = locked.unlock(&second.key).unwrap().unwrap();
     assert!(keys.is_locked_with(Some(&second)).await);
 
-    // What was sealed before it was locked still opens: the older keys are there.
+    // Data encrypted before the lock is still readable, because the older keys are kept.
     let disk = EncryptedDisk::new(Arc::new(FileDisk), fixture.dir.path(), CLEAR, keys.keyring());
     assert_eq!(disk.read(&fixture.dir.path().join("file")).await.unwrap().unwrap(), MARKER);
     assert!(keys.relock(None, at(11)).await.unwrap());
@@ -140,7 +140,7 @@ async fn rotation_reencrypts_before_retiring_old_key() {
     let second = fixture.keys.rotate(at(20)).await.unwrap();
     assert!(second > first && fixture.keys.keyring().has_older());
     assert_eq!(fixture.keys.current_since().await, at(20));
-    // A restart in the middle.
+    // Simulate a restart during the rotation.
     assert!(open(fixture.dir.path()).await.keyring().has_older());
 
     let skip = [fixture.dir.path().join("raft/log")];
@@ -232,7 +232,7 @@ async fn failed_write_forces_the_next_write() {
     assert!(keys.relock(None, at(9)).await.is_err(), "it tries, although it was open before");
 }
 
-/// What can happen to the keys.
+/// An operation on the key store or the disk.
 #[derive(Debug, Clone)]
 enum KeyOperation {
     Write(u8),
@@ -254,7 +254,7 @@ fn any_operation() -> impl Strategy<Value = KeyOperation> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
-    /// Whatever is done to the keys, and wherever a restart comes, what was written last can be read.
+    /// The latest content of every file stays readable after any sequence of key changes and restarts.
     // Promise: rest-key-file
     #[test]
     fn key_changes_never_lose_a_file(operations in prop::collection::vec(any_operation(), 1..25)) {
@@ -297,7 +297,7 @@ proptest! {
     }
 }
 
-/// A disk that dies at its n-th write, which may or may not have reached it.
+/// A disk that fails at its n-th write. That write may or may not be persisted.
 struct CrashingDisk {
     writes_left: std::sync::atomic::AtomicI64,
     last_write_persists: bool,
@@ -341,7 +341,8 @@ impl Disk for CrashingDisk {
     }
 }
 
-/// Locks, changes the data key, seals everything anew and drops the old key, on a disk that may die meanwhile.
+/// Locks the key file, rotates the data key, re-encrypts all files and retires the old key, on a disk that may fail
+/// midway.
 async fn rotate_and_reencrypt(
     dir: &Path,
     disk: CrashingDisk,
@@ -375,7 +376,7 @@ async fn power_loss_during_rotation_loses_nothing() {
             LoadedKeyStore::Locked(locked) => locked.unlock(&lock.key).unwrap().unwrap(),
         };
         let disk = EncryptedDisk::new(Arc::new(FileDisk), fixture.dir.path(), CLEAR, keys.keyring());
-        // And whoever starts goes on where it ended.
+        // The next start resumes the rotation.
         for _ in 0..2 {
             for name in ["node.json", "agent/one", "raft/snapshots/9.snapshot"] {
                 assert_eq!(disk.read(&fixture.dir.path().join(name)).await.unwrap().unwrap(), MARKER, "{n} {name}");
