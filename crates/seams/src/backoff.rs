@@ -1,26 +1,27 @@
-//! Pauses between attempts.
+//! Exponential backoff.
 
 use crate::{Rand, RandExt as _};
 use std::time::Duration;
 
-/// Pauses between attempts at what may fail for a while: each is twice as long as the one before, up to the longest.
+/// An exponential backoff policy: the delay doubles after each failure, up to a maximum.
 #[derive(Debug, Clone, Copy)]
 pub struct Backoff {
-    /// The pause after the first failure.
+    /// The delay after the first failure.
     pub initial: Duration,
-    /// The longest pause.
+    /// The maximum delay.
     pub max: Duration,
 }
 
 // === impl Backoff ===
 
 impl Backoff {
-    /// The pause after so many failures in a row.
+    /// Returns the delay after `failures` consecutive failures.
     pub fn delay(self, failures: u32) -> Duration {
         self.initial.saturating_mul(1 << failures.saturating_sub(1).min(31)).min(self.max)
     }
 
-    /// A random part of that pause, so that those who fail together do not come back together.
+    /// Returns a random delay below [`Backoff::delay`] (full jitter), so that clients that fail together do not retry
+    /// together.
     pub fn jittered_delay(self, failures: u32, rand: &dyn Rand) -> Duration {
         let delay = self.delay(failures).as_micros();
         Duration::from_micros(rand.below(u64::try_from(delay).unwrap_or(u64::MAX)))

@@ -1,14 +1,15 @@
-//! Threads for work that must not keep other work waiting.
+//! A separate runtime for work that must not delay other tasks.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Threads with one runtime, beside the caller's. A runtime runs its tasks in turn, each until it waits: one that has thousands of them,
-/// or one that computes for long, is late with all the others. The system is fairer to threads.
+/// A tokio runtime with its own threads. A runtime runs each task until it yields, so thousands of tasks, or one long
+/// computation, delay all its other tasks. The operating system schedules threads more fairly.
 ///
-/// They are started when they are first needed, and end with the last clone. The default has none: all runs where it is given.
+/// The threads start on first use and stop when the last clone is dropped. The default value has no threads and runs
+/// all work on the caller's runtime.
 #[derive(Debug, Clone, Default)]
 pub struct DedicatedRuntime(Option<Arc<Pool>>);
 
@@ -16,23 +17,23 @@ pub struct DedicatedRuntime(Option<Arc<Pool>>);
 struct Pool {
     name: &'static str,
     threads: usize,
-    /// `None` in it when the system gave no threads.
+    /// Holds `None` if the runtime could not be created.
     runtime: OnceLock<Option<Runtime>>,
 }
 
 // === impl DedicatedRuntime ===
 
 impl DedicatedRuntime {
-    /// So many threads of this name; one at least.
+    /// Creates a runtime with `threads` threads (at least one) named `name`.
     pub fn new(name: &'static str, threads: usize) -> DedicatedRuntime {
         DedicatedRuntime(Some(Arc::new(Pool { name, threads: threads.max(1), runtime: OnceLock::new() })))
     }
 
-    /// Does the work there, and so all tasks that it starts. When this is dropped the work ends at its next await point, which may be
-    /// a moment later.
+    /// Runs `work`, and all tasks that it spawns, on this runtime. Dropping the returned future cancels the work at its
+    /// next await point, which may be slightly later.
     pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         let Some(runtime) = self.0.as_ref().and_then(|pool| pool.runtime()) else { return work.await };
-        // Nothing else cancels it, as the runtime lives as long as `self`.
+        // The only possible error is a panic, because the runtime lives as long as `self`.
         AbortOnDropHandle::new(runtime.spawn(work)).await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
     }
 }
@@ -44,7 +45,7 @@ impl Pool {
         let start = || {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(self.threads).thread_name(self.name).enable_all();
-            // Without files tokio fails, and without threads it panics.
+            // tokio returns an error if it runs out of file descriptors, and panics if it cannot spawn threads.
             let built = catch_unwind(AssertUnwindSafe(|| builder.build())).ok().and_then(Result::ok);
             if built.is_none() {
                 tracing::warn!("the system gives no threads or files for `{}`: other threads do its work", self.name);
@@ -57,7 +58,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        // To wait for the threads is not allowed in a task, and this may be one of theirs.
+        // A task must not wait for the threads to exit, and this may run on one of them.
         self.runtime.take().flatten().into_iter().for_each(Runtime::shutdown_background);
     }
 }
@@ -68,7 +69,7 @@ mod tests {
     use std::thread;
     use tokio::sync::oneshot;
 
-    /// This test's runtime has one thread, which the work would never give back.
+    /// The test's runtime has only one thread, which the work would block forever.
     #[tokio::test]
     async fn blocking_work_does_not_stall_the_caller() {
         let runtime = DedicatedRuntime::new("test", 1);

@@ -1,4 +1,4 @@
-//! Plain files: small ones, written whole.
+//! Access to small files that are read and written whole.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -8,22 +8,23 @@ use std::path::{Path, PathBuf};
 /// Reads and writes whole files. Every write is durable when the call returns.
 #[async_trait]
 pub trait Disk: Send + Sync + 'static {
-    /// The file's bytes; `None` when there is no such file.
+    /// Returns the file's content, or `None` if the file does not exist.
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>>;
-    /// Writes a file so that after a crash either the old bytes or the new ones are there: temporary file, fsync, rename,
-    /// fsync of the directory. `mode` is the Unix permission (0o600 for anything secret). Creates the directory.
+    /// Replaces a file atomically, so that a crash leaves either the old or the new content: write a temporary file,
+    /// fsync, rename, fsync the directory. `mode` is the Unix permission (0o600 for secrets). Creates the parent
+    /// directory.
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()>;
-    /// Removes a file; no error when it is not there.
+    /// Removes a file. Succeeds if the file does not exist.
     async fn remove(&self, path: &Path) -> io::Result<()>;
-    /// The entries of a directory, sorted; empty when there is no such directory.
+    /// Returns the sorted entries of a directory, or an empty list if it does not exist.
     async fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
     /// Creates a directory and its parents with mode 0700.
     async fn create_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Removes a directory with all that is in it; no error when it is not there.
+    /// Removes a directory recursively. Succeeds if the directory does not exist.
     async fn remove_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// The machine's file system.
+/// The host's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct FileDisk;
 
@@ -96,12 +97,12 @@ fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let mut tmp = path.as_os_str().to_owned();
     tmp.push(".tmp");
     let tmp = PathBuf::from(tmp);
-    // A left-over from a crash may have another mode; a fresh file gets the one that was asked for.
+    // A temporary file left by a crash may have a different mode. Only a new file gets the requested one.
     default_if_missing(std::fs::remove_file(&tmp), ())?;
     let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&tmp)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| std::fs::rename(&tmp, path));
     if let Err(e) = written {
-        // On a full disk, half a file would keep it full.
+        // If the disk is full, a partial file would keep it full.
         let _ = std::fs::remove_file(&tmp);
         return Err(e);
     }

@@ -1,12 +1,11 @@
-//! The seams: everything the outside world can do to us, as traits.
+//! I/O traits: the interfaces between Swarmlite and the outside world.
 //!
-//! **Owns** the traits through which Swarmlite reads the clock, rolls dice, opens sockets, touches the disk and starts
-//! tasks, with one implementation of each for the real world ([`real`]) and a disk in memory for
-//! whoever has none ([`MemoryDisk`]); and the pauses between attempts at what the world refuses ([`Backoff`]).
+//! **Owns** the traits for the clock, randomness, sockets and the disk, their production implementations ([`real`]) and
+//! an in-memory disk ([`MemoryDisk`]). It also provides task groups, thread pools and retry backoff ([`Backoff`]).
 //!
-//! **Must never** hold logic, or know what travels through it. Whoever needs the world takes a [`Env`] (or one of its
-//! parts) from the composition root, so that the simulation can run production code in a world of its own. Measuring
-//! durations and sleeping is done with `tokio::time`, which the simulation controls as it is.
+//! **Must never** contain application logic or interpret the data that passes through it. Code that needs I/O receives
+//! an [`Env`], or one of its parts, from the composition root, so that the simulation can run production code in a
+//! simulated environment. Durations and timers use `tokio::time`, which the simulation controls directly.
 
 #![forbid(unsafe_code)]
 
@@ -32,20 +31,20 @@ pub use threads::ThreadPerCore;
 
 use std::sync::Arc;
 
-/// The world of one node, handed down from the composition root.
+/// The I/O environment of one node, passed down from the composition root.
 #[derive(Clone)]
 pub struct Env {
-    /// Wall-clock time, for records that people read and for certificate validity; never for measuring durations.
+    /// Wall-clock time, for timestamps and certificate validity. Never use it to measure durations.
     pub clock: Arc<dyn Clock>,
-    /// Randomness for ids, tokens, jitter.
+    /// Randomness for IDs, tokens and jitter.
     pub rand: Arc<dyn Rand>,
     /// TCP and UDP.
     pub net: Arc<dyn Net>,
-    /// Plain files. (The Raft log has a seam of its own in the raft crate.)
+    /// Regular files. The Raft log has its own trait in the `raft` crate.
     pub disk: Arc<dyn Disk>,
 }
 
-/// The real world.
+/// The production implementations.
 pub mod real {
     pub use crate::clock::SystemClock;
     pub use crate::disk::FileDisk;
@@ -53,7 +52,7 @@ pub mod real {
     pub use crate::rand::OsRand;
     use std::sync::Arc;
 
-    /// All seams of a production node.
+    /// Returns the environment of a production node.
     pub fn env() -> crate::Env {
         crate::Env {
             clock: Arc::new(SystemClock),

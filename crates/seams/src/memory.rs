@@ -1,4 +1,4 @@
-//! A disk in memory, for tests and for machines that are only simulated.
+//! An in-memory disk for tests and simulated hosts.
 
 use crate::Disk;
 use async_trait::async_trait;
@@ -8,16 +8,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Files in memory. Nothing is lost but with the process, and nothing ever fails.
+/// An in-memory file system. Operations never fail, and data lasts as long as the process.
 #[derive(Debug, Default)]
 pub struct MemoryDisk(Mutex<BTreeMap<PathBuf, Bytes>>);
 
 // === impl MemoryDisk ===
 
 impl MemoryDisk {
-    /// All files, by their paths.
+    /// Returns all files, keyed by path.
     pub fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Bytes>> {
-        // A map that somebody panicked beside is still a map.
+        // The map stays valid even if another thread panicked while holding the lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

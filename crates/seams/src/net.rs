@@ -6,26 +6,27 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A byte stream in both directions.
+/// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 
-/// A [`Stream`] whose kind the caller need not know.
+/// A type-erased [`Stream`].
 pub type BoxStream = Box<dyn Stream>;
 
-/// A connection that was accepted, and that belongs to the runtime in which this is called.
+/// An accepted connection that is not yet registered with a runtime. Calling it registers it with the current runtime.
 pub type DetachedStream = Box<dyn FnOnce() -> io::Result<BoxStream> + Send>;
 
 /// Opens sockets.
 #[async_trait]
 pub trait Net: Send + Sync + 'static {
-    /// Opens a TCP connection. Gives no timeout of its own: the caller bounds it.
+    /// Opens a TCP connection. The caller must apply a timeout.
     async fn connect(&self, to: SocketAddr) -> io::Result<BoxStream>;
     /// Listens on a TCP address.
     async fn listen(&self, on: SocketAddr) -> io::Result<Box<dyn Listener>>;
     /// Binds a UDP address.
     async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>>;
-    /// The addresses of a host name, best first, each with `port`. A network without names knows none.
+    /// Resolves a host name to addresses with `port`, in order of preference. Fails by default, for networks without
+    /// DNS.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let _ = port;
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("there are no names in this network, so no `{host}`")))
@@ -35,21 +36,22 @@ pub trait Net: Send + Sync + 'static {
 /// Accepts connections.
 #[async_trait]
 pub trait Listener: Send + Sync + 'static {
-    /// The next connection and the peer's address.
+    /// Returns the next connection and the peer's address.
     async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)>;
-    /// The same for another runtime.
+    /// Like [`Listener::accept`], for a connection that another runtime will serve.
     async fn accept_detached(&self) -> io::Result<(DetachedStream, SocketAddr)> {
         let (stream, peer) = self.accept().await?;
         Ok((Box::new(move || Ok(stream)), peer))
     }
-    /// The address that was bound (with the port the system chose, when 0 was asked for).
+    /// Returns the bound address, including the port that the system chose if port 0 was requested.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// How long accepting rests after an error.
+/// The delay before accepting again after an error.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The next connection of a port or socket. After an error (out of file descriptors, say), which the log has, accepting rests for a moment.
+/// Returns the next connection from `accept`. Errors, such as running out of file descriptors, are logged and retried
+/// after a short delay.
 pub async fn accept_with_retry<T, F: Future<Output = io::Result<T>>>(what: &str, accept: impl Fn() -> F) -> T {
     loop {
         match accept().await {
@@ -65,13 +67,13 @@ pub async fn accept_with_retry<T, F: Future<Output = io::Result<T>>>(what: &str,
 pub trait DatagramSocket: Send + Sync + 'static {
     /// Sends one datagram.
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()>;
-    /// Receives one datagram into `buf`; what does not fit is cut off.
+    /// Receives one datagram into `buf`, truncating it if it does not fit.
     async fn recv_from(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
-    /// The address that was bound.
+    /// Returns the bound address.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// The machine's network.
+/// The host's network.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TokioNet;
 

@@ -1,27 +1,28 @@
 //! Randomness.
 
-/// A source of random bytes. The real one is the operating system's; the simulation's is seeded.
+/// A source of random bytes. Production uses the operating system's; the simulation uses a seeded one.
 pub trait Rand: Send + Sync + 'static {
-    /// Fills `buf` with random bytes, good enough for keys and tokens.
+    /// Fills `buf` with random bytes that are suitable for keys and tokens.
     fn fill(&self, buf: &mut [u8]);
 }
 
-/// What is commonly wanted from a [`Rand`].
+/// Convenience methods for any [`Rand`].
 pub trait RandExt: Rand {
-    /// A uniform 64-bit number.
+    /// Returns a uniformly distributed 64-bit number.
     fn next_u64(&self) -> u64 {
         let mut b = [0; 8];
         self.fill(&mut b);
         u64::from_le_bytes(b)
     }
 
-    /// A number in `0..bound`; zero when `bound` is zero. The modulo bias is below 2^-32 for bounds below 2^32.
+    /// Returns a number in `0..bound`, or zero if `bound` is zero. The modulo bias is below 2^-32 for bounds below
+    /// 2^32.
     fn below(&self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next_u64() % bound }
     }
 
-    /// 25 lower-case base-36 characters, the form of SwarmKit's object ids (identity/randomid.go: 128 random bits, of
-    /// which the 25-digit form keeps all; the first digit is below `f`).
+    /// Returns an object ID in SwarmKit's format (identity/randomid.go): 128 random bits as 25 lowercase base-36
+    /// digits. All bits are kept, so the first digit is at most `f`.
     fn id25(&self) -> String {
         let mut b = [0; 16];
         self.fill(&mut b);

@@ -1,4 +1,4 @@
-//! Asynchronous tasks that belong to somebody.
+//! Groups of async tasks with an owner.
 
 use std::future::Future;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// A group of tasks with one owner: they are asked to stop together, and awaited together. Nothing is spawned outside a
-/// group, so nothing outlives its owner unnoticed.
+/// A group of async tasks that are stopped and awaited together. Every task is spawned in a group, so none outlives its
+/// owner unnoticed.
 #[derive(Clone, Default, Debug)]
 pub struct Tasks {
     tracker: TaskTracker,
@@ -17,18 +17,18 @@ pub struct Tasks {
 // === impl Tasks ===
 
 impl Tasks {
-    /// An empty group.
+    /// Creates an empty group.
     pub fn new() -> Tasks {
         Tasks::default()
     }
 
-    /// A group of its own that also stops when this one does.
+    /// Creates a separate group that also stops when this one does.
     pub fn child(&self) -> Tasks {
         Tasks { tracker: TaskTracker::new(), stop: self.stop.child_token() }
     }
 
-    /// Starts a task. It is dropped at its next await point when the group stops; use [`Tasks::spawn_graceful`] for one that
-    /// wants to clean up.
+    /// Spawns a task that is dropped at its next await point when the group stops. Use [`Tasks::spawn_graceful`] for a
+    /// task that must clean up.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         let stop = self.stop.clone();
         self.spawn_graceful(name, async move {
@@ -40,7 +40,7 @@ impl Tasks {
         })
     }
 
-    /// Starts a task that watches [`Tasks::stopped`] itself and is awaited to its end.
+    /// Spawns a task that runs to completion. The task must watch [`Tasks::stopped`] itself.
     #[allow(clippy::disallowed_methods)] // this is the seam
     pub fn spawn_graceful(
         &self,
@@ -51,23 +51,23 @@ impl Tasks {
         tokio::spawn(self.tracker.track_future(task))
     }
 
-    /// Resolves when the group is asked to stop.
+    /// Resolves when the group is signaled to stop.
     pub async fn stopped(&self) {
         self.stop.cancelled().await;
     }
 
-    /// True once the group was asked to stop.
+    /// Returns whether the group has been signaled to stop.
     pub fn is_stopped(&self) -> bool {
         self.stop.is_cancelled()
     }
 
-    /// Asks every task to stop, without waiting.
+    /// Signals every task to stop, without waiting.
     pub fn stop(&self) {
         self.stop.cancel();
         self.tracker.close();
     }
 
-    /// Asks every task to stop and waits for them, at most `timeout`. False when some were still running then.
+    /// Signals every task to stop and waits up to `timeout`. Returns false if some tasks are still running.
     pub async fn shutdown(&self, timeout: Duration) -> bool {
         self.stop();
         tokio::time::timeout(timeout, self.tracker.wait()).await.is_ok()

@@ -1,4 +1,4 @@
-//! Threads that divide connections among them.
+//! A thread-per-core pool for serving connections.
 
 use crate::Tasks;
 use std::io;
@@ -8,27 +8,29 @@ use std::thread::{Builder, available_parallelism};
 use tokio::runtime::{self, Handle};
 use tokio_util::sync::CancellationToken;
 
-/// Threads with a runtime each: what one of them serves wakes none of the others. Without any, all runs where it is given.
+/// A pool of threads, each with its own runtime, so that work on one thread never wakes another. The default value has
+/// no threads and runs all tasks on the caller's runtime.
 #[derive(Debug, Default)]
 pub struct ThreadPerCore {
     runtimes: Vec<Handle>,
-    /// Ends them.
+    /// Stops the threads.
     stop: CancellationToken,
 }
 
 // === impl ThreadPerCore ===
 
 impl ThreadPerCore {
-    /// One for each processor. The first is the caller's own, which should have a runtime for itself.
+    /// Creates a pool with one thread per CPU. The first is the calling thread, which should have its own runtime.
     ///
     /// # Errors
-    /// The system gives no more threads or files.
+    /// Fails if the system is out of threads or file descriptors.
     pub fn start(name: &str) -> io::Result<ThreadPerCore> {
         let count = available_parallelism().map_or(1, NonZero::get);
         let mut threads = ThreadPerCore { runtimes: vec![Handle::current()], stop: CancellationToken::new() };
         for _ in 1..count {
             let (stop, (ready, started)) = (threads.stop.clone(), mpsc::sync_channel(1));
-            // The simulation has no threads. (A runtime must not end in another one, as it would where no thread is given.)
+            // The simulation never spawns threads. The runtime is built on the new thread, because a failed spawn would
+            // otherwise drop it inside another runtime, which tokio forbids.
             Builder::new().name(name.to_owned()).spawn(move || {
                 match runtime::Builder::new_current_thread().enable_all().build() {
                     Ok(runtime) => {
@@ -43,8 +45,8 @@ impl ThreadPerCore {
         Ok(threads)
     }
 
-    /// Starts a task of a group as [`Tasks::spawn_graceful`] does, in the thread that has the fewest. What it starts itself stays there, and
-    /// counts.
+    /// Like [`Tasks::spawn_graceful`], but on the thread with the fewest tasks. Tasks that it spawns stay on that
+    /// thread and count toward its load.
     pub fn spawn_graceful(&self, tasks: &Tasks, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let _entered = self.runtimes.iter().min_by_key(|thread| thread.metrics().num_alive_tasks()).map(Handle::enter);
         tasks.spawn_graceful(name, task);
