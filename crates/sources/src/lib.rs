@@ -1,9 +1,10 @@
-//! Sources of connections and tries: what counts as one, and how much one may have at a time.
+//! Connection limits per source.
 //!
-//! **Owns** the network that an address belongs to, and slots for connections, in all and by source, so that one source cannot
-//! lock the others out. A slot whose holder shows nothing goes to whoever needs it more.
+//! **Owns** the mapping from an address to its source network, and connection slots with a total and a per-source
+//! limit, so that one source cannot lock out the others. A slot held by an unauthenticated client can be evicted for a
+//! new connection.
 //!
-//! **Must never** know what a slot is for, or who is at the other end.
+//! **Must never** know what a slot is used for, or the identity of the peer.
 
 #![forbid(unsafe_code)]
 
@@ -14,7 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// Counts connections, in all and by source ([`network_of`]). Clones share the count.
+/// Limits connections in total and per source ([`network_of`]). Clones share the counts.
 #[derive(Debug, Clone)]
 pub struct ConnectionLimiter {
     shared: Arc<Shared>,
@@ -31,22 +32,23 @@ struct Shared {
 struct Usage {
     total: usize,
     by_source: BTreeMap<IpAddr, usize>,
-    /// Those that give way, the oldest first.
+    /// The evictable slots, oldest first.
     evictable: BTreeMap<u64, (IpAddr, CancellationToken)>,
     next: u64,
 }
 
-/// A taken slot; dropping it frees it.
+/// An acquired slot. Dropping it releases the slot.
 #[derive(Debug)]
 pub struct ConnectionSlot {
     source: IpAddr,
     number: u64,
-    /// Cancelled when the slot is somebody else's.
+    /// Canceled when the slot is evicted.
     evicted: CancellationToken,
     shared: Arc<Shared>,
 }
 
-/// What counts as one source: an IPv4 address, or an IPv6 /64, as whoever has one address of that has all 2^64.
+/// Returns the source that an address belongs to: the IPv4 address itself, or the IPv6 /64, because a host with one
+/// address in a /64 can use all 2^64.
 pub fn network_of(source: IpAddr) -> IpAddr {
     match source.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) & !u128::from(u64::MAX)).into()),
@@ -57,12 +59,12 @@ pub fn network_of(source: IpAddr) -> IpAddr {
 // === impl ConnectionLimiter ===
 
 impl ConnectionLimiter {
-    /// So many in all, and so many from one source.
+    /// Creates a limiter with a total and a per-source limit.
     pub fn new(total_max: usize, per_source_max: usize) -> ConnectionLimiter {
         ConnectionLimiter { shared: Arc::new(Shared { total_max, per_source_max, usage: Mutex::default() }) }
     }
 
-    /// A slot, or `None` when there is none left for this source.
+    /// Acquires a slot, or returns `None` if none is available to this source.
     pub fn try_acquire(&self, source: IpAddr) -> Option<ConnectionSlot> {
         let source = network_of(source);
         let mut taken = self.shared.usage.lock();
@@ -81,7 +83,8 @@ impl ConnectionLimiter {
         })
     }
 
-    /// Whether three quarters are taken, of all or of this source's: time for whoever does nothing with his to give it up.
+    /// Returns whether three quarters of all slots, or of this source's slots, are in use. Idle connections should then
+    /// be closed.
     pub fn is_nearly_full(&self, source: IpAddr) -> bool {
         let taken = self.shared.usage.lock();
         let source_count = taken.by_source.get(&network_of(source)).copied().unwrap_or(0);
@@ -92,7 +95,7 @@ impl ConnectionLimiter {
 // === impl Usage ===
 
 impl Usage {
-    /// Frees the oldest of the slots that give way, from the source that has the most.
+    /// Evicts the oldest evictable slot of the source that holds the most slots. Returns false if no slot is evictable.
     fn evict_one(&mut self) -> bool {
         let priority = |(number, (source, _)): &(&u64, &(IpAddr, _))| (self.by_source.get(source), Reverse(**number));
         let Some(number) = self.evictable.iter().max_by_key(priority).map(|(number, _)| *number) else { return false };
@@ -117,8 +120,8 @@ impl Usage {
 // === impl ConnectionSlot ===
 
 impl ConnectionSlot {
-    /// From now on the slot is given to somebody else when there is no other left: its holder has shown nothing to be spared for.
-    /// Resolves when that happens; what the slot is for should end then.
+    /// Marks the slot as evictable: a new connection may take it when no other slot is free. Resolves on eviction,
+    /// after which the caller should close its connection.
     pub async fn wait_for_eviction(&self) {
         self.shared.usage.lock().evictable.insert(self.number, (self.source, self.evicted.clone()));
         self.evicted.cancelled().await;
@@ -175,7 +178,7 @@ mod tests {
         let first = slots.try_acquire(address("10.0.0.4")).expect("a slot");
         assert_eq!(slots.shared.usage.lock().total, 4);
         let second = slots.try_acquire(address("10.0.0.5")).expect("a slot");
-        // Of whoever has the most, then the oldest.
+        // Eviction prefers the source with the most slots, then the oldest slot.
         drop(evictable);
         let gone: Vec<bool> = held.iter().map(|slot| slot.evicted.is_cancelled()).collect();
         assert_eq!(gone, [true, true, false, false]);
