@@ -1,15 +1,16 @@
-//! How much a stack may be, in all its files, so that a mistake in one does not take the machine's memory.
+//! Limits the total size of a stack across all its files, so that a mistake in one file cannot exhaust the host's
+//! memory.
 
 use crate::tree::{Node, Value};
 use std::collections::BTreeMap;
 
-/// What all values of a stack may weigh. A thousand services weigh about a tenth of that.
+/// The limit on the total weight of a stack's values. A thousand services use about a tenth of it.
 const MAX_WEIGHT: usize = 64 << 20;
 
-/// What a value costs besides its text.
+/// The weight of a value in addition to its text.
 const NODE_WEIGHT: usize = 64;
 
-/// What may still be added.
+/// The weight that may still be added.
 #[derive(Debug, Clone)]
 pub(crate) struct Budget {
     /// `None` once a charge has exceeded the limit.
@@ -28,7 +29,7 @@ impl Budget {
         Budget { left: Some(bytes) }
     }
 
-    /// Pays for a value, before it is made.
+    /// Charges for a value before it is created.
     pub(crate) fn charge(&mut self, weight: usize) -> Result<(), String> {
         self.left = self.left.and_then(|left| left.checked_sub(weight));
         self.left.map(|_| ()).ok_or_else(|| {
@@ -53,12 +54,12 @@ pub(crate) fn weight_of_relocation(node: &Node, directory: &str) -> usize {
     (weight(node) / NODE_WEIGHT).saturating_mul(directory.len())
 }
 
-/// What a value without others in it costs.
+/// Returns the weight of a scalar.
 pub(crate) fn weight_of_text(text: &str) -> usize {
     NODE_WEIGHT + text.len()
 }
 
-/// What a value costs, with everything in it.
+/// Returns the weight of a value, including its children.
 pub(crate) fn weight(node: &Node) -> usize {
     match &node.value {
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => NODE_WEIGHT,

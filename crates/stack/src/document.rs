@@ -1,4 +1,4 @@
-//! One Compose file in itself: read, filled with variables, and in the form in which it can be merged.
+//! Loads a single Compose file: parses it, interpolates variables and normalizes it for merging.
 
 use crate::key_path::KeyPath;
 use crate::loader::Loader;
@@ -11,13 +11,13 @@ use std::sync::Arc;
 /// A Compose file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// Its name as the user gave it, `-` for standard input.
+    /// The file name as the user gave it, or `-` for standard input.
     pub name: String,
     /// Its content.
     pub text: Vec<u8>,
 }
 
-/// What a Compose file says, or faults.
+/// Loads a Compose file. Returns `None` after recording an error.
 pub(crate) fn read(name: &Arc<str>, bytes: &[u8], loader: &mut Loader<'_>) -> Option<Document> {
     let text = loader.decode(name, bytes)?;
     let parsed = yaml::parse(name, &text, &mut loader.budget);
@@ -34,7 +34,7 @@ pub(crate) fn read(name: &Arc<str>, bytes: &[u8], loader: &mut Loader<'_>) -> Op
     Some(document)
 }
 
-/// `version` says how old the file is, not what it means. What is older than 3 means something else, though.
+/// Removes the obsolete `version` key. Versions other than 3 had different semantics, so they get a note.
 fn drop_version(tree: &mut Node, loader: &mut Loader<'_>) {
     let Some(version) = tree.take("version") else { return };
     let text = version.value.text().unwrap_or_default();
@@ -44,12 +44,12 @@ fn drop_version(tree: &mut Node, loader: &mut Loader<'_>) {
     }
 }
 
-/// Takes away what is for people and other programs: `x-…`, where Docker takes it for that.
+/// Removes `x-…` extension keys wherever Docker treats them as extensions.
 fn drop_extensions(tree: &mut Node) {
     let Value::Map(entries) = &mut tree.value else { return };
     entries.retain(|entry| !entry.key.starts_with("x-"));
     for section in entries {
-        // Below these are names, which may begin with anything.
+        // The keys directly below these sections are object names, which may start with `x-`.
         if !["services", "networks", "volumes", "secrets", "configs"].contains(&section.key.as_str()) {
             continue;
         }

@@ -1,25 +1,25 @@
-//! Files of variables: `.env`, and what `env_file` names.
+//! Parses environment files: `.env` and those listed in `env_file`.
 
 use crate::budget::{Budget, weight_of_text};
 use crate::interpolate::{Lookup, interpolate};
 use std::collections::BTreeMap;
 
-/// What a file says of one variable.
+/// One variable assignment in an environment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Assignment {
     pub(crate) name: String,
-    /// `None` for a name alone: the value is that of the user's own environment.
+    /// `None` for a bare name, whose value comes from the user's environment.
     pub(crate) value: Option<String>,
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub(crate) line: usize,
-    /// The variables in the value that have none themselves.
+    /// The unset variables that the value refers to.
     pub(crate) missing: Vec<String>,
 }
 
-/// Reads a file as Compose does: with quotes, comments, and variables in values.
+/// Parses a file as Compose does, with quotes, comments and variable interpolation.
 ///
-/// Those have the value that `outer` gives them, or else the one that an earlier line has set. `known` has what earlier files did, and
-/// learns what this one does.
+/// Variables are looked up in `outer` first, and then in `known`, which holds the assignments of earlier files and
+/// lines. This file's assignments are added to `known`.
 pub(crate) fn parse(
     text: &str,
     outer: &dyn Fn(&str) -> Option<String>,
@@ -62,7 +62,7 @@ pub(crate) fn parse(
     Ok(assignments)
 }
 
-/// Reads a file as the engine does: everything after the `=` is the value.
+/// Parses a file as the Docker Engine does: everything after the `=` is the value.
 pub(crate) fn parse_raw(text: &str) -> Vec<Assignment> {
     let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim_start()));
     let statements = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
@@ -80,7 +80,7 @@ struct EnvFileParser<'a> {
     line: usize,
 }
 
-/// The variables of the lines before, and those from elsewhere.
+/// Looks up variables in the outer scope and then in earlier lines.
 struct EnvFileLookup<'a> {
     known: &'a BTreeMap<String, String>,
     outer: &'a dyn Fn(&str) -> Option<String>,
@@ -105,7 +105,7 @@ impl<'a> EnvFileParser<'a> {
         }
     }
 
-    /// Reads what follows the `=`.
+    /// Parses the value after the `=`.
     fn value(&mut self, lookup: &mut dyn Lookup) -> Result<String, String> {
         let start = self.rest.trim_start_matches([' ', '\t']);
         if let Some(quote @ ('"' | '\'')) = start.chars().next() {
@@ -114,7 +114,7 @@ impl<'a> EnvFileParser<'a> {
         }
         let line = &self.rest[..self.rest.find('\n').unwrap_or(self.rest.len())];
         self.rest = &self.rest[line.len()..];
-        // A `#` is a part of the value, also its first letter, unless there is a space before it.
+        // A `#` starts a comment only after whitespace, even if it is the first character.
         let comment = line.match_indices('#').find(|&(at, _)| line[..at].ends_with([' ', '\t']));
         let value = comment.map_or(line, |(at, _)| &line[..at]);
         interpolate(value.trim(), lookup)
@@ -147,14 +147,14 @@ impl<'a> EnvFileParser<'a> {
     }
 }
 
-/// What a character stands for after a `\` in double quotes.
+/// Appends the character for a backslash escape in double quotes.
 fn unescape(c: char, value: &mut String) {
     match c {
         'n' => value.push('\n'),
         'r' => value.push('\r'),
         't' => value.push('\t'),
         '\\' => value.push('\\'),
-        // Doubled, as variables are replaced afterwards.
+        // Doubled, because interpolation runs afterward.
         '$' => value.push_str("$$"),
         other => value.extend(['\\', other]),
     }

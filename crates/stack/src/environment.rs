@@ -1,4 +1,5 @@
-//! A service's variables: from `env_file`, then from `environment`; what both leave empty, from the user's own environment.
+//! Resolves a service's environment: `env_file` first, then `environment`, and the user's environment for variables
+//! left without a value.
 
 use crate::budget::weight_of_text;
 use crate::env_file::{self, Assignment};
@@ -9,7 +10,7 @@ use crate::tree::{Entry, Location, Node, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A file that `env_file` names.
+/// An entry of `env_file`.
 struct EnvFileEntry<'a> {
     path: String,
     required: bool,
@@ -17,15 +18,15 @@ struct EnvFileEntry<'a> {
     item: &'a Node,
 }
 
-/// What the values in files of variables may use, beside the variables of the command.
+/// The variables available to values in environment files, in addition to the command's own.
 struct EnvFileScope {
-    /// What the service says itself: it is worth more than what any file does.
+    /// The service's `environment`, which overrides any file.
     own: BTreeMap<String, String>,
-    /// What the files have set so far.
+    /// The assignments of the files read so far.
     earlier: BTreeMap<String, String>,
 }
 
-/// Makes `environment` of both, and takes `env_file` away.
+/// Merges `env_file` into `environment`, and removes `env_file`.
 pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
     let files = service.take("env_file");
     let Value::Map(entries) = &mut service.value else { return };
@@ -33,7 +34,7 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
     let own = match at.map(|at| &entries[at].node.value) {
         None | Some(Value::Null) => Vec::new(),
         Some(Value::Map(own)) => own.clone(),
-        // Whoever knows what belongs there will say so.
+        // The conversion reports the invalid type.
         Some(_) => return,
     };
     if at.is_none() && files.is_none() {
@@ -54,7 +55,8 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
         let value = match &entry.node.value {
             _ if loader.is_stopped() => break,
             Value::Null => loader.variables.get(&entry.key),
-            // As `docker` has it, which knows no `.env`: that one switches nothing on again.
+            // Like `docker`, fill empty values only from the environment, so that `.env` cannot re-enable a cleared
+            // variable.
             Value::Text(text) if text.is_empty() => loader.variables.file_source.variable(&entry.key),
             _ => None,
         };
@@ -72,7 +74,8 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
     }
 }
 
-/// Gives the variables that services, secrets and configs only name the values that they have here: elsewhere they may have others, or none.
+/// Inlines the values of variables that an included file's services, secrets and configs reference only by name,
+/// because the including file may have different values or none.
 pub(crate) fn inline_variables(tree: &mut Node, loader: &mut Loader<'_>) {
     for kind in ["secrets", "configs"] {
         let Some(Value::Map(objects)) = tree.get_mut(kind).map(|node| &mut node.value) else { continue };
@@ -102,7 +105,7 @@ fn copy_variable(name: &str, location: &Location, loader: &mut Loader<'_>) -> Op
     value.filter(|value| loader.spend(value.len(), location, ""))
 }
 
-/// Variables in the order in which they were first named, each with its last value.
+/// Variables in order of first appearance, each with its last value.
 #[derive(Default)]
 struct MergedVariables {
     entries: Vec<Entry>,
@@ -123,7 +126,7 @@ impl MergedVariables {
     }
 }
 
-/// `env_file: a`, `- a`, or `- path: a`.
+/// Parses `env_file: a`, `- a` or `- path: a`.
 fn env_file_entries<'a>(files: &'a Node, key: &str, loader: &mut Loader<'_>) -> Vec<EnvFileEntry<'a>> {
     let mut result = Vec::new();
     for item in files.items() {
@@ -183,7 +186,7 @@ fn read(
     let name: Arc<str> = Arc::from(path.as_str());
     for assignment in assignments(&name, &bytes, file.raw, known, loader) {
         let location = Location { file: name.clone(), line: assignment.line };
-        // Without a value it is passed on where there is one, and else says nothing: the image's own stays.
+        // A bare name takes the user's value. If there is none, omit it, so that the image's value applies.
         let Some(value) = assignment.value.or_else(|| copy_variable(&assignment.name, &location, loader)) else {
             continue;
         };
@@ -192,7 +195,7 @@ fn read(
     }
 }
 
-/// Adds the defaults of variables that a file such as `.env` says. It may use what is there already.
+/// Adds the default values from a file such as `.env`. The file can refer to the existing defaults.
 pub(crate) fn add_defaults(
     path: String,
     bytes: &[u8],
@@ -204,7 +207,7 @@ pub(crate) fn add_defaults(
     *defaults = known.earlier;
 }
 
-/// What a file of variables says; its mistakes are told to the reading.
+/// Parses an environment file, and records its errors in `loader`.
 fn assignments(
     name: &Arc<str>,
     bytes: &[u8],

@@ -1,4 +1,4 @@
-//! `extends`: a service that begins as another one, of the same file or of another.
+//! Resolves `extends`, which bases a service on another one from the same file or a different file.
 
 use crate::budget::{weight, weight_of_relocation, weight_of_text};
 use crate::document;
@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// How many services may stand on each other.
+/// The maximum length of an `extends` chain.
 const MAX_CHAIN_LEN: usize = 32;
 
-/// Completes all services of a file that extend others.
+/// Resolves `extends` for all services of a file.
 pub(crate) fn resolve(document: &mut Document, loader: &mut Loader<'_>) {
     let Some(Value::Map(services)) = document.tree.get("services").map(|node| &node.value) else { return };
     let extends = |service: &Node| service.get("extends").is_some();
@@ -36,7 +36,8 @@ pub(crate) fn resolve(document: &mut Document, loader: &mut Loader<'_>) {
 }
 
 struct ExtendsResolver<'a, 'b> {
-    /// By path from the file where it began, which itself has none. Those that cannot be read are `None`.
+    /// The loaded files, by path relative to the initial file, which has the empty path. `None` if a file could not be
+    /// read.
     known: BTreeMap<String, Option<Rc<ServiceIndex>>>,
     loader: &'a mut Loader<'b>,
 }
@@ -72,7 +73,7 @@ impl ServiceIndex {
 // === impl ExtendsResolver ===
 
 impl ExtendsResolver<'_, '_> {
-    /// A service with everything that it extends. `chain` is what extends it.
+    /// Returns a service merged with everything that it extends. `chain` lists the services that extend it.
     fn service(&mut self, file: &str, name: &str, chain: &mut Vec<(String, String)>) -> Option<Node> {
         let index = self.known.get(file)?.clone()?;
         let (service, resets) = index.services.get(name)?;
@@ -121,7 +122,7 @@ impl ExtendsResolver<'_, '_> {
         Some(merge(apply_resets(base, resets), service, &KeyPath::Key(&KeyPath::Key(&KeyPath::Root, "services"), name)))
     }
 
-    /// Sees to it that a file is known, and says whether it could be read.
+    /// Loads a file unless it is cached, and returns whether it could be read.
     fn read(&mut self, file: &str, location: &Location, key: &str) -> bool {
         if let Some(known) = self.known.get(file) {
             return known.is_some();
@@ -142,7 +143,7 @@ impl ExtendsResolver<'_, '_> {
     }
 }
 
-/// `extends: name`, or `extends: {service: name, file: path}`.
+/// Parses `extends: name` or `extends: {service: name, file: path}`.
 fn target(extends: &Node) -> Option<(Option<String>, String)> {
     match &extends.value {
         Value::Text(name) => Some((None, name.clone())),

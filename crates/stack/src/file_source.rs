@@ -1,4 +1,4 @@
-//! The world outside: files, and variables with what `.env` says of them.
+//! The loader's access to files and variables, including the defaults from `.env`.
 
 use crate::budget::Budget;
 use crate::interpolate::Lookup;
@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 /// The variable in which Compose provides the project's name.
 pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
-/// Where files and variables come from: no I/O happens in this crate.
+/// Supplies files and environment variables, because this crate does no I/O.
 pub trait FileSource {
-    /// The content of a file, or why there is none.
+    /// Returns a file's content, or the reason why it cannot be read.
     fn read(&self, path: &str) -> Result<Vec<u8>, String>;
 
-    /// The value of an environment variable.
+    /// Returns the value of an environment variable.
     fn variable(&self, name: &str) -> Option<String>;
 }
 
 /// The variables that a stack's files may use.
 pub(crate) struct Variables<'a> {
     pub(crate) file_source: &'a dyn FileSource,
-    /// What `.env` says; the environment is worth more.
+    /// The defaults from `.env`, which the environment overrides.
     pub(crate) defaults: BTreeMap<String, String>,
 }
 
@@ -31,7 +31,7 @@ impl Variables<'_> {
     }
 }
 
-/// The variables of one text that have no value.
+/// Looks up the variables of one string, and records those that are unset.
 pub(crate) struct VariableLookup<'a, 'b> {
     pub(crate) variables: &'b Variables<'a>,
     pub(crate) budget: &'b mut Budget,

@@ -1,5 +1,5 @@
-//! `include`: Compose files that are a part of this one, each with paths, and defaults of variables, of its own. What a file says itself
-//! is worth more than what it includes.
+//! Resolves `include`. Each included file has its own base directory and variable defaults, and the including file
+//! overrides it.
 
 use crate::budget::weight_of_relocation;
 use crate::key_path::KeyPath;
@@ -12,37 +12,38 @@ use crate::{document, environment, extends, include_scope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How many files a file may include, with what those include, and so on.
+/// The limit on included files, counted transitively.
 const MAX_FILES: usize = 500;
 
-/// Brings the files together that are one application.
+/// Merges included files into the file that includes them.
 pub(crate) struct Includer<'a, 'b> {
     loader: &'a mut Loader<'b>,
-    /// The files that include what is being read, the outermost first.
+    /// The chain of files that include the current one, outermost first.
     ancestors: Vec<String>,
-    /// How many were read.
+    /// The number of files read so far.
     files: usize,
 }
 
-/// An item of `include`.
+/// An entry of `include`.
 struct IncludeEntry {
-    /// Several are one, the later ones over the earlier.
+    /// The files to merge. Later ones override earlier ones.
     paths: Vec<String>,
-    /// Where their paths start, unless that is where the first one is.
+    /// The base directory for their paths, if it is not the first file's directory.
     directory: Option<String>,
-    /// Instead of the `.env` there.
+    /// The environment files to use instead of that directory's `.env`.
     env_files: Vec<String>,
 }
 
 // === impl Includer ===
 
 impl<'a, 'b> Includer<'a, 'b> {
-    /// For what the file of this name includes.
+    /// Creates an includer for the file named `file`.
     pub(crate) fn new(file: &str, loader: &'a mut Loader<'b>) -> Includer<'a, 'b> {
         Includer { loader, ancestors: vec![clean(file)], files: 0 }
     }
 
-    /// Puts a file over what it includes. `project` is where its paths start, from the first file's directory.
+    /// Merges a document over the files that it includes. `project` is its base directory, relative to the first
+    /// file's.
     pub(crate) fn resolve(&mut self, document: &mut Document, project: &str) {
         let Some(include) = document.tree.take("include") else { return };
         for item in include.items() {
@@ -80,7 +81,7 @@ impl<'a, 'b> Includer<'a, 'b> {
             Some(other) => relative(other),
             None => directory(&relative(entry.paths.first()?)).to_owned(),
         };
-        // The application's own variables are worth more than those of its parts.
+        // The including project's variables override those of included files.
         let mut own = self.defaults(entry, project, &inner, location);
         own.retain(|name, _| !self.loader.variables.defaults.contains_key(name));
         self.loader.variables.defaults.extend(own.clone());
@@ -100,7 +101,7 @@ impl<'a, 'b> Includer<'a, 'b> {
         Some(tree)
     }
 
-    /// What the files of variables say that are for this part.
+    /// Reads the variable defaults for an include entry.
     fn defaults(
         &mut self,
         entry: &IncludeEntry,

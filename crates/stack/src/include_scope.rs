@@ -1,13 +1,15 @@
-//! The variables of included files. What `env_file` names is read when all files are together, with the defaults of the file that names it.
+//! Tracks the variable defaults of included files. An `env_file` is read after all files are merged, but must use the
+//! defaults of the file that lists it.
 
 use crate::budget::weight_of_pairs;
 use crate::loader::Loader;
 use crate::tree::{Entry, Node, Value};
 
-/// Says in an item of `env_file` which of [`Loader::include_defaults`] it is from. What begins so in a file is for people, and means nothing to others.
+/// The key in an `env_file` entry that holds its index into [`Loader::include_defaults`]. The `x-` prefix makes other
+/// code ignore it.
 const SCOPE_KEY: &str = "x-part";
 
-/// Has a file's `env_file`s remember the defaults that the file is read with. What it includes has done so already.
+/// Tags a file's `env_file` entries with the current defaults. Entries from files that it includes are already tagged.
 pub(crate) fn tag_env_files(tree: &mut Node, loader: &mut Loader<'_>) {
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
     let mut all = services.iter_mut().filter_map(|service| service.node.get_mut("env_file")).peekable();
@@ -32,7 +34,7 @@ pub(crate) fn tag_env_files(tree: &mut Node, loader: &mut Loader<'_>) {
     }
 }
 
-/// Does something with the defaults that an item of `env_file` remembers.
+/// Runs `work` with the defaults that an `env_file` entry is tagged with.
 pub(crate) fn with_defaults_of<'a>(item: &Node, loader: &mut Loader<'a>, work: impl FnOnce(&mut Loader<'a>)) {
     let scope = match item.get(SCOPE_KEY).map(|scope| &scope.value) {
         Some(Value::Int(scope)) => usize::try_from(*scope).ok().filter(|scope| *scope < loader.include_defaults.len()),
@@ -44,7 +46,7 @@ pub(crate) fn with_defaults_of<'a>(item: &Node, loader: &mut Loader<'a>, work: i
     std::mem::swap(&mut loader.variables.defaults, &mut loader.include_defaults[scope]);
 }
 
-/// The number of the part whose defaults are those of now.
+/// Returns the index of the current defaults, registering them if they are new.
 fn defaults_index(loader: &mut Loader<'_>) -> Result<i64, String> {
     let defaults = &loader.variables.defaults;
     let known = loader.include_defaults.iter().position(|known| known == defaults);

@@ -1,4 +1,4 @@
-//! Lines that may begin anywhere. In brackets and quotes the indentation says nothing, and people write
+//! Re-indents continuation lines in brackets and quotes, where indentation has no meaning. Files often contain:
 //!
 //! ```yaml
 //!     command: [
@@ -6,18 +6,19 @@
 //!     ]
 //! ```
 //!
-//! Docker reads that. YAML 1.2, and our parser with it, wants the last line further to the right.
+//! Docker accepts this, but YAML 1.2, and therefore our parser, requires the last line to be indented further.
 
-/// Indentation that is deep enough below everything that a file may hold.
+/// An indentation that is deeper than anything a file may contain.
 const MAX_INDENT: usize = 256;
 
-/// What the text may become.
+/// The size limit for the re-indented text.
 const MAX_TEXT_BYTES: usize = 16 << 20;
 
-/// The text with the lines that go on in brackets or quotes indented below what they belong to. It means the same, line by line.
+/// Indents continuation lines in brackets and quotes below the value that they belong to. The meaning and the line
+/// numbers do not change.
 ///
-/// This is for text that the parser refuses, so it may be wrong about what few people write. `None` if nothing changes, or
-/// the text gets too long.
+/// This runs only on text that the parser rejected, so it may mishandle rare syntax. Returns `None` if nothing changes
+/// or the result is too long.
 pub(crate) fn reindent(text: &str) -> Option<String> {
     let mut lines =
         Reindenter { result: String::with_capacity(text.len()), state: ScanState::Block, brackets: 0, pad: 0 };
@@ -41,19 +42,19 @@ pub(crate) fn reindent(text: &str) -> Option<String> {
     (lines.result != text).then_some(lines.result)
 }
 
-/// The lines after a `|` or `>`.
+/// A block scalar: the lines after a `|` or `>`.
 struct BlockScalar {
     /// The indentation of the line with the `|`.
     above: usize,
-    /// That of the first line of the text.
+    /// The indentation of the scalar's first line.
     first: Option<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
 enum ScanState {
-    /// Outside of quotes; a value may begin here.
+    /// Outside quotes, where a value can start.
     Block,
-    /// In a word without quotes, which may hold any of them.
+    /// Inside a plain scalar, which can contain quotes and brackets.
     Word,
     Quoted(char),
 }
@@ -63,7 +64,7 @@ struct Reindenter {
     state: ScanState,
     /// How many brackets are open.
     brackets: usize,
-    /// How far the following lines are moved.
+    /// The indentation to add to the following lines.
     pad: usize,
 }
 
@@ -78,7 +79,7 @@ impl BlockScalar {
 // === impl Reindenter ===
 
 impl Reindenter {
-    /// Reads one line, and says whether the text of a `|` or `>` follows.
+    /// Processes one line, and returns whether a block scalar follows.
     fn read(&mut self, line: &str) -> bool {
         let is_continuation = self.brackets > 0 || matches!(self.state, ScanState::Quoted(_));
         // An empty line in quotes is a line break, and needs no indentation.
@@ -98,7 +99,7 @@ impl Reindenter {
                 (ScanState::Quoted('"'), '\\') => {
                     characters.next();
                 }
-                // A doubled quote is one in the text.
+                // A doubled quote is a literal quote.
                 (ScanState::Quoted('\''), '\'') if next == '\'' => {
                     characters.next();
                 }
@@ -122,7 +123,7 @@ impl Reindenter {
                 }
                 (ScanState::Block, '|' | '>') if self.brackets == 0 => return true,
                 (ScanState::Block, '-' | '?') if next.is_whitespace() => {}
-                // An anchor or a tag goes before the value.
+                // An anchor or a tag precedes the value.
                 (ScanState::Block, '&' | '!') => while characters.next_if(|(_, c)| !c.is_whitespace()).is_some() {},
                 (ScanState::Block, c) if c.is_whitespace() => {}
                 (ScanState::Block, _) => self.state = ScanState::Word,

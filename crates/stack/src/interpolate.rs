@@ -1,26 +1,27 @@
-//! `$NAME` and `${NAME:-default}` in one text.
+//! Interpolates `$NAME` and `${NAME:-default}` in a string.
 
-/// How deep defaults may stand in defaults.
+/// The maximum nesting depth of defaults.
 const MAX_DEPTH: usize = 16;
 
-/// What one text may become. What is larger belongs into a config.
+/// The size limit for an interpolated string. Larger data belongs in a config.
 const MAX_VALUE_BYTES: usize = 1 << 20;
 
-/// Replaces the variables in a text. `lookup` gives their values, and learns which ones were asked for without a default.
+/// Replaces the variables in a string. `lookup` supplies their values and is notified of unset variables without a
+/// default.
 ///
-/// The values themselves are not looked through for variables.
+/// The values themselves are not interpolated.
 pub(crate) fn interpolate(text: &str, lookup: &mut dyn Lookup) -> Result<String, String> {
     let mut reader = Interpolator { rest: text, lookup, result: String::new() };
     reader.text(0, true)?;
     Ok(reader.result)
 }
 
-/// Where values come from.
+/// A source of variable values.
 pub(crate) trait Lookup {
     /// The value of a variable, if it has one. Fails when the values fetched so far exceed the stack's size limit.
     fn value(&mut self, name: &str) -> Result<Option<String>, String>;
 
-    /// The variable has no value, nor has the text a default for it. Returns the text to use instead.
+    /// Called for an unset variable without a default. Returns the text to use instead.
     fn missing(&mut self, name: &str) -> String;
 }
 
@@ -30,9 +31,9 @@ struct Interpolator<'a> {
     result: String,
 }
 
-/// What follows a name in braces.
+/// The operator after a name in braces.
 struct Operator {
-    /// With a `:`, an empty value is as good as none.
+    /// Whether the operator has a `:`, which treats an empty value as unset.
     empty_is_unset: bool,
     kind: OperatorKind,
 }
@@ -46,8 +47,8 @@ enum OperatorKind {
 // === impl Interpolator ===
 
 impl<'a> Interpolator<'a> {
-    /// Reads on to the end; in braces, which are `depth` deep, to the one that closes them. Where the text does not count, as a
-    /// default does not if there is a value, it is only read.
+    /// Parses to the end of the input or, at a `depth` above 0, to the closing brace. Unless `emit` is set, the text is
+    /// only parsed, as for the default of a variable that has a value.
     fn text(&mut self, depth: usize, emit: bool) -> Result<(), String> {
         let mut open = 0_usize;
         while let Some(at) = self.rest.find(|c: char| c == '$' || (depth > 0 && matches!(c, '{' | '}'))) {
@@ -69,7 +70,7 @@ impl<'a> Interpolator<'a> {
         self.push(self.rest.len(), emit)
     }
 
-    /// Takes over so many bytes as they are.
+    /// Copies `length` bytes of input unchanged.
     fn push(&mut self, length: usize, emit: bool) -> Result<(), String> {
         let (taken, rest) = self.rest.split_at(length);
         self.rest = rest;
@@ -89,7 +90,7 @@ impl<'a> Interpolator<'a> {
         Ok(())
     }
 
-    /// Reads what begins with a `$`.
+    /// Parses an expression that starts with `$`.
     fn variable(&mut self, depth: usize, emit: bool) -> Result<(), String> {
         let after = &self.rest[1..];
         if let Some(rest) = after.strip_prefix('$') {
@@ -126,7 +127,7 @@ impl<'a> Interpolator<'a> {
         self.add(&value, emit)
     }
 
-    /// Reads what follows the name in `${NAME…}`.
+    /// Parses the rest of `${NAME…}` after the name.
     fn braced(&mut self, name: &str, begin: &str, depth: usize, emit: bool) -> Result<(), String> {
         if let Some(rest) = self.rest.strip_prefix('}') {
             self.rest = rest;
@@ -178,7 +179,7 @@ fn split_operator(text: &str) -> Option<(Operator, &str)> {
     Some((Operator { empty_is_unset, kind }, &text[1..]))
 }
 
-/// As much of a text as helps to find it.
+/// Returns the start of a text, for error messages.
 fn excerpt(text: &str) -> String {
     let end = text.char_indices().nth(20).map_or(text.len(), |(at, _)| at);
     let line = text[..end].lines().next().unwrap_or_default();

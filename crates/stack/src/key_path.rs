@@ -1,4 +1,4 @@
-//! The way to a value: for messages, and for rules that hold in some places only.
+//! The key path of a value, for messages and for rules that apply only to certain keys.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,7 +14,7 @@ pub(crate) fn shortened(key: &str) -> Cow<'_, str> {
     }
 }
 
-/// The keys and positions that lead to a value, from the top.
+/// The keys and list indexes that lead from the root to a value.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum KeyPath<'a> {
     Root,
@@ -25,7 +25,7 @@ pub(crate) enum KeyPath<'a> {
 // === impl KeyPath ===
 
 impl KeyPath<'_> {
-    /// Whether a pattern such as `services.*.ports.*` describes this way; `*` is any key or position.
+    /// Returns whether the path matches a pattern such as `services.*.ports.*`, where `*` is any key or index.
     pub(crate) fn matches(&self, pattern: &str) -> bool {
         let mut key_path = self;
         for segment in pattern.rsplit('.') {
@@ -38,7 +38,7 @@ impl KeyPath<'_> {
         matches!(key_path, KeyPath::Root)
     }
 
-    /// Whether one of the patterns describes this way.
+    /// Returns whether the path matches any of the patterns.
     pub(crate) fn matches_any(&self, patterns: &[&str]) -> bool {
         patterns.iter().any(|pattern| self.matches(pattern))
     }

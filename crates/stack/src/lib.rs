@@ -1,9 +1,9 @@
-//! Compose files, and what they ask of a swarm.
+//! Parses Compose files and converts them to a stack's API objects.
 //!
-//! **Owns** reading them (YAML, variables, several files that are one) and their meaning: the objects that the API is asked for.
-//! The measure is what `docker stack config` and `docker stack deploy` make of the same file.
+//! **Owns** loading (YAML, variable interpolation, merging of several files) and conversion to API requests. The
+//! reference behavior is that of `docker stack config` and `docker stack deploy`.
 //!
-//! **Must never** speak to the API, read a file or the environment by itself, or know the model.
+//! **Must never** call the API, access files or the environment directly, or know the model.
 
 #![forbid(unsafe_code)]
 

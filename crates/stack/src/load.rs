@@ -1,13 +1,14 @@
-//! From Compose files to one tree: read, filled with variables, and merged.
+//! Loads Compose files into one tree: parses them, interpolates variables and merges them.
 //!
-//! Values are what the `docker` command takes them for. In some things `docker compose` is the measure, as `docker stack`
-//! has no such thing, or surprises people with it:
+//! Values are interpreted as the `docker` command interprets them. Where `docker stack` lacks a feature or behaves
+//! surprisingly, the loader follows `docker compose`:
 //!
-//! - `.env`, `include`, `extends`, `profiles`, `!reset`, `!override`, defaults in defaults, and `${NAME:+value}` work;
-//! - files merge by Compose's rules: `false` and `0` replace what was there, and a health check's `test` is not appended;
-//! - `app:$TAG-alpine` keeps its `-alpine`, which `docker stack` takes for a default;
-//! - `env_file` knows quotes, comments and variables;
-//! - a date stays as it was written.
+//! - `.env`, `include`, `extends`, `profiles`, `!reset`, `!override`, nested defaults and `${NAME:+value}` are
+//!   supported.
+//! - Files merge by Compose's rules: `false` and `0` override earlier values, and a health check's `test` is replaced.
+//! - `app:$TAG-alpine` keeps its `-alpine`, which `docker stack` treats as a default.
+//! - `env_file` supports quotes, comments and variables.
+//! - A date is kept as written.
 
 use crate::document::Source;
 use crate::file_source::{FileSource, Variables};
@@ -30,25 +31,25 @@ pub struct LoadOptions<'a> {
     pub stack_name: Option<&'a str>,
 }
 
-/// What the files say together.
+/// The merged content of the Compose files.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LoadedProject {
     /// All values, with variables replaced.
     pub tree: Node,
-    /// What the user should know, though it does not keep the stack from being deployed.
+    /// Warnings that do not prevent deployment.
     pub notes: Vec<Diagnostic>,
     /// The name of the first file. Relative paths start in its directory.
     pub first_file: String,
-    /// What `.env` says.
+    /// The variable defaults from `.env`.
     pub(crate) defaults: BTreeMap<String, String>,
 }
 
-/// Makes one tree of several files, the later ones over the earlier.
+/// Merges several files into one tree. Later files override earlier ones.
 ///
-/// Of services, those are there whose profiles are asked for, or which have none. Their `profiles`, `extends` and `env_file`
-/// are done with and gone, and so are `version` and all `x-` keys. What can be a list of `name=value` or a map is a map now
-/// (`environment`, `labels`, `sysctls`), as are `networks` and `depends_on`; `extra_hosts` is a list. Paths are as they were
-/// written: relative to the first file. What makes no sense is still there, for whoever knows what would.
+/// The tree contains the services that have no profile or an enabled one. `profiles`, `extends` and `env_file` are
+/// resolved and removed, as are `version` and all `x-` keys. Keys that accept a `name=value` list or a map
+/// (`environment`, `labels`, `sysctls`) become maps, as do `networks` and `depends_on`, and `extra_hosts` becomes a
+/// list. Paths remain relative to the first file. Invalid values are left for the conversion to report.
 pub fn load(
     sources: &[Source],
     profiles: &[String],
@@ -103,7 +104,7 @@ pub fn load_with(
     Ok(LoadedProject { tree, notes: loader.notes, first_file, defaults: loader.variables.defaults })
 }
 
-/// Leaves out the services whose profiles nobody asked for.
+/// Removes the services whose profiles are not enabled.
 fn apply_profiles(tree: &mut Node, profiles: &BTreeSet<String>) {
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
     services.retain_mut(|service| {
@@ -120,7 +121,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A directory and an environment, both made up.
+    /// An in-memory directory and environment.
     struct FakeFiles(&'static [(&'static str, &'static str)]);
 
     impl FileSource for FakeFiles {
@@ -138,7 +139,7 @@ mod tests {
         Source { name: name.to_string(), text: text.as_bytes().to_vec() }
     }
 
-    /// What one file says, in short: the services' fields that have a value as `service.field=value`.
+    /// Loads one file and summarizes its scalar values as `service.field=value`.
     fn fields(files: &'static [(&'static str, &'static str)], text: &str, profiles: &[&str]) -> String {
         let profiles: Vec<String> = profiles.iter().map(|name| name.to_string()).collect();
         let loaded = load(&[source("dir/stack.yml", text)], &profiles, &FakeFiles(files)).unwrap();
@@ -208,7 +209,7 @@ mod tests {
   web: {env_file: [common.env, {path: raw.env, format: raw}, web.env], environment: {USER: own}}
   other: {env_file: web.env}";
         let web = "DB_HOST=db2; HOST=file; USER=own; PORT=2; RAW='$x'; URL=own@db:2/'$x'; WHERE=command";
-        // What is one service's is no other's.
+        // Variables do not leak between services.
         let other = "PORT=2; URL=@:2/; WHERE=command; DB_HOST=2";
         let found = fields(files, text, &[]).replace("web.environment.", "").replace("other.environment.", "");
         assert_eq!(found, format!("{web}; {other}"));
@@ -334,7 +335,7 @@ mod tests {
                 .join("; ")
         };
         assert_eq!(fields(files, text, &[]), format!("{}; {}", c("c"), c("own")));
-        // A file may be given beside one that includes it.
+        // A file can be given on the command line and also be included.
         let sources = [source("dir/x.yml", "include: y.yml"), source("dir/y.yml", "services: {y: {image: y}}")];
         assert!(load(&sources, &[], &FakeFiles(&[("dir/y.yml", "services: {y: {image: y}}")])).is_ok());
     }

@@ -1,4 +1,4 @@
-//! One reading of a stack's files: what its parts share.
+//! The state that is shared while loading a stack's files.
 
 use crate::budget::{Budget, weight_of_text};
 use crate::file_source::Variables;
@@ -9,25 +9,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
-/// What a file may hold. People's are a hundredth of that.
+/// The size limit for a file. Typical files are a hundredth of that.
 const MAX_FILE_BYTES: usize = 4 << 20;
 
-/// How many faults are told at once. Those after them may well come from the first ones.
+/// The limit on reported errors. Later ones are often caused by the first.
 const MAX_ERRORS: usize = 20;
 
-/// What is known so far, and what was found.
+/// The variables, budget and diagnostics of one load.
 pub(crate) struct Loader<'a> {
     pub(crate) variables: Variables<'a>,
-    /// The defaults of variables in included files, each set once.
+    /// The distinct sets of variable defaults of included files.
     pub(crate) include_defaults: Vec<BTreeMap<String, String>>,
-    /// Where the first file is; all paths start there.
+    /// The first file's directory, to which all paths are relative.
     pub(crate) directory: String,
     /// The name under which the files are deployed, if known.
     pub(crate) stack_name: Option<&'a str>,
     pub(crate) budget: Budget,
     pub(crate) errors: Vec<Diagnostic>,
     pub(crate) notes: Vec<Diagnostic>,
-    /// The variables without a value that a note is about.
+    /// The unset variables that already have a note.
     noted_variables: BTreeSet<String>,
 }
 
@@ -80,7 +80,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Tells once of a variable that has no value.
+    /// Adds a note about an unset variable, once per variable.
     pub(crate) fn note_missing(&mut self, name: &str, location: &Location, key: impl Display, advice: &str) {
         self.note_variable(name, location, key, format_args!("`{name}` is not set, so it is empty here; {advice}"));
     }
@@ -94,7 +94,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Where a file is that the first one names.
+    /// Resolves a path that is relative to the first file.
     pub(crate) fn path(&self, path: &str) -> String {
         match path.strip_prefix("~/").and_then(|rest| Some((self.variables.get("HOME")?, rest))) {
             Some((home, rest)) => join(&home, rest),
@@ -102,7 +102,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// The text of a file, or a fault.
+    /// Decodes a file's text, or records an error.
     pub(crate) fn decode(&mut self, name: &Arc<str>, bytes: &[u8]) -> Option<String> {
         let at = |line| Location { file: name.clone(), line };
         if bytes.len() > MAX_FILE_BYTES {
@@ -114,7 +114,7 @@ impl<'a> Loader<'a> {
         let text = text.map_err(|error| self.fail(&at(error.line), String::new(), error.reason)).ok()?;
         Some(match text.contains('\n') {
             true => text.replace("\r\n", "\n"),
-            // As old programs for the Mac do it.
+            // Classic Mac OS line endings.
             false => text.replace('\r', "\n"),
         })
     }

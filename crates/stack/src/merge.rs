@@ -1,4 +1,4 @@
-//! One tree over another, as Compose has it: maps grow together, lists grow longer, and everything else is replaced.
+//! Merges two trees by Compose's rules: maps are merged, lists are appended, and everything else is replaced.
 
 use crate::budget::weight;
 use crate::key_path::KeyPath;
@@ -6,20 +6,20 @@ use crate::paths::join;
 use crate::tree::{Entry, Node, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Lists that are one statement: the later one counts alone.
+/// Lists that form a single value, so the later one replaces the earlier.
 const REPLACED: &[&str] = &["services.*.command", "services.*.entrypoint", "services.*.healthcheck.test"];
-/// What may be one text or a list of them: two texts are a list, too.
+/// Keys that accept a string or a list. Two different strings merge into a list.
 const STRING_OR_LIST: &[&str] =
     &["services.*.dns", "services.*.dns_opt", "services.*.dns_search", "services.*.env_file", "services.*.tmpfs"];
 
-/// Where the data of a secret or a config comes from: the last of these that a file names counts alone.
+/// The data sources of a secret or config. Only the source from the last file applies.
 const SOURCES: &[&str] = &["content", "environment", "file"];
 
-/// Puts `over` over `base`.
+/// Merges `over` into `base`, with `over` taking precedence.
 pub(crate) fn merge(base: Node, over: Node, key_path: &KeyPath<'_>) -> Node {
     let Node { value, location } = over;
     match (base.value, value) {
-        // In `environment`, nothing is a value: that of the user's own environment.
+        // In `environment`, null is a value: it selects the user's environment.
         (base_value, Value::Null) if !key_path.matches("services.*.environment.*") => {
             Node { value: base_value, location: base.location }
         }
@@ -29,7 +29,7 @@ pub(crate) fn merge(base: Node, over: Node, key_path: &KeyPath<'_>) -> Node {
         (Value::List(base_items), Value::List(items)) if !key_path.matches_any(REPLACED) => {
             Node { value: Value::List(merge_lists(base_items, items, key_path)), location: base.location }
         }
-        // `dns: 1.1.1.1` is a list of one, if it is written as a list elsewhere.
+        // `dns: 1.1.1.1` is a one-item list if another file uses a list.
         (Value::List(base_items), Value::Text(text)) if !key_path.matches_any(REPLACED) => {
             let items = vec![Node { value: Value::Text(text), location }];
             Node { value: Value::List(merge_lists(base_items, items, key_path)), location: base.location }
@@ -47,7 +47,7 @@ pub(crate) fn merge(base: Node, over: Node, key_path: &KeyPath<'_>) -> Node {
     }
 }
 
-/// Takes away what a file wants gone before it is put over this.
+/// Removes the values that a later file's `!reset` and `!override` tags discard.
 pub(crate) fn apply_resets(mut base: Node, resets: &[Vec<String>]) -> Node {
     remove_paths(&mut base, resets.iter().map(Vec::as_slice).collect());
     base
@@ -108,7 +108,7 @@ fn merge_maps(mut base: Vec<Entry>, over: Vec<Entry>, key_path: &KeyPath<'_>) ->
     base
 }
 
-/// Adds what is new. What is another word on the same thing (the same port, say) takes its place.
+/// Appends new items. An item with the same identity as an existing one, such as the same port, replaces it.
 fn merge_lists(mut base: Vec<Node>, over: Vec<Node>, key_path: &KeyPath<'_>) -> Vec<Node> {
     let known: BTreeSet<String> = base.iter().map(fingerprint).collect();
     let kept: BTreeSet<String> = over.iter().map(fingerprint).collect();
@@ -134,7 +134,7 @@ fn is_map(node: &Node) -> bool {
     matches!(node.value, Value::Map(_))
 }
 
-/// Options of one logging driver say nothing to another.
+/// Returns whether the logging driver changes, in which case the old options do not apply.
 fn changes_driver(key_path: &KeyPath<'_>, base: &[Entry], over: &[Entry]) -> bool {
     let driver = |entries: &[Entry]| {
         entries.iter().find(|entry| entry.key == "driver").and_then(|entry| entry.node.value.text())
@@ -142,7 +142,7 @@ fn changes_driver(key_path: &KeyPath<'_>, base: &[Entry], over: &[Entry]) -> boo
     key_path.matches("services.*.logging") && driver(over).is_some_and(|new| driver(base).is_some_and(|old| old != new))
 }
 
-/// A text that two values share if they say the same, wherever they stand and however they are quoted.
+/// Returns a string that is equal for equal values, regardless of their location and quoting.
 fn fingerprint(node: &Node) -> String {
     let mut text = String::new();
     write_fingerprint(node, &mut text);
@@ -173,7 +173,7 @@ fn write_fingerprint(node: &Node, out: &mut String) {
     }
 }
 
-/// What makes two items of a list words on the same thing.
+/// Returns the key by which a list item overrides an earlier one, if the list has such a key.
 fn identity(item: &Node, key_path: &KeyPath<'_>) -> Option<String> {
     if key_path.matches("services.*.ports") {
         port(item)
@@ -188,7 +188,7 @@ fn identity(item: &Node, key_path: &KeyPath<'_>) -> Option<String> {
     }
 }
 
-/// Address, published port, port of the container and protocol.
+/// Returns a port's address, published port, target port and protocol.
 fn port(node: &Node) -> Option<String> {
     if is_map(node) {
         let part = |key: &str| node.get(key).and_then(|node| node.value.text()).unwrap_or_default();
@@ -202,7 +202,7 @@ fn port(node: &Node) -> Option<String> {
     Some(format!("{address}:{published}:{target}/{protocol}"))
 }
 
-/// Where in the container something is mounted.
+/// Returns a mount's path in the container.
 fn mount_target(node: &Node) -> Option<String> {
     if is_map(node) {
         return node.get("target")?.value.text();
@@ -213,7 +213,7 @@ fn mount_target(node: &Node) -> Option<String> {
     Some(parts.next().unwrap_or(first).to_string())
 }
 
-/// As which file a container has a config or secret. Without a target it is called as its source; what is no whole path is below
+/// Returns the path of a config or secret in the container. The target defaults to the source, and is relative to
 /// `directory`.
 fn reference_target(node: &Node, directory: &str) -> Option<String> {
     let part = |key: &str| node.get(key).and_then(|node| node.value.text()).filter(|text| !text.is_empty());
@@ -235,7 +235,7 @@ mod tests {
         tree
     }
 
-    /// Two services' fields, merged.
+    /// Merges the fields of two services.
     fn service(base: &str, over: &str) -> String {
         let document = |fields: &str| tree(&format!("services: {{web: {{{fields}}}}}"));
         fingerprint(&merge(document(base), document(over), &KeyPath::Root))
@@ -317,7 +317,7 @@ mod tests {
         assert_eq!(fingerprint(&node), fingerprint(&tree("a: {b: {d: 2}}")));
     }
 
-    /// Trees that look like Compose files, right or wrong.
+    /// Generates valid and invalid trees that resemble Compose files.
     fn any_tree() -> impl Strategy<Value = Node> {
         let node = |value| Node { value, location: crate::Location { file: "f".into(), line: 1 } };
         let single = prop_oneof![

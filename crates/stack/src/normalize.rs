@@ -1,10 +1,10 @@
-//! One form for what a Compose file may say in several, so that files can be merged whichever they use.
+//! Normalizes keys that Compose allows in several forms, so that files can be merged whichever form they use.
 
 use crate::key_path::KeyPath;
 use crate::tree::{Entry, Node, Value};
 use std::collections::BTreeMap;
 
-/// Lists of `name=value`, or maps.
+/// Keys that accept a list of `name=value` or a map.
 const PAIRS: &[&str] = &[
     "services.*.annotations",
     "services.*.deploy.labels",
@@ -18,16 +18,15 @@ const PAIRS: &[&str] = &[
     "volumes.*.labels",
 ];
 
-/// Lists of names, or maps of them.
+/// Keys that accept a list of names or a map.
 const NAMES: &[&str] = &["services.*.depends_on", "services.*.networks"];
 
-/// Puts everything into the form that the other one can be written in, too. What is neither stays, for whoever knows what belongs
-/// there.
+/// Converts each such key to the more general form. Invalid values are left for the conversion to report.
 pub(crate) fn normalize(node: &mut Node, key_path: &KeyPath<'_>) {
     let normalized = match &node.value {
         Value::List(items) if key_path.matches_any(PAIRS) => map(items, pair),
         Value::List(items) if key_path.matches_any(NAMES) => map(items, |name| (name, Value::Null)),
-        // A host can have several addresses, so a map cannot say it all.
+        // A host can have several addresses, so the list is the more general form.
         Value::Map(entries) if key_path.matches("services.*.extra_hosts") => hosts(entries),
         _ => None,
     };
@@ -57,7 +56,7 @@ fn pair(text: &str) -> (&str, Value) {
     }
 }
 
-/// A map of a list of texts. Of several with one key, the last counts.
+/// Converts a list of strings to a map. For duplicate keys, the last value wins.
 fn map(items: &[Node], split: fn(&str) -> (&str, Value)) -> Option<Value> {
     let mut positions = BTreeMap::new();
     let mut entries: Vec<Entry> = Vec::new();

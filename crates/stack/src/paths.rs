@@ -1,9 +1,9 @@
-//! Paths in Compose files: those of a file in another directory start in the first file's, once that is read.
+//! Path handling for Compose files. Paths from a file in another directory are rebased onto the first file's directory.
 
 use crate::convert::ProjectDirectory;
 use crate::tree::{Node, Value};
 
-/// The directory of a file, empty for the working directory.
+/// Returns a file's directory, or an empty string for the working directory.
 pub(crate) fn directory(path: &str) -> &str {
     match path.rfind(['/', '\\']) {
         Some(0) => "/",
@@ -12,7 +12,7 @@ pub(crate) fn directory(path: &str) -> &str {
     }
 }
 
-/// A path that starts in a directory, unless it is absolute.
+/// Joins `path` to `directory`, unless `path` is absolute.
 pub(crate) fn join(directory: &str, path: &str) -> String {
     let is_absolute = path.starts_with(['/', '\\']) || path.get(1..2) == Some(":");
     if directory.is_empty() || is_absolute {
@@ -22,7 +22,7 @@ pub(crate) fn join(directory: &str, path: &str) -> String {
     format!("{}/{path}", directory.trim_end_matches('/'))
 }
 
-/// The shortest way to say the same: without `.`, and without `a/..`. Empty for the directory where it starts.
+/// Normalizes a path by removing `.` and `a/..`. The current directory becomes an empty string.
 pub(crate) fn clean(path: &str) -> String {
     if path.contains("://") {
         return path.to_string();
@@ -39,14 +39,14 @@ pub(crate) fn clean(path: &str) -> String {
     format!("{root}{}", parts.join("/"))
 }
 
-/// The same with absolute paths, for whoever reads it elsewhere.
+/// Returns a copy of the tree with absolute paths, for use in another directory.
 pub fn with_absolute_paths(tree: &Node, directory: &ProjectDirectory) -> Node {
     let mut tree = tree.clone();
     relocate_all(&mut tree, &directory.path);
     tree
 }
 
-/// Makes the paths of a whole file start elsewhere.
+/// Rebases all paths of a file onto `directory`.
 pub(crate) fn relocate_all(tree: &mut Node, directory: &str) {
     for section in ["services", "secrets", "configs"] {
         let Some(Value::Map(objects)) = tree.get_mut(section).map(|node| &mut node.value) else { continue };
@@ -64,7 +64,7 @@ pub(crate) fn relocate_all(tree: &mut Node, directory: &str) {
     }
 }
 
-/// Makes the paths of a service start elsewhere.
+/// Rebases a service's paths onto `directory`.
 pub(crate) fn relocate(service: &mut Node, directory: &str) {
     if let Some(files) = service.get_mut("env_file") {
         let files = match &mut files.value {
@@ -83,7 +83,7 @@ pub(crate) fn relocate(service: &mut Node, directory: &str) {
         let is_bind = volume.get("type").is_some_and(|kind| kind.value == Value::Text("bind".to_string()));
         let source = if is_bind { volume.get_mut("source") } else { Some(volume) };
         if let Some(Value::Text(text)) = source.map(|node| &mut node.value) {
-            // Without the dot it would be a volume's name.
+            // In the short syntax, a source without a leading dot is a volume name.
             if is_bind {
                 *text = rebase(directory, text);
             } else if text.starts_with('.') {
@@ -94,7 +94,7 @@ pub(crate) fn relocate(service: &mut Node, directory: &str) {
     }
 }
 
-/// A path from another directory, as one that looks like a path.
+/// Rebases a path, and starts the result with `./` if it could be mistaken for a volume name.
 fn rebase(directory: &str, path: &str) -> String {
     if path.starts_with('~') || directory.is_empty() {
         return path.to_string();

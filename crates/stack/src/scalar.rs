@@ -1,10 +1,10 @@
-//! What a word in YAML is: text, a number, `true`, or nothing. The measure is the `docker` command: there, `yes` and `22:22`
-//! are text, and `0644` is octal.
+//! Resolves YAML scalars to strings, numbers, booleans or null, as the `docker` command does: `yes` and `22:22` are
+//! strings, and `0644` is octal.
 
 use crate::tree::Value;
 use saphyr_parser::Tag;
 
-/// The value of a word. Only a plain one, without quotes, can be anything but text.
+/// Resolves a scalar. Only a plain (unquoted) or tagged one can be anything other than a string.
 pub(crate) fn resolve(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Value, String> {
     let tag = tag.filter(|tag| tag.is_yaml_core_schema()).map(|tag| tag.suffix.as_str());
     let value = match tag {
@@ -43,7 +43,7 @@ fn resolve_plain(text: &str) -> Value {
     match integer(&digits) {
         Some(number) => match i64::try_from(number) {
             Ok(number) => Value::Int(number),
-            // As text it keeps all its digits.
+            // A string preserves all its digits.
             Err(_) if u64::try_from(number).is_ok() => Value::Text(number.to_string()),
             Err(_) => float(&digits).map_or_else(|| Value::Text(text.to_string()), Value::Float),
         },
@@ -51,7 +51,7 @@ fn resolve_plain(text: &str) -> Value {
     }
 }
 
-/// A whole number: decimal, `0x`, `0b`, `0o`, or octal with a mere `0` before it.
+/// Parses an integer: decimal, `0x`, `0b`, `0o`, or octal with a leading `0`.
 fn integer(text: &str) -> Option<i128> {
     let (negative, digits) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -65,7 +65,7 @@ fn integer(text: &str) -> Option<i128> {
         [b'0', _, ..] => (8, &digits[1..]),
         _ => (10, digits),
     };
-    // The standard library would take another sign here.
+    // The standard library would accept a second sign here.
     if !digits.starts_with(|c: char| c.is_digit(radix)) {
         return None;
     }
@@ -73,7 +73,7 @@ fn integer(text: &str) -> Option<i128> {
     Some(if negative { -number } else { number })
 }
 
-/// Digits with a point or an exponent, and no words such as `infinity`.
+/// Parses a number with a decimal point or exponent, but not words such as `infinity`.
 fn float(text: &str) -> Option<f64> {
     let has_digit_first =
         text.trim_start_matches(['+', '-']).trim_start_matches('.').starts_with(|c: char| c.is_ascii_digit());

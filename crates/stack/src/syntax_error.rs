@@ -1,15 +1,14 @@
-//! What somebody did who wrote something that is no YAML. A parser says where it lost its way; people want to know what
-//! to change.
+//! Turns YAML parser errors into advice. The parser reports where it failed, but the user needs to know what to change.
 
-/// What the parser says of tabs.
+/// The phrases of the parser's errors about tabs.
 const TAB_ERRORS: &[&str] = &["a tab", "tabs ", "tab cannot"];
 
-/// In which line somebody has to change what, after the parser gave up in a line (from 1) with these words.
+/// Returns the line to change and an explanation, given the parser's error line (starting at 1) and message.
 pub(crate) fn diagnose(text: &str, line: usize, parser: &str) -> (usize, String) {
     if let Some(at) = text.lines().position(|line| line.starts_with("<<<<<<< ")) {
         return (at + 1, "git left a conflict here; choose one of the two versions".to_string());
     }
-    // The parser tells of the value before the tab, which may be lines away.
+    // The parser reports the value before the tab, which can be several lines earlier.
     let mut after = text.lines().enumerate().skip(line.saturating_sub(1));
     match after
         .find(|(_, line)| TAB_ERRORS.iter().any(|words| parser.contains(words)) && indentation(line).contains('\t'))
@@ -81,7 +80,7 @@ fn explain(text: &str, line: usize, parser: &str) -> String {
     format!("this is no YAML ({parser}); check the quotes, colons and indentation here and in the line before")
 }
 
-/// A `: ` where no key can be: in a value, or below a line that is none.
+/// Explains a `: ` where no key is allowed: inside a value, or below a line that is not a key.
 fn misplaced_value(this: &str, before: &str) -> String {
     if value(this).contains(": ") || value(this).ends_with(':') {
         return "a value with `: ` in it; put it into quotes".to_string();
@@ -102,7 +101,7 @@ fn indentation(line: &str) -> &str {
     &line[..line.len() - line.trim_start().len()]
 }
 
-/// What follows the key or the `-`.
+/// Returns the text after a line's key or `-`.
 fn value(line: &str) -> &str {
     let line = line.trim();
     let line = line.strip_prefix("- ").unwrap_or(line);

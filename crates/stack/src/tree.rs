@@ -1,42 +1,42 @@
-//! What a Compose file says, before anybody knows what it means: a tree of values, each with its place.
+//! The untyped content of a Compose file: a tree of values, each with its source location.
 
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
-/// Where something is written.
+/// A position in a source file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
     /// The file's name, as the user gave it.
     pub file: Arc<str>,
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
 }
 
-/// A value and its place.
+/// A value with its source location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
-    /// What is there.
+    /// The value.
     pub value: Value,
-    /// Where that is.
+    /// Where the value is written.
     pub location: Location,
 }
 
-/// What YAML knows.
+/// A YAML value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
-    /// `null`, `~` or nothing.
+    /// `null`, `~` or an empty value.
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Int(i64),
-    /// Another number.
+    /// A floating-point number.
     Float(f64),
-    /// Everything else.
+    /// A string.
     Text(String),
-    /// `- …`
+    /// A sequence.
     List(Vec<Node>),
-    /// `key: …`, in the order of the file. No key is there twice.
+    /// A mapping, in file order. Keys are unique.
     Map(Vec<Entry>),
 }
 
@@ -45,18 +45,18 @@ pub enum Value {
 pub struct Entry {
     /// The key, as text.
     pub key: String,
-    /// What it stands for; its place is the key's where it is empty.
+    /// The value. An empty value has the key's location.
     pub node: Node,
 }
 
-/// What is wrong with a Compose file: where, on which key, what, and what to write instead.
+/// An error or note about a Compose file, with its location and advice.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct Diagnostic {
-    /// Where it is; `None` when it is about a file as a whole.
+    /// The location, or `None` if it concerns a whole file.
     pub location: Option<Location>,
-    /// The way to the key, as in `services.web.ports[0]`; empty at the top.
+    /// The key path, such as `services.web.ports[0]`. Empty at the top level.
     pub key: String,
-    /// What is wrong, and what to write instead.
+    /// The problem and how to fix it.
     pub text: String,
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn add_note(notes: &mut Vec<Diagnostic>, note: impl FnOnce() -> Diagn
 // === impl Node ===
 
 impl Node {
-    /// What stands behind a key of a map.
+    /// Returns the value of a map's key.
     pub fn get(&self, key: &str) -> Option<&Node> {
         let Value::Map(entries) = &self.value else { return None };
         entries.iter().find(|entry| entry.key == key).map(|entry| &entry.node)
@@ -84,7 +84,7 @@ impl Node {
 }
 
 impl Node {
-    /// The items of a list, or the one that stands for a list of one.
+    /// Returns the items of a list. Any other value except null counts as a one-item list.
     pub(crate) fn items(&self) -> &[Node] {
         match &self.value {
             Value::Null => &[],
@@ -93,13 +93,13 @@ impl Node {
         }
     }
 
-    /// What stands behind a key of a map, to change it.
+    /// Returns the value of a map's key, mutably.
     pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Node> {
         let Value::Map(entries) = &mut self.value else { return None };
         entries.iter_mut().find(|entry| entry.key == key).map(|entry| &mut entry.node)
     }
 
-    /// Takes a key out of a map, with what stands behind it.
+    /// Removes a key from a map and returns its value.
     pub(crate) fn take(&mut self, key: &str) -> Option<Node> {
         let Value::Map(entries) = &mut self.value else { return None };
         let at = entries.iter().position(|entry| entry.key == key)?;
@@ -110,7 +110,8 @@ impl Node {
 // === impl Value ===
 
 impl Value {
-    /// A single value as text, as the `docker` command writes it where text is wanted; `None` for nothing, lists and maps.
+    /// Formats a scalar as the `docker` command does where it expects a string. Returns `None` for null, lists and
+    /// maps.
     pub fn text(&self) -> Option<String> {
         match self {
             Value::Bool(value) => Some(value.to_string()),
@@ -129,7 +130,7 @@ impl fmt::Display for Location {
 }
 
 impl fmt::Display for Diagnostic {
-    /// In one line, whatever the file holds: it may be shown in a terminal, or end up in a log.
+    /// Writes a single line with control characters escaped, because the text may reach a terminal or a log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let location = self.location.iter().map(|location| format!("{location}: "));
         let key = (!self.key.is_empty()).then(|| format!("{}: ", self.key));
@@ -142,7 +143,7 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// A number as the `docker` command writes it where text is wanted.
+/// Formats a float as the `docker` command does where it expects a string.
 fn float_text(number: f64) -> String {
     let scientific = format!("{number:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };

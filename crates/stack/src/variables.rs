@@ -1,4 +1,4 @@
-//! Variables in the values of a tree, and what the others become that Docker wants as numbers or as `true`.
+//! Interpolates variables in a tree, and converts the result where Docker expects a number or a boolean.
 
 use crate::file_source::{PROJECT_NAME, VariableLookup};
 use crate::interpolate::interpolate;
@@ -7,7 +7,7 @@ use crate::loader::Loader;
 use crate::scalar;
 use crate::tree::{Node, Value};
 
-/// Where a variable makes a number.
+/// The keys whose interpolated value is converted to a number.
 const NUMBERS: &[&str] = &[
     "services.*.configs.*.mode",
     "services.*.secrets.*.mode",
@@ -26,7 +26,7 @@ const NUMBERS: &[&str] = &[
     "services.*.ulimits.*.soft",
 ];
 
-/// Where a variable makes `true` or `false`.
+/// The keys whose interpolated value is converted to a boolean.
 const BOOLEANS: &[&str] = &[
     "services.*.healthcheck.disable",
     "services.*.init",
@@ -83,10 +83,10 @@ pub(crate) fn interpolate_tree(node: &mut Node, key_path: &KeyPath<'_>, loader: 
     }
 }
 
-/// A text with variables is text wherever it stands, but where Docker can use nothing but a number or a switch.
+/// Converts an interpolated string to a number or boolean where Docker requires one. Elsewhere it stays a string.
 fn cast(text: String, key_path: &KeyPath<'_>) -> Value {
     if key_path.matches_any(NUMBERS) {
-        // As if it stood there itself: `0440` is octal.
+        // Resolve it like a literal, so that `0440` is octal.
         if let Ok(value @ (Value::Int(_) | Value::Float(_))) = scalar::resolve(&text, true, None) {
             return value;
         }

@@ -1,18 +1,18 @@
-//! A tree as YAML again, the same in each reader: whatever another one might take for something else is quoted.
+//! Writes a tree as YAML. Any string that some YAML parser could read differently is quoted.
 
 use crate::{Node, Value};
 
-/// The longest key that YAML takes for one without a `?` before it.
+/// The longest key that YAML accepts without a leading `?`.
 const MAX_IMPLICIT_KEY_BYTES: usize = 1024;
 
-/// The tree as a file.
+/// Serializes a tree as a Compose file.
 pub fn to_yaml(tree: &Node) -> String {
     let mut text = String::new();
     write(tree, 0, false, &mut text);
     text
 }
 
-/// Writes a value behind a key or a `-`, whose line is still open. `in_list` begins a map in that line.
+/// Writes a value after a key or `-` on the current line. With `in_list`, a map starts on that line.
 fn write(node: &Node, depth: usize, in_list: bool, text: &mut String) {
     let indent = |text: &mut String| text.extend(std::iter::repeat_n("  ", depth));
     match &node.value {
@@ -55,7 +55,7 @@ fn write(node: &Node, depth: usize, in_list: bool, text: &mut String) {
                 Value::Bool(flag) => flag.to_string(),
                 Value::Int(number) => number.to_string(),
                 Value::Float(number) => format!("{number:?}"),
-                // It is read for variables again.
+                // The output is interpolated again when it is loaded.
                 Value::Text(text) => quote_if_needed(&text.replace('$', "$$")),
                 Value::List(_) => "[]".to_owned(),
                 Value::Map(_) => "{}".to_owned(),
@@ -67,7 +67,7 @@ fn write(node: &Node, depth: usize, in_list: bool, text: &mut String) {
     }
 }
 
-/// A text as it is where no reader takes it for anything else, and quoted as in JSON otherwise.
+/// Returns a string unquoted if that is unambiguous, and quoted as in JSON otherwise.
 fn quote_if_needed(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_./-".contains(c);
     let has_safe_start = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/' || c == '_');

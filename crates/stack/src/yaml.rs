@@ -1,6 +1,6 @@
-//! YAML: from the text of one file to its tree.
+//! Parses the YAML text of one file into a tree.
 //!
-//! What a word or a number means is [`scalar`]'s matter; this file puts the pieces together, and sets the limits.
+//! [`scalar`] resolves the scalars. This module builds the tree and enforces the limits.
 
 use crate::budget::{Budget, weight_of_text};
 use crate::indentation::reindent;
@@ -11,33 +11,33 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How deep a file may be nested. People's files reach about ten.
+/// The maximum nesting depth. Typical files reach about ten.
 pub(crate) const MAX_DEPTH: usize = 64;
 
 /// The keys that lead to a value, the innermost first.
 pub(crate) type ReversedKeyPath = Vec<String>;
 
-/// What one file says.
+/// One parsed file.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Document {
     /// The values.
     pub(crate) tree: Node,
-    /// What `!reset` and `!override` take away from the files before this one.
+    /// The key paths that `!reset` and `!override` remove from earlier files.
     pub(crate) resets: Vec<Vec<String>>,
 }
 
-/// Reads the text of a file.
+/// Parses the text of a file.
 pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<Document, Diagnostic> {
     let before = budget.clone();
     let error = match build(file, text, budget) {
         Ok(result) => return result,
         Err(error) => error,
     };
-    // Once more, now that it is known to be worth the trouble.
+    // Retry with re-indented text, which is worth doing only after a failure.
     *budget = before;
     let error = match reindent(text).map(|text| build(file, &text, budget)) {
         Some(Ok(result)) => return result,
-        // A quote that is not closed ends at the next one, where nothing is wrong.
+        // An unterminated quote ends at the next quote, so the second error would point at a valid line.
         Some(Err(second)) if !is_about_quotes(&second) => second,
         _ => error,
     };
@@ -45,7 +45,7 @@ pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<
     Err(Diagnostic { location: Some(Location { file: file.clone(), line }), key: String::new(), text })
 }
 
-/// Makes a tree of what the parser says; the outer error is the parser's.
+/// Builds a tree from parser events. The outer error is the parser's.
 fn build(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<Result<Document, Diagnostic>, ScanError> {
     let mut builder =
         TreeBuilder { file: file.clone(), open: Vec::new(), anchors: BTreeMap::new(), budget, root: None };
@@ -70,29 +70,29 @@ fn is_about_quotes(error: &ScanError) -> bool {
     ["quoted", "end of stream"].iter().any(|words| error.info().contains(words))
 }
 
-/// A value that is complete, and what its surroundings must know of it.
+/// A completed value, with the metadata that its parent needs.
 #[derive(Debug, Clone)]
 struct BuiltNode {
     node: Node,
-    /// How many levels are below it.
+    /// The number of levels below it.
     depth: usize,
     weight: usize,
     resets: Vec<ReversedKeyPath>,
     merge_tag: MergeTag,
 }
 
-/// What a tag asks of the merging with other files.
+/// How a value's tag affects merging with earlier files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MergeTag {
-    /// Nothing special.
+    /// No tag: merge normally.
     Merge,
-    /// `!override`: what the files before say of it does not count.
+    /// `!override`: discard the value from earlier files.
     Override,
-    /// `!reset`: neither that counts, nor this value.
+    /// `!reset`: discard both the earlier value and this one.
     Reset,
 }
 
-/// A list or map that is not complete yet.
+/// A list or map that is still being built.
 struct OpenCollection {
     location: Location,
     anchor: usize,
@@ -160,7 +160,8 @@ impl TreeBuilder<'_> {
                     };
                     return self.key(&text, ScalarStyle::DoubleQuoted, location);
                 }
-                // An empty value has no place that would help; everything else keeps the one where it can be changed.
+                // A null takes the alias's location. Other values keep the anchor's, which is where they can be
+                // changed.
                 if built.node.value == Value::Null {
                     built.node.location = location;
                 }
@@ -179,12 +180,12 @@ impl TreeBuilder<'_> {
         }
     }
 
-    /// Whether the next value is a map's key.
+    /// Returns whether the next value is a map key.
     fn wants_key(&self) -> bool {
         matches!(self.open.last(), Some(OpenCollection { content: Content::Map { key: None, .. }, .. }))
     }
 
-    /// Adds to what the tree weighs, before there is any more of it.
+    /// Charges the budget before the tree grows.
     fn charge(&mut self, weight: usize, location: &Location) -> Result<(), Diagnostic> {
         self.budget.charge(weight).map_err(|text| self.error(location.clone(), &text))
     }
@@ -260,12 +261,12 @@ impl TreeBuilder<'_> {
         self.add_node(anchor, BuiltNode { node: Node { value, location }, depth: depth + 1, weight, resets, merge_tag })
     }
 
-    /// Remembers a value under its anchor, and puts it where it belongs.
+    /// Stores a value under its anchor and adds it to its parent.
     fn add_node(&mut self, anchor: usize, built: BuiltNode) -> Result<(), Diagnostic> {
         if self.open.len() + built.depth > MAX_DEPTH {
             return Err(self.error(built.node.location, &too_deep()));
         }
-        // Each cut has its own copy of the keys that lead to it.
+        // Each reset has its own copy of the keys that lead to it.
         let key_bytes = match self.open.last().map(|open| &open.content) {
             Some(Content::Map { key: Some((Key::Named(key), _)), .. }) => key.len(),
             _ => 0,
@@ -316,7 +317,7 @@ impl TreeBuilder<'_> {
 
     fn root(&mut self, built: BuiltNode) -> Result<(), Diagnostic> {
         match &self.root {
-            // A last `---` with nothing after it.
+            // A trailing `---` with nothing after it.
             Some(_) if built.node.value == Value::Null => {}
             Some(root) if root.node.value != Value::Null => {
                 let text =
@@ -328,7 +329,7 @@ impl TreeBuilder<'_> {
         Ok(())
     }
 
-    /// What is wrong, on the key that is open.
+    /// Creates an error at the current key path.
     fn error(&self, location: Location, text: &str) -> Diagnostic {
         let mut key_path = String::new();
         for open in &self.open {
@@ -365,7 +366,7 @@ fn merge_tag_of(tag: Option<&Tag>) -> MergeTag {
     }
 }
 
-/// The maps that `<<` adds.
+/// Returns the maps that `<<` merges in.
 fn merge_key(built: BuiltNode) -> Option<Vec<BuiltNode>> {
     match built.node.value {
         Value::Map(_) => Some(vec![built]),
@@ -391,7 +392,7 @@ mod tests {
         parse(&Arc::from("stack.yml"), text, &mut Budget::new())
     }
 
-    /// The value in short: `Debug` without the places.
+    /// Formats a value like `Debug`, without locations.
     fn short(node: &Node) -> String {
         match &node.value {
             Value::List(items) => format!("[{}]", items.iter().map(short).collect::<Vec<_>>().join(", ")),

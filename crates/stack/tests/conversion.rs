@@ -1,4 +1,5 @@
-//! A file means what Docker's own reading of it means: what `docker stack config` printed is a Compose file, too.
+//! Checks that each file converts to the same stack as its recorded `docker stack config` output, which is also a
+//! Compose file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ fn directory() -> PathBuf {
 impl FileSource for RecordedFiles {
     #[allow(clippy::disallowed_methods, reason = "a test's own files")]
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        // Where those of secrets and configs lay that were not kept.
+        // The recording refers to secret and config files under this directory, which were not kept.
         if path.starts_with("/stack/") {
             return Ok(path.into());
         }
@@ -32,7 +33,7 @@ fn read(sources: &[Source]) -> Stack {
     convert("s", &loaded, &at, &RecordedFiles).unwrap_or_else(|errors| panic!("{errors:?}")).0
 }
 
-/// What Docker prints has its variables filled in: a `$` that is left is one. In keys it always was.
+/// Escapes `$` in Docker's output, which is already interpolated. Keys are never interpolated.
 fn without_variables(text: &str) -> String {
     let line = |line: &str| match line.split_once(": ") {
         Some((key, value)) => format!("{key}: {}\n", value.replace('$', "$$")),

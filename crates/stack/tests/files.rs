@@ -1,4 +1,4 @@
-//! What the loader makes of the files in `tests/files`, beside what Docker printed for them.
+//! Compares the loader's result for the files in `tests/files` with Docker's recorded output.
 
 use std::path::Path;
 use swarmlite_stack::{FileSource, Node, Source, Value, load};
@@ -22,7 +22,7 @@ impl FileSource for RecordedFiles {
     }
 }
 
-/// What Docker writes anew, or in another unit; the meaning's tests look at these.
+/// Keys that Docker reformats or converts to another unit. The conversion tests cover these.
 const REWRITTEN: &[&str] = &[
     "delay",
     "interval",
@@ -40,7 +40,7 @@ const REWRITTEN: &[&str] = &[
     "external",
 ];
 
-/// Compares the single values that stand at the same place in both, and says how many did.
+/// Compares the scalars that both trees have at the same path, and returns their number.
 fn compare(ours: &Node, docker: &Node, key_path: &str) -> usize {
     match (&ours.value, &docker.value) {
         (Value::Map(entries), Value::Map(_)) => {
@@ -70,14 +70,14 @@ fn loaded_values_match_docker() {
             [format!("{name}.yml"), format!("{name}.with.yml")].into_iter().filter_map(source).collect();
         let ours = load(&sources, &[], &RecordedFiles).unwrap_or_else(|errors| panic!("{errors:?}")).tree;
 
-        // The same files once more, or an empty one, say nothing new.
+        // Repeating the files or adding an empty one changes nothing.
         let empty = Source { name: "empty.yml".to_string(), text: Vec::new() };
         let repeated: Vec<Source> = sources.iter().chain(&sources).cloned().chain([empty]).collect();
         if sources.len() == 1 {
             assert_eq!(load(&repeated, &[], &RecordedFiles).map(|loaded| loaded.tree).as_ref(), Ok(&ours), "{name}");
         }
 
-        // What Docker prints is a Compose file itself, but without variables.
+        // Docker's output is itself a Compose file, but already interpolated.
         let mut printed = source(entry.clone()).unwrap();
         printed.text = String::from_utf8(printed.text).unwrap().replace('$', "$$").into_bytes();
         let docker = load(&[printed], &[], &RecordedFiles).unwrap_or_else(|errors| panic!("{errors:?}")).tree;

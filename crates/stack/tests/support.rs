@@ -22,7 +22,7 @@ impl Project {
         Project(entries.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect())
     }
 
-    /// Reads the project as the stack `shop`, without naming a file. Returns the stack and the notes, or the faults.
+    /// Reads the project as the stack `shop`, without naming a file. Returns the stack and the notes, or the errors.
     pub(crate) fn read_stack(&self, profiles: &[&str]) -> Result<(Stack, String), String> {
         let lines =
             |errors: Vec<Diagnostic>| errors.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>();

@@ -1,4 +1,4 @@
-//! The container of a service's tasks.
+//! Converts a Compose service's container settings.
 
 use super::reader::{Field, Section};
 use super::words::words;
@@ -10,7 +10,7 @@ use docker_api::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Every capability.
+/// The name that stands for all capabilities.
 const ALL: &str = "ALL";
 
 pub(super) fn container(scope: StackScope<'_>, service: &mut Section<'_>, definitions: &Definitions) -> ContainerSpec {
@@ -50,7 +50,8 @@ pub(super) fn container(scope: StackScope<'_>, service: &mut Section<'_>, defini
     }
 }
 
-/// Words as they are, or a text that is split as by a shell. The API cannot tell an empty list from none; `if_empty` explains the effect.
+/// Reads a list of arguments, or a string that is split as in a shell. The API cannot distinguish an empty list from
+/// none, and `if_empty` explains the effect.
 fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
     let Some(field) = field else { return Vec::new() };
     let found = match field.scalar() {
@@ -73,7 +74,7 @@ fn environment(field: Option<Field<'_>>) -> Vec<String> {
     pairs
 }
 
-/// `HOST:ADDRESS`, `HOST=ADDRESS` or a map, as lines of `/etc/hosts`.
+/// Converts `HOST:ADDRESS`, `HOST=ADDRESS` or a map to lines of `/etc/hosts`.
 fn hosts(field: Option<Field<'_>>) -> Vec<String> {
     let Some(field) = field else { return Vec::new() };
     let line = |host: &str, address: &str| format!("{} {host}", address.trim_matches(['[', ']']));
@@ -129,7 +130,7 @@ fn health(field: &Field<'_>) -> HealthConfig {
         }
     });
     if health.flag("disable") {
-        // Another file may have brought the test.
+        // The other keys may come from another file, so they are not errors.
         let _ = ["interval", "timeout", "start_period", "start_interval", "retries"].map(|key| health.take(key));
         health.end();
         return HealthConfig { test: vec!["NONE".to_owned()], ..HealthConfig::default() };
@@ -146,7 +147,7 @@ fn health(field: &Field<'_>) -> HealthConfig {
     found
 }
 
-/// What is added, and what is dropped. What is in both is added.
+/// Returns the added and the dropped capabilities. A capability in both lists is added.
 fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec<String>) {
     let all = |names: &[String]| -> BTreeSet<String> {
         let names: BTreeSet<String> = names.iter().map(|name| full_name(name)).collect();
@@ -183,7 +184,7 @@ fn ulimits(field: &Field<'_>) -> Vec<Ulimit> {
     by_name.into_iter().filter_map(one).collect()
 }
 
-/// `credential_spec` and `security_opt`.
+/// Converts `credential_spec` and `security_opt`.
 fn privileges(service: &mut Section<'_>) -> Privileges {
     let mut found = Privileges::default();
     if let Some(mut spec) = service.section("credential_spec") {

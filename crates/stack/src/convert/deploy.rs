@@ -1,4 +1,4 @@
-//! `deploy`: how many tasks, where, with what, and how they are replaced.
+//! Converts `deploy`: mode, placement, resources, and the restart and update policies.
 
 use super::reader::{Field, Section};
 use docker_api::{
@@ -7,7 +7,7 @@ use docker_api::{
     UpdateConfig,
 };
 
-/// How many tasks there are of what kind. `scale` is what others say beside `deploy`.
+/// Converts the mode and replica count. `scale` is the service-level alternative to `deploy.replicas`.
 pub(super) fn mode(deploy: &mut Section<'_>, field: &Field<'_>, scale: Option<u64>) -> ServiceMode {
     let mode = deploy.text("mode");
     let replicas = deploy.take("replicas").and_then(|replicas| replicas.number()).or(scale);
@@ -50,7 +50,7 @@ pub(super) fn update(config: Option<Section<'_>>) -> Option<UpdateConfig> {
     Some(update)
 }
 
-/// When a task is followed by another. `restart` is what others say beside `deploy`.
+/// Converts the restart policy. `restart` is the service-level alternative to `deploy.restart_policy`.
 pub(super) fn restart(policy: Option<Section<'_>>, restart: Option<Field<'_>>) -> Option<RestartPolicy> {
     let Some(mut policy) = policy else {
         let field = restart?;
@@ -72,14 +72,14 @@ pub(super) fn restart(policy: Option<Section<'_>>, restart: Option<Field<'_>>) -
     Some(found)
 }
 
-/// `no`, `always`, `unless-stopped` or `on-failure[:TIMES]`.
+/// Parses `no`, `always`, `unless-stopped` or `on-failure[:TIMES]`.
 fn short_restart(text: &str) -> Result<Option<RestartPolicy>, String> {
     let (word, times) = text.split_once(':').map_or((text, None), |(word, times)| (word, Some(times)));
     let policy = |condition: &str, max_attempts| {
         Ok(Some(RestartPolicy { condition: condition.to_owned(), max_attempts, ..RestartPolicy::default() }))
     };
     match (word, times.map(str::parse)) {
-        // YAML 1.1 has `no` for false.
+        // YAML 1.1 parsers turn `no` into `false`.
         ("no" | "false", None) => policy("none", None),
         ("", None) => Ok(None),
         ("always" | "unless-stopped", None) => policy("any", None),
@@ -108,7 +108,7 @@ pub(super) fn placement(placement: Option<Section<'_>>) -> Placement {
     found
 }
 
-/// What is said of resources beside `deploy`, as for Compose on one machine.
+/// The service-level resource keys of single-host Compose, such as `mem_limit`.
 pub(super) struct LegacyResources {
     pub(super) limits: Limit,
     pub(super) reserved_bytes: i64,
@@ -116,7 +116,7 @@ pub(super) struct LegacyResources {
     pub(super) memory_and_swap: Option<i64>,
 }
 
-/// Resources, and the GPUs that a task wants: `all`, a number, or `device=` and ids.
+/// Converts the resources, and returns them with the GPU request: `all`, a number, or `device=` with IDs.
 pub(super) fn resources(
     resources: Option<Section<'_>>,
     legacy: LegacyResources,
@@ -151,12 +151,12 @@ pub(super) fn resources(
     (found, gpus)
 }
 
-/// How many processes there may be: Compose has -1 for any number, and the API 0.
+/// Converts a PID limit. Unlimited is -1 in Compose and 0 in the API.
 pub(super) fn pids(field: &Field<'_>) -> Option<i64> {
     field.number::<i64>().map(|pids| if pids == -1 { 0 } else { pids })
 }
 
-/// Billionths of what is written as `0.5`.
+/// Parses a CPU count such as `0.5` into nano-CPUs.
 pub(super) fn nano_cpus(text: &str) -> Result<i64, String> {
     let cpus: Option<f64> = text.trim().parse().ok().filter(|cpus: &f64| (0.0..1e9).contains(cpus));
     let cpus = cpus.ok_or_else(|| format!("`{text}` is no number of CPUs; write one such as `0.5`"))?;
@@ -187,7 +187,7 @@ pub(super) fn first_gpu(list: &Field<'_>, is_implied: bool) -> Option<String> {
     gpu(first, is_implied)
 }
 
-/// A reserved device, where it is a GPU.
+/// Converts a device reservation, which must be for a GPU.
 fn gpu(field: &Field<'_>, is_implied: bool) -> Option<String> {
     let mut device = field.section();
     let capabilities = device.texts("capabilities");

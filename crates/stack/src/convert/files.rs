@@ -1,4 +1,4 @@
-//! Secrets and configs: what they hold, and as which files services have them.
+//! Converts secrets and configs, and the services' references to them.
 
 use super::networks::resolve_name;
 use super::reader::{Field, Section, last_per_target};
@@ -7,10 +7,11 @@ use crate::file_source::Variables;
 use docker_api::{ConfigReference, Data, Driver, FileTarget, SecretOrConfigSpec, SecretReference};
 use std::collections::BTreeMap;
 
-/// Permission bits of a file where nobody says others.
+/// The default file mode.
 const DEFAULT_MODE: u32 = 0o444;
 
-/// Reads the objects of a kind: how the swarm calls each. Those that the stack makes go to `made`.
+/// Converts the top-level secrets or configs, and returns their swarm names by key. Those that the stack creates are
+/// added to `to_create`.
 pub(super) fn objects(
     scope: StackScope<'_>,
     kind: &str,
@@ -49,7 +50,7 @@ pub(super) fn objects(
                     *earlier = spec;
                 }
             }
-            // They remain only if the data was not loaded because of the size limit.
+            // These keys remain only if the data was not loaded because of the size limit.
             let _ = ["file", "content", "environment"].map(|key| object.take(key));
             object.end();
         }
@@ -58,7 +59,7 @@ pub(super) fn objects(
     names
 }
 
-/// What an object holds, from the one place that it names.
+/// Loads the data from exactly one of `file`, `content` and `environment`.
 fn data(
     kind: &str,
     field: &Field<'_>,
@@ -84,10 +85,10 @@ fn data(
     data.unwrap_or_default()
 }
 
-/// The name of an object, and as which file a service has it.
+/// The name of a secret or config, and its target file in the container.
 type FileReference = (String, FileTarget);
 
-/// What a service is granted: each by its key, or with more words.
+/// Converts a service's references, in short or long syntax.
 fn file_references(kind: &str, known: &BTreeMap<String, String>, field: Option<Field<'_>>) -> Vec<FileReference> {
     let one = |field: &Field<'_>| {
         let (source, file) = match field.scalar() {
@@ -114,7 +115,7 @@ fn file_references(kind: &str, known: &BTreeMap<String, String>, field: Option<F
     let items = field.map(|field| field.items()).unwrap_or_default();
     let references = items.into_iter().filter_map(|field| one(&field).map(|references| (field, references))).collect();
     let mut references: Vec<FileReference> = last_per_target(references, |(_, file): &FileReference| &file.name);
-    // Another order in the file is no reason to replace tasks.
+    // Sort, so that reordering the file does not replace tasks.
     references.sort_by(|(one, _), (other, _)| one.cmp(other));
     references
 }

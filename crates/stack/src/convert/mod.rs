@@ -1,4 +1,4 @@
-//! What a Compose file means to a swarm: the objects that the API is asked for, as `docker stack deploy` asks.
+//! Converts loaded Compose files to the API objects that `docker stack deploy` would request.
 
 mod container;
 mod deploy;
@@ -18,26 +18,26 @@ use docker_api::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use reader::{Field, Report};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whose stack an object is.
+/// The label with the name of an object's stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
-/// The image of a service as its file has it, without the digest that it was resolved to.
+/// The label with a service's image as written in its file, without the resolved digest.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 
-/// The services that come before one: the swarm waits for them.
+/// The label with a service's dependencies, for which the swarm waits.
 pub const DEPENDS_ON_LABEL: &str = "swarmlite.depends-on";
 
 /// The objects of a stack.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Stack {
-    /// Networks to make, unless they are there.
+    /// The networks to create if they do not exist.
     pub networks: Vec<NetworkCreate>,
-    /// Networks that have to be there.
+    /// The networks that must already exist.
     pub external_networks: Vec<String>,
     /// Secrets, with their data.
     pub secrets: Vec<SecretOrConfigSpec>,
     /// Configs, with their data.
     pub configs: Vec<SecretOrConfigSpec>,
-    /// Services, each after those that it waits for. What they refer to, they have by name.
+    /// The services, each after its dependencies. They refer to other objects by name.
     pub services: Vec<StackService>,
     /// Where the files define each object, by kind (`service`, `network`, `secret` or `config`) and name in the swarm.
     pub origins: BTreeMap<(String, String), Origin>,
@@ -55,40 +55,40 @@ pub struct Origin {
 /// A service of a stack.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct StackService {
-    /// What the API is asked for.
+    /// The spec to send to the API.
     pub spec: ServiceSpec,
-    /// What has to be before it starts: other services by their whole names.
+    /// The services that it depends on, by full name.
     pub depends_on: BTreeMap<String, DependencyCondition>,
-    /// Those of them that may be missing.
+    /// The dependencies that may be absent.
     pub optional: BTreeSet<String>,
 }
 
-/// What a service waits for in another one.
+/// The condition that a dependency must meet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DependencyCondition {
-    /// Its tasks run; with a health check they are healthy then.
+    /// Its tasks are running, and healthy if they have a health check.
     Running,
-    /// It is a job, and done.
+    /// It is a job that has completed.
     Completed,
 }
 
-/// How the objects of a stack are called, and where its files are.
+/// The stack's name, which prefixes its objects, and the directory of its files.
 #[derive(Debug, Clone, Copy)]
 struct StackScope<'a> {
     name: &'a str,
     directory: &'a ProjectDirectory,
 }
 
-/// Where relative paths of a Compose file begin.
+/// The directories against which a Compose file's paths are resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProjectDirectory {
-    /// The whole path of the first file's directory.
+    /// The absolute path of the first file's directory.
     pub path: String,
-    /// What `~` stands for.
+    /// The home directory, for `~`.
     pub home: String,
 }
 
-/// What stands at the top of a file and is referred to by name.
+/// The top-level definitions that services refer to by name.
 struct Definitions {
     networks: BTreeMap<String, networks::NetworkDefinition>,
     volumes: BTreeMap<String, mounts::VolumeDefinition>,
@@ -96,7 +96,7 @@ struct Definitions {
     configs: BTreeMap<String, String>,
 }
 
-/// What files mean as the stack of this name, and what the user should know; or all that is wrong with them.
+/// Converts loaded files to the stack `name`. Returns the stack with its notes, or all errors.
 pub fn convert(
     name: &str,
     loaded: &LoadedProject,
@@ -107,7 +107,7 @@ pub fn convert(
     let variables = Variables { file_source, defaults: loaded.defaults.clone() };
     let tree = &loaded.tree;
     let mut top = report.root(tree).section();
-    // The loader has seen to both.
+    // The loader has handled both.
     let _ = (top.take("version"), top.take("name"));
     let mut stack = Stack::default();
     let definitions = Definitions {
@@ -134,7 +134,7 @@ pub fn convert(
     report.end(stack)
 }
 
-/// Whether what services wait for can come. What may be missing, and is, is waited for no more.
+/// Checks that all dependencies can be satisfied, and drops optional ones that are absent.
 fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
     let is_job = |spec: &ServiceSpec| spec.mode.replicated_job.is_some() || spec.mode.global_job.is_some();
     let jobs: BTreeMap<String, bool> = all.iter().map(|s| (s.spec.name.clone(), is_job(&s.spec))).collect();
@@ -155,7 +155,8 @@ fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
     }
 }
 
-/// Whether services want the same port, and one of them on all nodes: the swarm would refuse the second one, when the first is there.
+/// Reports services that publish the same port where at least one uses the routing mesh. The swarm would reject the
+/// second only after the first was created.
 fn check_ports(all: &[StackService], field: &Field<'_>) {
     // The first service that publishes a port in any mode, and the first that publishes it on all nodes.
     let (mut any, mut on_all_nodes) = (BTreeMap::new(), BTreeMap::new());
@@ -171,7 +172,7 @@ fn check_ports(all: &[StackService], field: &Field<'_>) {
                 on_all_nodes.entry(key).or_insert(own);
                 Some(first)
             };
-            // Compares identity: the names may be long.
+            // Compare by pointer, because the names may be long.
             conflict = conflict.or(holder.filter(|holder| !std::ptr::eq(*holder, own)).map(|name| (name, key.0)));
         }
         if let Some((name, port)) = conflict {
@@ -180,7 +181,7 @@ fn check_ports(all: &[StackService], field: &Field<'_>) {
     }
 }
 
-/// Each after those that it waits for, and otherwise as they were.
+/// Sorts services after their dependencies, and otherwise keeps their order.
 fn sort_by_dependencies(all: Vec<StackService>, report_cycle: impl FnOnce(String)) -> Vec<StackService> {
     /// The most services that the error for a cycle names.
     const MAX_LISTED: usize = 20;
@@ -212,7 +213,7 @@ fn sort_by_dependencies(all: Vec<StackService>, report_cycle: impl FnOnce(String
     ordered
 }
 
-/// Says to the swarm what comes first.
+/// Stores each service's dependencies in its label.
 fn label_dependencies(services: &mut [StackService]) {
     for StackService { spec, depends_on, .. } in services.iter_mut().filter(|service| !service.depends_on.is_empty()) {
         let before = depends_on.iter().map(|(name, condition)| match condition {
@@ -239,7 +240,7 @@ impl StackScope<'_> {
 // === impl ProjectDirectory ===
 
 impl ProjectDirectory {
-    /// The whole path of one that a file names.
+    /// Resolves a path from a Compose file to an absolute path.
     fn absolute(&self, path: &str) -> String {
         let joined = match path.strip_prefix('~') {
             Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{}{rest}", self.home),

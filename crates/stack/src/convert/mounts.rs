@@ -1,4 +1,4 @@
-//! Volumes, and what services mount.
+//! Converts top-level volumes and services' mounts.
 
 use super::networks::resolve_name;
 use super::reader::{Field, Section, last_per_target};
@@ -7,10 +7,10 @@ use crate::budget::weight_of_pairs;
 use docker_api::{BindOptions, ImageOptions, Mount, MountDriver, TmpfsOptions, VolumeOptions};
 use std::collections::BTreeMap;
 
-/// A volume that services can name.
+/// A top-level volume that services can mount.
 pub(super) struct VolumeDefinition {
     name: String,
-    /// How a node makes it; `None` for one that is there.
+    /// The options with which a node creates it. `None` for an external volume.
     create_options: Option<VolumeOptions>,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn volumes(scope: StackScope<'_>, field: Option<Field<'_>>) -> BTreeM
     field.map(|field| field.entries()).unwrap_or_default().into_iter().map(one).collect()
 }
 
-/// `volumes` of a service, and its `tmpfs`.
+/// Converts a service's `volumes` and `tmpfs`.
 pub(super) fn mounts(
     scope: StackScope<'_>,
     definitions: &Definitions,
@@ -70,7 +70,7 @@ fn mount(scope: StackScope<'_>, definitions: &Definitions, field: &Field<'_>) ->
         None => parse_long(field)?,
     };
     match (mount.kind.as_str(), mount.source.is_empty()) {
-        // The engine gives a volume without a name one of its own.
+        // The engine names an anonymous volume itself.
         ("volume", true) => {}
         ("volume", false) => {
             let Some(volume) = definitions.volumes.get(&mount.source) else {
@@ -100,7 +100,7 @@ fn mount(scope: StackScope<'_>, definitions: &Definitions, field: &Field<'_>) ->
     Some(mount)
 }
 
-/// `[SOURCE:]TARGET[:OPTIONS]`
+/// Parses `[SOURCE:]TARGET[:OPTIONS]`.
 fn parse_short(text: &str, field: &Field<'_>) -> Option<Mount> {
     let (source, target, options) = match *text.split(':').collect::<Vec<_>>() {
         [target] => ("", target, ""),
@@ -201,7 +201,7 @@ fn tmpfs(mut tmpfs: Section<'_>) -> TmpfsOptions {
     options
 }
 
-/// `PATH[:OPTIONS]`, as in `/run:size=64m,mode=1777`.
+/// Parses a `tmpfs` entry, `PATH[:OPTIONS]`, such as `/run:size=64m,mode=1777`.
 fn tmpfs_mount(field: &Field<'_>) -> Option<Mount> {
     let text = field.text()?;
     let (target, words) = text.split_once(':').unwrap_or((&text, ""));
@@ -220,7 +220,8 @@ fn tmpfs_mount(field: &Field<'_>) -> Option<Mount> {
             _ => match word {
                 "ro" => read_only = true,
                 "exec" => options.options = vec![vec![word.to_owned()]],
-                // As it is anyway: old engines take no options, and need none for this.
+                // This is the default. Omitting it keeps the mount compatible with old engines, which accept no
+                // options.
                 "noexec" => options.options.clear(),
                 "rw" | "nosuid" | "nodev" => {}
                 _ => field.note(format_args!(

@@ -1,4 +1,4 @@
-//! Networks: those that a stack makes, and those that are there.
+//! Converts networks, both external ones and those that the stack creates.
 
 use super::reader::{Field, Section};
 use super::{Stack, StackScope};
@@ -6,16 +6,16 @@ use crate::budget::weight_of_text;
 use docker_api::{Ipam, IpamConfig, NetworkAttachmentConfig, NetworkCreate};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What all services are on that name no network.
+/// The network of services that specify none.
 const DEFAULT_NETWORK: &str = "default";
-/// The engine's own networks: nobody has further names there.
+/// The engine's predefined networks, which do not support aliases.
 const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 
-/// A network that services can name.
+/// A top-level network that services can attach to.
 pub(super) struct NetworkDefinition {
-    /// As the swarm knows it.
+    /// Its name in the swarm.
     name: String,
-    /// How it is made; `None` for one that is there.
+    /// The request that creates it. `None` for an external network.
     create: Option<NetworkCreate>,
 }
 
@@ -63,14 +63,14 @@ fn definition(scope: StackScope<'_>, key: &str, field: &Field<'_>) -> NetworkDef
     NetworkDefinition { name, create: Some(create) }
 }
 
-/// How the swarm calls an object of a file, and whether it is there already.
+/// Returns an object's name in the swarm, and whether it is external.
 pub(super) fn resolve_name(scope: StackScope<'_>, object: &mut Section<'_>, key: &str) -> (String, bool) {
     let external = external(object, key);
     let default = external.clone().unwrap_or_else(|| scope.name(key));
     (object.text_or("name", &default), external.is_some())
 }
 
-/// What is there already, as `external: true` or in the old way with its name below. Returns its name.
+/// Returns the name of an external object, declared as `external: true` or in the legacy form `external: {name: …}`.
 fn external(object: &mut Section<'_>, key: &str) -> Option<String> {
     let external = object.take("external")?;
     if external.scalar().is_some() {
@@ -104,7 +104,7 @@ fn ipam(mut ipam: Section<'_>) -> Ipam {
     found
 }
 
-/// The networks of a service: those that it names, or the default one. On each, others find it by its name in the file.
+/// Converts a service's networks, or attaches it to the default one. Its name in the file becomes an alias on each.
 pub(super) fn attachments(
     known: &BTreeMap<String, NetworkDefinition>,
     (service, definition): (&str, &Field<'_>),
@@ -165,7 +165,7 @@ pub(super) fn attachments(
     attachments
 }
 
-/// Puts the networks into the stack that its services are on: nobody is helped by others.
+/// Adds the networks that services use to the stack. Unused ones are not created.
 pub(super) fn add_used(known: BTreeMap<String, NetworkDefinition>, stack: &mut Stack) {
     let attached = stack.services.iter().flat_map(|service| &service.spec.task_template.networks);
     let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect();

@@ -1,4 +1,4 @@
-//! Published ports.
+//! Converts published ports.
 
 use super::reader::Field;
 use docker_api::PortConfig;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-/// More than a service can have.
+/// The limit on a service's ports after expanding ranges.
 const MAX_PORTS: usize = 65_535;
 
 /// The approximate memory of one expanded port, in bytes.
@@ -39,7 +39,7 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
             return Vec::new();
         }
     }
-    // As Docker's client does, so that another order in the file changes nothing.
+    // Sort like the Docker CLI, so that reordering the file changes nothing.
     ports.sort_by_key(|port| port.published_port);
     without_repeats(ports)
 }
@@ -81,12 +81,12 @@ fn parse_long(field: &Field<'_>) -> Vec<PortConfig> {
     published.map(|published_port| PortConfig { published_port, ..one.clone() }).collect()
 }
 
-/// The address that a port is bound to; none if the text is empty.
+/// Parses the address that a port is bound to. An empty string means none.
 fn host_ips(address: &str) -> Result<Vec<IpAddr>, String> {
     if address.is_empty() { Ok(Vec::new()) } else { Ok(vec![docker_api::parse_host_ip(address)?]) }
 }
 
-/// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. The address is returned separately.
+/// Parses `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. The address is returned separately.
 fn parse_short(text: &str) -> Result<(Vec<PortConfig>, Option<String>), String> {
     let (ports, protocol) = text.trim().split_once('/').unwrap_or((text.trim(), "tcp"));
     let protocol = protocol.to_ascii_lowercase();
@@ -114,13 +114,13 @@ fn parse_short(text: &str) -> Result<(Vec<PortConfig>, Option<String>), String> 
     };
     let ports = match published {
         None => targets.map(|target| port((0, target))).collect(),
-        // Several outside may lead to one inside.
+        // Several published ports can map to one target port.
         Some(published) => published.zip(targets.cycle()).map(port).collect(),
     };
     Ok((ports, address))
 }
 
-/// `8080` or `8080-8085`.
+/// Parses `8080` or `8080-8085`.
 fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
     let port = |text: &str| text.trim().parse::<u16>().ok().map(u32::from);
     let (first, last) = text.split_once('-').unwrap_or((text, text));

@@ -1,4 +1,4 @@
-//! Reads a tree key by key. Nothing is dropped in silence: a key that nobody asked for is a fault, and so is a value of another kind.
+//! Reads a tree key by key. Nothing is silently dropped: an unread key and a value of the wrong type are both errors.
 
 use super::Origin;
 use crate::budget::Budget;
@@ -10,13 +10,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-/// The most faults that are reported at once.
+/// The limit on reported errors.
 const MAX_ERRORS: usize = 100;
 
 /// The most bytes of secrets and configs in one stack. A swarm stores no more than this in total.
 const MAX_DATA_BYTES: usize = 128 << 20;
 
-/// What was found to be wrong, and what the user should know, while reading goes on.
+/// Collects errors and notes during the conversion.
 #[derive(Debug)]
 pub(super) struct Report {
     errors: RefCell<Vec<Diagnostic>>,
@@ -27,7 +27,7 @@ pub(super) struct Report {
     pub(super) origins: RefCell<BTreeMap<(String, String), Origin>>,
 }
 
-/// A value, and the way to it.
+/// A value with its key path.
 #[derive(Debug, Clone)]
 pub(super) struct Field<'a> {
     report: &'a Report,
@@ -35,12 +35,12 @@ pub(super) struct Field<'a> {
     pub(super) node: &'a Node,
 }
 
-/// A map whose keys are taken one by one.
+/// A map whose keys are consumed one by one.
 #[derive(Debug)]
 pub(super) struct Section<'a> {
     own: Field<'a>,
     remaining: Vec<(&'a str, &'a Node)>,
-    /// The keys that somebody has asked for.
+    /// The keys requested so far, used for suggestions.
     known: Vec<&'static str>,
 }
 
@@ -56,7 +56,7 @@ impl Report {
         Field { report: self, path: String::new(), node }
     }
 
-    /// The notes, or the faults where there is one.
+    /// Returns `value` with the notes, or the errors if there are any.
     pub(super) fn end<T>(self, value: T) -> Result<(T, Vec<Diagnostic>), Vec<Diagnostic>> {
         let errors = self.errors.into_inner();
         if errors.is_empty() { Ok((value, self.notes.into_inner())) } else { Err(errors) }
@@ -70,7 +70,7 @@ impl<'a> Field<'a> {
         Diagnostic { location: Some(self.node.location.clone()), key: self.path.clone(), text: text.to_string() }
     }
 
-    /// Something that cannot be deployed.
+    /// Records an error, which prevents deployment.
     pub(super) fn error(&self, text: impl Display) {
         let mut errors = self.report.errors.borrow_mut();
         if errors.len() < MAX_ERRORS {
@@ -78,7 +78,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Something that the user should know.
+    /// Records a note for the user.
     pub(super) fn note(&self, text: impl Display) {
         add_note(&mut self.report.notes.borrow_mut(), || self.diagnostic(text));
     }
@@ -89,7 +89,7 @@ impl<'a> Field<'a> {
         self.report.origins.borrow_mut().insert((kind.to_owned(), name.to_owned()), origin);
     }
 
-    /// Charges for an expansion, and returns whether it fits. The first one that does not fit is a fault.
+    /// Charges for an expansion, and returns whether it fits. The first one that does not fit is an error.
     pub(super) fn spend(&self, weight: impl FnOnce() -> usize) -> bool {
         let mut budget = self.report.budget.borrow_mut();
         !budget.is_exhausted() && budget.charge(weight()).map_err(|text| self.error(text)).is_ok()
@@ -121,7 +121,7 @@ impl<'a> Field<'a> {
         None
     }
 
-    /// A value that is one word or text, as Go prints it.
+    /// Returns a scalar value as text, formatted as Go would.
     pub(super) fn scalar(&self) -> Option<String> {
         self.node.value.text()
     }
@@ -134,7 +134,7 @@ impl<'a> Field<'a> {
         self.scalar().or_else(|| self.expected("text"))
     }
 
-    /// One of the words that `parse` knows.
+    /// Parses a scalar with `parse`, and records its error.
     pub(super) fn parse<T, E: Display>(&self, parse: impl FnOnce(&str) -> Result<T, E>) -> Option<T> {
         match parse(&self.text()?) {
             Ok(value) => Some(value),
@@ -145,7 +145,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// `true` or `false`, as text where a variable brought it.
+    /// Reads a boolean, which is a string if it came from a variable.
     pub(super) fn flag(&self) -> Option<bool> {
         let flag = self.scalar().and_then(|word| match word.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "y" | "1" => Some(true),
@@ -159,7 +159,7 @@ impl<'a> Field<'a> {
         self.scalar().and_then(|text| text.trim().parse().ok()).or_else(|| self.expected("a number"))
     }
 
-    /// Permission bits: octal in YAML, and in text.
+    /// Reads a file mode. A string is parsed as octal.
     pub(super) fn mode(&self) -> Option<u32> {
         let mode = match &self.node.value {
             Value::Int(bits) => u32::try_from(*bits).ok(),
@@ -180,7 +180,7 @@ impl<'a> Field<'a> {
         bytes.or_else(|| self.expected("a size, such as `512m` or `2g`,"))
     }
 
-    /// What a list has; nothing is an empty one.
+    /// Returns the items of a list. Null is an empty list.
     pub(super) fn items(&self) -> Vec<Field<'a>> {
         let field = |(n, node)| Field { report: self.report, path: format!("{}[{n}]", self.path), node };
         match &self.node.value {
@@ -190,17 +190,17 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// What a list has, or a word that stands alone.
+    /// Returns the items of a list, or a single scalar as one item.
     pub(super) fn one_or_many(&self) -> Vec<Field<'a>> {
         if self.scalar().is_some() { vec![self.clone()] } else { self.items() }
     }
 
-    /// A word, or a list of them.
+    /// Reads a string or a list of strings.
     pub(super) fn texts(&self) -> Vec<String> {
         self.one_or_many().iter().filter_map(Field::text).collect()
     }
 
-    /// What a map has, by key; nothing is an empty one.
+    /// Returns the entries of a map. Null is an empty map.
     pub(super) fn entries(&self) -> Vec<(&'a str, Field<'a>)> {
         let field = |key: &str, node| Field { report: self.report, path: self.child_path(key), node };
         match &self.node.value {
@@ -210,7 +210,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// `key: value` as a map, or `key=value` in a list. What has no value stands for itself.
+    /// Reads a map or a list of `key=value`. A key without a value maps to `None`.
     pub(super) fn pairs(&self) -> BTreeMap<String, Option<String>> {
         if let Value::List(_) = self.node.value {
             let pair = |text: String| match text.split_once('=') {
@@ -223,7 +223,7 @@ impl<'a> Field<'a> {
         self.entries().iter().map(|(key, field)| ((*key).to_owned(), value(field))).collect()
     }
 
-    /// Pairs where nothing is an empty value, as of labels.
+    /// Like `pairs`, but a missing value is an empty string, as for labels.
     pub(super) fn labels(&self) -> BTreeMap<String, String> {
         self.pairs().into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect()
     }
@@ -237,7 +237,7 @@ impl<'a> Field<'a> {
         Section { own: self.clone(), remaining: left, known: Vec::new() }
     }
 
-    /// A map without keys, where none is written.
+    /// Returns an empty section, for a key that is absent.
     pub(super) fn empty_section(&self) -> Section<'a> {
         Section { own: self.clone(), remaining: Vec::new(), known: Vec::new() }
     }
@@ -251,7 +251,7 @@ impl<'a> Field<'a> {
 // === impl Section ===
 
 impl<'a> Section<'a> {
-    /// The value behind a key, unless there is none.
+    /// Consumes a key and returns its value, unless it is absent or null.
     pub(super) fn take(&mut self, key: &'static str) -> Option<Field<'a>> {
         self.known.push(key);
         let index = self.remaining.iter().position(|(left, _)| *left == key)?;
@@ -264,13 +264,13 @@ impl<'a> Section<'a> {
         self.take(key).and_then(|field| field.text()).unwrap_or_default()
     }
 
-    /// The same where nothing means something.
+    /// Reads a string, or returns `default` if it is absent or empty.
     pub(super) fn text_or(&mut self, key: &'static str, default: &str) -> String {
         let text = self.text(key);
         if text.is_empty() { default.to_owned() } else { text }
     }
 
-    /// One of these words, or nothing.
+    /// Reads one of `choices`, or an empty string if the key is absent.
     pub(super) fn one_of(&mut self, key: &'static str, choices: &[&str]) -> String {
         let Some(field) = self.take(key) else { return String::new() };
         let text = field.text().unwrap_or_default();
@@ -300,7 +300,7 @@ impl<'a> Section<'a> {
         Some(self.take(key)?.section())
     }
 
-    /// Keys that a swarm has no use for, each with what is said of it.
+    /// Consumes keys that a swarm does not support, with a note that gives the reason for each.
     pub(super) fn ignore(&mut self, keys: &[(&'static str, &str)]) {
         for (key, reason) in keys {
             if let Some(field) = self.take(key) {
@@ -317,7 +317,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Every key that nobody has taken is a fault.
+    /// Ends the section with an error for each key that was not consumed.
     pub(super) fn end(self) {
         for (key, node) in self.remaining.into_iter().filter(|(key, _)| !key.starts_with("x-")) {
             let field = Field { report: self.own.report, path: self.own.child_path(key), node };
@@ -345,14 +345,14 @@ pub(super) fn last_per_target<T>(items: Vec<(Field<'_>, T)>, target: impl Fn(&T)
     kept
 }
 
-/// A key that differs in a letter or two.
+/// Returns the closest known key within an edit distance of two.
 fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
     let similar = known.iter().filter(|other| key.len() <= 4 * (other.len() + 2));
     let near = similar.map(|other| (distance(key, other), *other)).min()?;
     (near.0 <= 2 && near.0 < key.len()).then_some(near.1)
 }
 
-/// How many letters have to change to make the one the other.
+/// Returns the Levenshtein distance.
 fn distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.chars().count()).collect();
     for (i, a) in one.chars().enumerate() {

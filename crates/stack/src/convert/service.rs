@@ -1,4 +1,4 @@
-//! A service of a Compose file.
+//! Converts a Compose service.
 
 use super::deploy::{self, LegacyResources};
 use super::reader::{Field, Section};
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The note for the `models` keys.
 pub(super) const NO_MODELS: &str = "a swarm has no model runner; run the model as a service";
 
-/// What a swarm does not do, and what it does instead.
+/// The keys that a swarm ignores, each with the reason or an alternative.
 const IGNORED_KEYS: &[(&str, &str)] = &[
     ("annotations", "write them under `labels`"),
     ("attach", "`swarmlite service logs` shows what services print"),
@@ -53,7 +53,7 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
 pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, definitions: &Definitions) -> StackService {
     field.defines("service", &scope.name(name));
     let mut service = field.section();
-    // The loader has seen to these.
+    // The loader has handled these.
     let _ = ["env_file", "extends", "profiles"].map(|key| service.take(key));
     let mut optional = BTreeSet::new();
     let depends_on =
@@ -134,7 +134,7 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
     StackService { spec, depends_on, optional }
 }
 
-/// Whom a service waits for, and for what; `optional` are those that may be missing.
+/// Converts `depends_on`. Dependencies with `required: false` are added to `optional`.
 fn dependencies(
     scope: StackScope<'_>,
     field: &Field<'_>,
@@ -165,7 +165,8 @@ fn dependencies(
     field.entries().into_iter().map(one).collect()
 }
 
-/// What a container is given of its node: Docker has no fields for it, and Swarmlite has labels.
+/// Converts `privileged`, `devices` and `shm_size` to Swarmlite labels, because Docker's service spec has no fields for
+/// them.
 fn host_access_labels(service: &mut Section<'_>) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     if service.flag("privileged") {
@@ -183,7 +184,7 @@ fn host_access_labels(service: &mut Section<'_>) -> BTreeMap<String, String> {
     labels
 }
 
-/// `SOURCE[:TARGET][:PERMISSIONS]`, or the same with keys.
+/// Converts `SOURCE[:TARGET][:PERMISSIONS]` or its long syntax.
 fn device(field: &Field<'_>) -> Option<String> {
     if field.scalar().is_some() {
         return field.text();
@@ -199,7 +200,7 @@ fn device(field: &Field<'_>) -> Option<String> {
     Some(parts.join(":"))
 }
 
-/// `gpus: all`, or a list as under `deploy.resources.reservations.devices`.
+/// Converts `gpus: all`, or a list as under `deploy.resources.reservations.devices`.
 fn all_gpus(service: &mut Section<'_>) -> Option<String> {
     let gpus = service.take("gpus")?;
     gpus.scalar().or_else(|| deploy::first_gpu(&gpus, true))
@@ -224,7 +225,7 @@ fn legacy_resources(service: &mut Section<'_>) -> LegacyResources {
     }
 }
 
-/// The networks of a service. Others find it by its container's name, too, where it has one: a swarm gives containers names of its own.
+/// Converts a service's networks. `container_name` becomes an alias, because the swarm names containers itself.
 fn attachments(
     definition: (&str, &Field<'_>),
     service: &mut Section<'_>,

@@ -1,4 +1,5 @@
-//! What files mean, and what is said of those that mean nothing. That `docker stack deploy` asks for the same is a conformance test.
+//! Tests of the conversion and its error messages. A conformance test checks that `docker stack deploy` sends the same
+//! requests.
 
 use super::{DependencyCondition, ProjectDirectory, Stack, convert};
 use crate::{FileSource, Source, load};
@@ -17,7 +18,7 @@ impl FileSource for FakeFiles {
     }
 }
 
-/// What a file means, with its notes; or its faults.
+/// Converts a file, and returns the stack with its notes, or the errors.
 fn convert_text(text: &str) -> Result<(Stack, Vec<String>), Vec<String>> {
     let words = |errors: Vec<crate::Diagnostic>| errors.iter().map(ToString::to_string).collect();
     let source = Source { name: "shop.yml".into(), text: text.into() };
@@ -34,7 +35,7 @@ fn errors_of(text: &str) -> Vec<String> {
     convert_text(text).unwrap_err()
 }
 
-/// A service `web` with these lines.
+/// Returns a file with a service `web` that has these lines.
 fn web(lines: &str) -> String {
     format!("services:\n  web:\n    image: nginx\n    {}\n", lines.replace('\n', "\n    "))
 }
@@ -104,7 +105,7 @@ fn mounts_resolve_volumes_and_paths() {
     assert!(errors_of(&web("volumes: ['site:/a']"))[0].contains("there is no volume `site` under the key `volumes`"));
 }
 
-// The API takes no other words than `exec` and `noexec`, as moby does.
+// Like moby, the API accepts no options other than `exec` and `noexec`.
 #[test]
 fn unsupported_tmpfs_options_get_a_note() {
     let (mut stack, notes) =

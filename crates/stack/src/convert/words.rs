@@ -1,6 +1,6 @@
-//! Splits a command into words as Docker's client does: nearly as a shell, which keeps some backslashes.
+//! Splits a command into words as the Docker CLI does, which is close to a shell's rules.
 
-/// The words of a command; `None` when a quote is open at its end.
+/// Splits a command into words. Returns `None` if a quote is unterminated.
 pub(super) fn words(text: &str) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut chars = text.chars();
@@ -12,12 +12,12 @@ pub(super) fn words(text: &str) -> Option<Vec<String>> {
                 word.get_or_insert_default();
             }
             (Some('"') | None, '\\') => match chars.next() {
-                // The end of a line that goes on.
+                // A line continuation.
                 Some('\n') => {}
                 Some(next) => word.get_or_insert_default().push(next),
                 None => word.get_or_insert_default().push('\\'),
             },
-            // The rest of the line is for people.
+            // A comment runs to the end of the line.
             (None, '#') if word.is_none() => while chars.next().is_some_and(|ch| ch != '\n') {},
             (None, _) if ch.is_whitespace() => words.extend(word.take()),
             _ => word.get_or_insert_default().push(ch),
