@@ -1,48 +1,48 @@
-//! The stream of changes: in log order, each commit once, or a plain word that some were missed.
+//! The change stream. It delivers each commit once, in log order, or reports that commits were missed.
 
 use crate::{Object, ObjectId};
 use model::Timestamp;
 use std::sync::Arc;
 use tokio::sync::broadcast;
 
-/// Commits that a slow reader may lag behind before it has to start over from a snapshot.
+/// The number of commits that a slow reader may lag behind before it must resync from a snapshot.
 const BACKLOG_COMMITS: usize = 1024;
 
-/// What one transaction changed.
+/// The changes made by one transaction.
 #[derive(Debug, Clone)]
 pub struct Commit {
-    /// Its log index.
+    /// The log index of the transaction.
     pub index: u64,
-    /// When it was proposed, by the clock of the manager that did: the same on every manager.
+    /// The time of the proposal by the proposer's clock, and therefore the same on every manager.
     pub at: Timestamp,
-    /// [`Transaction::by`](crate::Transaction::by).
+    /// The user who requested the change. See [`Transaction::by`](crate::Transaction::by).
     pub by: String,
-    /// Each change, in order.
+    /// The changes, in order.
     pub deltas: Vec<Delta>,
 }
 
-/// The change of one object: made (`before` is `None`), changed, or removed (`after` is `None`).
+/// A change to one object: creation (`before` is `None`), update, or removal (`after` is `None`).
 #[derive(Debug, Clone)]
 pub struct Delta {
-    /// The object before.
+    /// The object before the change.
     pub before: Option<Object>,
-    /// The object after.
+    /// The object after the change.
     pub after: Option<Object>,
 }
 
-/// What a reader of the stream sees.
+/// An item of the change stream.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// A commit; the next in order.
+    /// The next commit in log order.
     Commit(Arc<Commit>),
-    /// Some commits were missed (the reader was slow, or the state was replaced by a Raft snapshot): read a snapshot and go
-    /// on from there.
+    /// Commits were missed, because the reader was slow or a Raft snapshot replaced the state. The reader must continue
+    /// from a fresh snapshot.
     Resync,
-    /// There will be no more.
+    /// The store was dropped, so no more events follow.
     Closed,
 }
 
-/// A reader's end of the stream.
+/// The receiving end of the change stream.
 #[derive(Debug)]
 pub struct Changes(broadcast::Receiver<Option<Arc<Commit>>>);
 
@@ -52,7 +52,7 @@ pub(crate) struct ChangeFeed(broadcast::Sender<Option<Arc<Commit>>>);
 // === impl Delta ===
 
 impl Delta {
-    /// Which object.
+    /// Returns the ID of the changed object.
     pub fn id(&self) -> ObjectId {
         self.after.as_ref().or(self.before.as_ref()).map(Object::id).expect("a delta has a before or an after")
     }
@@ -61,7 +61,7 @@ impl Delta {
 // === impl Changes ===
 
 impl Changes {
-    /// The next event. Cancel-safe.
+    /// Waits for the next event. Cancel-safe.
     pub async fn next(&mut self) -> Event {
         match self.0.recv().await {
             Ok(Some(commit)) => Event::Commit(commit),
@@ -70,8 +70,8 @@ impl Changes {
         }
     }
 
-    /// Resolves when a commit has changed more than tasks, or when some were missed; never once the store is closed. Most commits change
-    /// nothing but tasks, and few are interested in both. Cancel-safe.
+    /// Waits until a commit changes an object other than a task, or until commits were missed. Never resolves once the
+    /// store is closed. Most commits change only tasks, which few readers need. Cancel-safe.
     pub async fn next_non_task_change(&mut self) {
         let is_task = |delta: &Delta| matches!(delta.after.as_ref().or(delta.before.as_ref()), Some(Object::Task(_)));
         loop {
@@ -83,7 +83,7 @@ impl Changes {
         }
     }
 
-    /// The next event, if there is one already.
+    /// Returns the next event if one is already available.
     pub fn try_next(&mut self) -> Option<Event> {
         match self.0.try_recv() {
             Ok(Some(commit)) => Some(Event::Commit(commit)),

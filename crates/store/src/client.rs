@@ -1,4 +1,4 @@
-//! What everything that has an opinion sees of the store: on a manager it is backed by Raft, in tests by a [`Store`] alone.
+//! The store interface that other components use. On a manager it is backed by Raft, and in tests by a bare [`Store`].
 
 use crate::{Changes, Conflict, Snapshot, Store, Transaction, TransactionTooLarge};
 use async_trait::async_trait;
@@ -8,27 +8,27 @@ use std::time::Duration;
 /// Reads snapshots and proposes transactions.
 #[async_trait]
 pub trait StoreClient: Send + Sync + 'static {
-    /// The state as this manager has applied it; may be behind.
+    /// Returns the state that this manager has applied, which may be stale.
     fn local(&self) -> Snapshot;
-    /// A state at least as new as every write acknowledged before the call (linearizable), on any manager.
+    /// Performs a linearizable read on any manager: the result includes every write acknowledged before the call.
     async fn current(&self) -> Result<Snapshot, ReadError>;
-    /// Proposes a transaction to the leader, wherever it is, and waits for the outcome; on success the log index, which
-    /// [`StoreClient::local`] has reached by then.
+    /// Proposes a transaction to the current leader and waits for the outcome. On success, returns its log index, which
+    /// [`StoreClient::local`] has already reached.
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError>;
-    /// Every change from now on, as this manager applies it.
+    /// Subscribes to all future changes, as this manager applies them.
     fn changes(&self) -> Changes;
 }
 
-/// A proposal that was not (known to be) applied.
+/// The reason why a proposal was not applied, or is not known to have been applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// A check failed; nothing was changed.
     #[error(transparent)]
     Conflict(#[from] Conflict),
-    /// It does not fit the log; nothing was changed.
+    /// The transaction is too large for a log entry; nothing was changed.
     #[error(transparent)]
     TooLarge(#[from] TransactionTooLarge),
-    /// There was no leader for so long; nothing was changed. (SwarmKit's words.)
+    /// No leader was elected in time; nothing was changed. The message is SwarmKit's.
     #[error(
         "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
@@ -36,21 +36,23 @@ pub enum ProposeError {
         /// How long the proposal waited.
         waited: Duration,
     },
-    /// The proposal may or may not have been applied, and may yet be: the leader was lost, or did not answer in time.
+    /// The leader was lost or did not respond in time. The proposal may have been applied, or may still be applied
+    /// later.
     #[error(
         "the outcome of the change is unknown: {reason}; it may have been applied or may yet be: look before you try again"
     )]
     Unknown {
-        /// What happened.
+        /// The cause of the failure.
         reason: String,
     },
-    /// This node is no manager (any more); nothing was changed.
+    /// This node is not, or is no longer, a manager; nothing was changed.
     #[error("this node is not a manager")]
     NotManager,
-    /// It was a leader's own decision, and its term is over: whoever leads now decides for itself. Nothing was changed.
+    /// The transaction was a leader's own decision, and that leader's term has ended. Nothing was changed, and the new
+    /// leader makes its own decisions.
     #[error("this manager no longer leads in term {term}, in which it decided this; nothing was changed")]
     Deposed {
-        /// The term.
+        /// The term in which the decision was made.
         term: u64,
     },
 }
@@ -58,7 +60,7 @@ pub enum ProposeError {
 /// A linearizable read that could not be served.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// There was no leader for so long. (SwarmKit's words.)
+    /// No leader was elected in time. The message is SwarmKit's.
     #[error(
         "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
@@ -66,12 +68,12 @@ pub enum ReadError {
         /// How long the read waited.
         waited: Duration,
     },
-    /// This node is no manager (any more).
+    /// This node is not, or is no longer, a manager.
     #[error("this node is not a manager")]
     NotManager,
 }
 
-/// A single store, without Raft: every proposal is the next log entry. For tests of what sits on top.
+/// A store without Raft, for tests of the layers above it. Every proposal becomes the next log entry.
 #[derive(Debug, Default)]
 pub struct LocalStore {
     store: Store,
@@ -91,7 +93,7 @@ impl StoreClient for LocalStore {
     }
 
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
-        // The encoded form is what a real log would carry; a test should notice what does not survive it.
+        // Round-trip through the encoding, as a real log does, so that tests notice data that does not survive it.
         let transaction = Transaction::decode(&transaction.encode()?).expect("what we encode, we decode");
         let _guard = self.proposing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let index = self.store.snapshot().index() + 1;

@@ -1,11 +1,11 @@
-//! The replicated state: a small versioned object store, driven by transactions from the Raft log.
+//! The Raft state machine: a small versioned object store, driven by transactions from the Raft log.
 //!
-//! **Owns** [`Transaction`]s (checks and changes), their deterministic application, immutable [`Snapshot`]s with indexes,
-//! the stream of changes, and the persisted form of all of it.
+//! **Owns** [`Transaction`]s (checks and changes), their deterministic application, immutable [`Snapshot`]s with
+//! indexes, the change stream, and the persisted form of all of these.
 //!
-//! **Must never** know what a service means. Apply has no opinion: everything that has one reads a snapshot and proposes a
-//! transaction, and a failed check is a clean [`Conflict`]. What apply does with given bytes never changes between
-//! releases, or managers of two releases would diverge.
+//! **Must never** know the semantics of a service. Applying a transaction makes no decisions: other components read a
+//! snapshot and propose a transaction, and a failed check is a [`Conflict`] with no effect. The result of applying
+//! given bytes must never change between releases, or managers of different releases would diverge.
 
 #![forbid(unsafe_code)]
 

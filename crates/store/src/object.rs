@@ -1,4 +1,4 @@
-//! The kinds of object, in one table, and what the store has to know of some of them.
+//! The table of object kinds, and the kind-specific knowledge that the store needs for its indexes.
 
 use crate::Snapshot;
 use crate::table::kinds;
@@ -13,11 +13,11 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-// A row makes all that is the same for every kind: its variants of `Kind`, `ObjectId` and `Object`, whose names are in what is stored
-// and never change; the conversions into them; where a snapshot has its objects, and finds them by id and by name. In a snapshot's file
-// the kinds have this order: services before their tasks, which share their specs.
+// Each row generates the code common to all kinds: the variants of `Kind`, `ObjectId` and `Object` (their names are
+// persisted and must never change), the conversions into them, and the snapshot's lookups by ID and by name. Snapshot
+// files list the kinds in this order, so that services come before the tasks that share their specs.
 kinds! {
-    // kind   its id      in words   all of them  one of them  the name by which users find it
+    // Columns: kind, ID type, display name, getter for all objects, getter by ID, name field.
     Cluster,  ClusterId,  "cluster", clusters;
     Node,     NodeId,     "node",    nodes,       node;
     Service,  ServiceId,  "service", services,    service,     spec.name;
@@ -26,7 +26,7 @@ kinds! {
     Config,   ConfigId,   "config",  configs,     config,      spec.name;
     Payload,  PayloadId,  "data",    payloads,    payload;
     Network,  NetworkId,  "network", networks,    network,     spec.name;
-    NetworkAttachment, AttachmentId, "task", attachments, attachment; // Docker's word
+    NetworkAttachment, AttachmentId, "task", attachments, attachment; // Docker's term
     Volume,   VolumeName, "volume",  volumes,     volume;
 }
 
@@ -70,7 +70,7 @@ impl From<&DependencyId> for ObjectId {
 // === impl Object ===
 
 impl Object {
-    /// The object, when it is a secret or a config.
+    /// Returns the object as a [`Dependency`] if it is a secret or a config.
     pub fn dependency(&self) -> Option<Dependency> {
         match self {
             Object::Secret(o) => Some(Dependency::clone(o).with_id(o.id.clone().into())),
@@ -79,19 +79,21 @@ impl Object {
         }
     }
 
-    /// When what users state of the object changed last, once it takes the place of `before`: in the form of [`Meta::stated`].
+    /// Returns the value of [`Meta::stated`] for this object when it replaces `before`: the version at which the
+    /// user-specified part last changed.
     pub(crate) fn user_version_after(&self, before: &Object) -> u64 {
         if self.has_same_user_state(before) { before.meta().last_user_change() } else { 0 }
     }
 
-    /// Users state the same of both; what else differs are notes of the swarm's. It compares what users see in a spec, so that
-    /// whoever changes that, a user or a rollback, is not overlooked by who read it before.
+    /// Returns true if the two objects differ only in status that the swarm writes. The comparison covers the spec as
+    /// users see it, so a client that read the object earlier detects any change to it, whether by a user or by a
+    /// rollback.
     fn has_same_user_state(&self, before: &Object) -> bool {
         match (self, before) {
             (Object::Cluster(a), Object::Cluster(b)) => a.spec == b.spec && has_same_keys(a, b),
             (Object::Node(a), Object::Node(b)) => a.spec == b.spec,
-            // An update that changes nothing is one all the same: a job runs again. So is a rollback that changes only data:
-            // a second one would bring back what it took away.
+            // An update that changes nothing still counts, because it reruns a job. So does a rollback that changes
+            // only data, because a second rollback would undo it.
             (Object::Service(a), Object::Service(b)) if a.spec_version != b.spec_version => {
                 let is_rollback = a.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted);
                 !is_rollback && a.spec != b.spec && a.spec.matches_ignoring_data_versions(&b.spec)
@@ -104,9 +106,10 @@ impl Object {
         }
     }
 
-    /// What the object uses, by name or by id: a service what its spec names, a task what it has while it runs or may come to, and
-    /// the place of a container that is no task its network and its node. Services and placed tasks, stopped ones included, also use their
-    /// local volumes, whether or not these have a record.
+    /// Returns the objects that this object references. A service references everything that its spec names. A task
+    /// references its data and networks while it runs or may still run. A standalone container's attachment references
+    /// its network and node. Services and assigned tasks, including stopped ones, also reference their local volumes,
+    /// whether or not these have a record.
     pub(crate) fn references(&self) -> Vec<ObjectId> {
         match self {
             Object::Service(o) => {
@@ -118,7 +121,7 @@ impl Object {
                     data.chain(spec.task.swarm_networks().map(ObjectId::from))
                 });
                 let named = named.chain(o.local_mounts(1).map(|mount| mount.name.into()));
-                // Of the ingress network it says nothing; and it may have been on others before.
+                // The spec names neither the ingress network nor networks that the service was attached to earlier.
                 named.chain(o.endpoint.addresses.iter().map(|a| ObjectId::from(&a.network))).collect()
             }
             Object::Task(o) => {
@@ -132,7 +135,7 @@ impl Object {
         }
     }
 
-    /// The addresses that it has on networks: a service its virtual ones, a task its own until it is over.
+    /// Returns the network addresses that the object holds: a service's VIPs, or a task's addresses until it ends.
     pub fn addresses(&self) -> Vec<(NetworkId, IpAddr)> {
         let of = |a: &Attachment| a.addresses.iter().map(|net| (a.network.clone(), net.addr())).collect::<Vec<_>>();
         match self {
@@ -143,7 +146,7 @@ impl Object {
         }
     }
 
-    /// The same object with another version and other times.
+    /// Returns the object with its version and timestamps replaced.
     pub fn with_meta(mut self, meta: Meta) -> Object {
         *self.meta_mut() = meta;
         self
@@ -159,11 +162,11 @@ impl From<Dependency> for Object {
     }
 }
 
-/// Nobody has asked for another root, unlock key or join token since `before`. What the swarm renews by itself does not
-/// count.
+/// Returns true if no user has requested a new root CA, unlock key or join token since `before`. Automatic rotations do
+/// not count.
 fn has_same_keys(cluster: &Cluster, before: &Cluster) -> bool {
     let (new, old) = (&cluster.security, &before.security);
-    // A change of the root ends in the root that was asked for, and with it come join tokens that nobody asked for.
+    // Completing a CA rotation installs the requested root CA and replaces the join tokens without a user request.
     let is_rotation_complete = cluster.root_ca.cert_pem != before.root_ca.cert_pem;
     cluster.signing_root() == before.signing_root()
         && new.force_rotate == old.force_rotate

@@ -1,5 +1,5 @@
-//! How large objects are in a snapshot's file. Tasks are many and change often: what they have beside their spec counts as so much,
-//! whatever it is, so that the news of a task costs nothing.
+//! Estimates the size of objects in a snapshot file. Tasks are numerous and change often, so everything except their
+//! spec counts as a fixed size and a status update needs no encoding.
 
 use crate::Object;
 use model::TaskSpec;
@@ -7,10 +7,10 @@ use serde::Serialize;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-/// A task without its spec: ids, times, a status with its text, a port or two.
+/// The estimated size of a task without its spec: IDs, timestamps, a status message and a few ports.
 const TASK_BYTES: u64 = 600;
 
-/// Counts what is written to it.
+/// A writer that only counts bytes.
 struct ByteCounter(u64);
 
 impl Write for ByteCounter {
@@ -24,12 +24,12 @@ impl Write for ByteCounter {
     }
 }
 
-/// Bytes of each task with this spec.
+/// Returns the estimated size in bytes of a task with this spec.
 pub fn bytes_of_task(spec: &TaskSpec) -> u64 {
     TASK_BYTES + encoded_len(spec)
 }
 
-/// Bytes of an object.
+/// Returns the estimated size of an object in bytes.
 pub fn bytes_of(object: &Object) -> u64 {
     match object {
         Object::Task(task) => bytes_of_task(&task.spec),
@@ -37,7 +37,7 @@ pub fn bytes_of(object: &Object) -> u64 {
     }
 }
 
-/// What the state has after an object became another one, or came, or went.
+/// Returns the total size of the state after an object was created, updated or removed.
 pub(crate) fn total_after_change(bytes: u64, old: Option<&Object>, new: Option<&Object>) -> u64 {
     if let (Some(Object::Task(old)), Some(Object::Task(new))) = (old, new)
         && Arc::ptr_eq(&old.spec, &new.spec)

@@ -1,4 +1,4 @@
-//! Immutable views of the whole state, with the indexes that readers need. Cloning one is a few pointer copies.
+//! Immutable, indexed views of the whole state. Cloning a snapshot copies only a few pointers.
 
 use crate::object::Objects;
 use crate::{Delta, Kind, Object, ObjectId, size};
@@ -15,42 +15,43 @@ use std::sync::{Arc, LazyLock};
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     index: u64,
-    /// Of all objects together.
+    /// The estimated size of all objects.
     bytes: u64,
     pub(crate) objects: Objects,
-    /// By kind and name. Nothing keeps a transaction without a check from using a name twice, and what is true of a name must
-    /// follow from the objects alone: a manager that was restored from a snapshot knows nothing else.
+    /// Objects by kind and name. A name can have several objects, because a transaction without a check can reuse it.
+    /// Lookups must depend only on the objects, since a manager restored from a snapshot has nothing else.
     names: Index<(Kind, String)>,
-    /// Who uses an object: see [`Object::references`].
+    /// The objects that reference each object. See [`Object::references`].
     users: Index<ObjectId>,
     tasks_of_service: Map<ServiceId, Map<TaskSortKey, Arc<Task>>>,
     tasks_on_node: Map<NodeId, Map<TaskId, Arc<Task>>>,
-    /// What tasks hold of the nodes on which they hold something.
+    /// The resource usage of each node that has any.
     usage: Map<NodeId, Arc<NodeUsage>>,
     unplaced: Map<TaskId, Arc<Task>>,
-    /// The services with tasks for nodes: each change of a node concerns them.
+    /// The global services, which every node change affects.
     global_services: Map<ServiceId, ()>,
-    /// The services of which a task is being moved to another node.
+    /// The services with a task that is being moved to another node.
     moving_services: Map<ServiceId, ()>,
-    /// The services that wait for another one, by its name: it may not be there yet.
+    /// Waiting services by the name of their dependency, which may not exist yet.
     waiting: Index<ServiceName>,
-    /// The nodes that have a place in the Raft group: every node is told of them.
+    /// The members of the Raft group, whose addresses are sent to every node.
     managers: Map<NodeId, ()>,
-    /// The nodes that take tasks, by the time since when they do.
+    /// The nodes that accept tasks, ordered by the time at which they started to.
     schedulable_nodes: Map<(Timestamp, NodeId), ()>,
-    /// Versions of data that are not those which their secret or config has now.
+    /// The versions of secret and config data that are no longer current.
     outdated_payloads: Map<PayloadId, ()>,
-    /// Who holds an address of a network.
+    /// The holders of each network address.
     addresses: Index<(NetworkId, IpAddr)>,
-    /// The address of each network and family (IPv6 or not) that was given last: the next one is behind it, so that those which were
-    /// freed rest. It follows from no object, and is in [`Store::encode`](crate::Store::encode)'s bytes beside them.
+    /// The most recently allocated address for each network and family (true for IPv6). Allocation continues after it,
+    /// so that freed addresses are not reused immediately. It cannot be derived from the objects, so
+    /// [`Store::encode`](crate::Store::encode) persists it separately.
     last_allocated_addresses: Map<(NetworkId, bool), IpAddr>,
 }
 
-/// What is found under a key.
+/// A map from a key to a set of objects.
 type Index<K> = Map<K, Map<ObjectId, ()>>;
 
-/// A task in its service: its place there, and its id.
+/// The sort key of a task within its service: its slot, then its ID.
 type TaskSortKey = (SlotKey, TaskId);
 
 fn address_bits(address: &IpAddr) -> u128 {
@@ -60,33 +61,33 @@ fn address_bits(address: &IpAddr) -> u128 {
     }
 }
 
-/// No id is lower.
+/// The lowest possible task ID.
 static MIN_TASK_ID: LazyLock<TaskId> = LazyLock::new(|| "0".repeat(25).parse().expect("25 zeros are an id"));
 
 // === impl Snapshot ===
 
 impl Snapshot {
-    /// The log index of the last transaction that is in it.
+    /// Returns the log index of the last applied transaction.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// How large the state is in a snapshot's file, to within a few percent.
+    /// Returns the size of the state in a snapshot file, accurate to a few percent.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The cluster object; `None` before `init`.
+    /// Returns the cluster object, or `None` before `swarm init`.
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {
         self.objects.clusters.values().next()
     }
 
-    /// The object of a kind that has the name; the one with the lowest id, should there be several.
+    /// Returns the object of this kind with this name. If there are several, returns the one with the lowest ID.
     pub fn named(&self, kind: Kind, name: &str) -> Option<Object> {
         self.get(self.id_named(kind, name)?)
     }
 
-    /// One service by its name.
+    /// Returns the service with this name.
     pub fn service_named(&self, name: &ServiceName) -> Option<&Arc<Service>> {
         match self.id_named(Kind::Service, name.as_str())? {
             ObjectId::Service(id) => self.service(id),
@@ -98,133 +99,134 @@ impl Snapshot {
         self.names.get(&(kind, name.to_owned()))?.keys().next()
     }
 
-    /// The tasks of a service, by their place in it and then by id; also those of a service that is gone.
+    /// Returns the tasks of a service, ordered by slot and then by ID. The service may have been removed.
     pub fn tasks_of_service(&self, id: &ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_of_service.get(id).into_iter().flat_map(|m| m.values())
     }
 
-    /// The tasks that have this node, by id.
+    /// Returns the tasks assigned to a node, ordered by ID.
     pub fn tasks_on_node(&self, id: &NodeId) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_on_node.get(id).into_iter().flat_map(|m| m.values())
     }
 
-    /// What tasks hold of the node; `None` when they hold nothing.
+    /// Returns the resources that tasks use on a node, or `None` if they use none.
     pub fn usage_of(&self, node: &NodeId) -> Option<&Arc<NodeUsage>> {
         self.usage.get(node)
     }
 
-    /// The services that have tasks, whether or not they are still there themselves.
+    /// Returns the IDs of all services that have tasks, including removed services.
     pub fn services_with_tasks(&self) -> impl Iterator<Item = &ServiceId> {
         self.tasks_of_service.keys()
     }
 
-    /// Tasks that have no node yet and still want one, by id.
+    /// Returns the active tasks that are not yet assigned to a node, ordered by ID.
     pub fn unplaced_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.unplaced.values()
     }
 
-    /// A secret or config.
+    /// Returns the secret or config with this ID.
     pub fn dependency(&self, id: &DependencyId) -> Option<Dependency> {
         self.get(&id.into())?.dependency()
     }
 
-    /// The versions of the data of a secret or config that are kept, oldest first.
+    /// Returns the stored versions of a secret's or config's data, oldest first.
     pub fn payloads_of(&self, of: &DependencyId) -> impl DoubleEndedIterator<Item = &Arc<Payload>> {
         let at = |version| PayloadId { of: of.clone(), version };
         self.objects.payloads.range(at(0)..=at(u64::MAX)).map(|(_, p)| p)
     }
 
-    /// The services whose tasks belong to nodes, by id.
+    /// Returns the global services and global jobs, ordered by ID.
     pub fn global_services(&self) -> impl Iterator<Item = &ServiceId> {
         self.global_services.keys()
     }
 
-    /// The services of which a task is being moved to another node, by id.
+    /// Returns the services with a task that is being moved to another node, ordered by ID.
     pub fn moving_services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.moving_services.keys().filter_map(|id| self.service(id))
     }
 
-    /// The services that wait for the one of this name, by id.
+    /// Returns the services that are waiting for the service with this name, ordered by ID.
     pub fn waiting_for(&self, name: &ServiceName) -> impl Iterator<Item = &Arc<Service>> {
         let waiting = self.waiting.get(name).into_iter().flat_map(|waiting| waiting.keys());
         waiting.filter_map(|id| if let ObjectId::Service(id) = id { self.service(id) } else { None })
     }
 
-    /// The nodes that have a place in the Raft group, whatever their role is to be, and that place; by id.
+    /// Returns the members of the Raft group and their manager status, whatever their desired role, ordered by ID.
     pub fn managers(&self) -> impl Iterator<Item = (&Arc<Node>, &ManagerStatus)> {
         self.managers.keys().filter_map(|id| self.node(id)).filter_map(|node| Some((node, node.manager.as_ref()?)))
     }
 
-    /// The node that came last to take tasks, of those that do; of several that came at once the one with the highest id.
+    /// Returns the node that most recently started to accept tasks, among those that still do. The highest ID wins a
+    /// tie.
     pub fn newest_schedulable_node(&self) -> Option<&Arc<Node>> {
         self.schedulable_nodes.last().and_then(|((_, id), ())| self.node(id))
     }
 
-    /// The versions of data that are not those which their secret or config has now, by id: they are kept only as long as
-    /// somebody has them.
+    /// Returns the versions of secret and config data that are no longer current, ordered by ID. They are kept only
+    /// while they are in use.
     pub fn outdated_payloads(&self) -> impl Iterator<Item = &Arc<Payload>> {
         self.outdated_payloads.keys().filter_map(|id| self.payload(id))
     }
 
-    /// The services whose spec names the object, by id.
+    /// Returns the services whose spec references the object, ordered by ID.
     pub fn services_referencing(&self, id: &ObjectId) -> impl Iterator<Item = &Arc<Service>> {
         self.users_of(id).filter_map(|id| if let ObjectId::Service(id) = id { self.service(id) } else { None })
     }
 
-    /// The tasks that have a node and mount the local volume, including stopped ones, by id.
+    /// Returns the assigned tasks that mount the local volume, including stopped ones, ordered by ID.
     pub fn tasks_mounting<'a>(&'a self, volume: &VolumeName) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
         let users = self.users.get(&ObjectId::from(volume)).into_iter().flat_map(|users| users.keys());
         users.filter_map(|id| if let ObjectId::Task(id) = id { self.task(id) } else { None })
     }
 
-    /// Whoever has the address.
+    /// Returns the objects that hold the address.
     pub fn holders(&self, network: &NetworkId, address: IpAddr) -> impl Iterator<Item = &ObjectId> {
         self.addresses.get(&(network.clone(), address)).into_iter().flat_map(|holders| holders.keys())
     }
 
-    /// True when a service, a task that is not over or another container has the address.
+    /// Returns true if a service, an unfinished task or a standalone container holds the address.
     pub fn is_held(&self, network: &NetworkId, address: IpAddr) -> bool {
         self.addresses.contains_key(&(network.clone(), address))
     }
 
-    /// The addresses within a range that are [held](Snapshot::is_held) on a network, in ascending order.
+    /// Returns the addresses in a range that are [held](Snapshot::is_held) on a network, in ascending order.
     pub fn held_addresses(&self, network: &NetworkId, range: RangeInclusive<IpAddr>) -> impl Iterator<Item = IpAddr> {
         let keys = (network.clone(), *range.start())..=(network.clone(), *range.end());
         self.addresses.range(keys).map(|((_, address), _)| *address)
     }
 
-    /// The address of the network, of IPv6 or of IPv4, that was given last.
+    /// Returns the most recently allocated IPv6 or IPv4 address of a network.
     pub fn last_allocated_address(&self, network: &NetworkId, is_ipv6: bool) -> Option<IpAddr> {
         self.last_allocated_addresses.get(&(network.clone(), is_ipv6)).copied()
     }
 
-    /// True when a task that runs, or may come to run, was made with this version of the data.
+    /// Returns true if a task that runs, or may still run, uses this version of the data.
     pub fn is_payload_in_use(&self, id: &PayloadId) -> bool {
         self.users_of(&id.into()).next().is_some()
     }
 
-    /// The services whose spec names the object, and the tasks that have it while they run or may come to; of a network and of a node
-    /// also the places of containers that are no tasks.
+    /// Returns the objects that reference an object: services whose spec names it, and tasks that use it while they run
+    /// or may still run. For a network or node, this includes the attachments of standalone containers.
     pub fn users_of(&self, id: &ObjectId) -> impl Iterator<Item = &ObjectId> {
         self.users.get(id).into_iter().flat_map(|users| users.keys())
     }
 
-    /// The length of [`Snapshot::users_of`], in constant time.
+    /// Returns the length of [`Snapshot::users_of`] in constant time.
     pub fn user_count(&self, id: &ObjectId) -> usize {
         self.users.get(id).map_or(0, Map::size)
     }
 
-    /// Any object.
+    /// Returns the object with this ID, of any kind.
     pub fn get(&self, id: &ObjectId) -> Option<Object> {
         self.objects.get(id)
     }
 
-    /// Every object of a kind, by id.
+    /// Returns all objects of a kind, ordered by ID.
     pub fn objects_of(&self, kind: Kind) -> impl Iterator<Item = Object> + '_ {
         self.objects.of(kind)
     }
 
-    /// Every object, in a fixed order.
+    /// Returns all objects in a deterministic order.
     pub fn objects(&self) -> impl Iterator<Item = Object> + '_ {
         self.objects.iter()
     }
@@ -233,8 +235,8 @@ impl Snapshot {
         self.index = index;
     }
 
-    /// The same object, with its spec shared with an equal one that is here already: each transaction brings specs of its
-    /// own, and a service has many tasks.
+    /// Makes a task share its spec with an equal one that is already stored. Each transaction carries its own copies,
+    /// and a service has many tasks.
     pub(crate) fn share_spec(&self, object: Object) -> Object {
         let Object::Task(mut task) = object else { return object };
         let before = self.task(&task.id).map(|t| &t.spec);
@@ -256,18 +258,18 @@ impl Snapshot {
             self.update_usage(old, Some(new));
         }
         if object.kind() == Kind::Cluster {
-            // There is one, whatever its id.
+            // There is only one cluster object, whatever its ID.
             self.objects.clusters = Map::default();
         }
         self.objects.insert(object.clone());
         self.add_to_indexes(&object);
     }
 
-    /// Notes which addresses a transaction gave. It says them in no order: the last one is that which is the furthest behind the last
-    /// one before.
+    /// Records the last address that a transaction allocated. Its changes are unordered, so the last address is the one
+    /// furthest after the previous cursor.
     pub(crate) fn advance_address_cursors(&mut self, deltas: &[Delta]) {
         let before = self.last_allocated_addresses.clone();
-        // The address of a plain container came from anywhere in the subnet.
+        // Standalone containers get random addresses, which must not move the cursor.
         let is_sequential = |delta: &&Delta| !matches!(delta.after, Some(Object::NetworkAttachment(_)));
         for delta in deltas.iter().filter(is_sequential) {
             let had = delta.before.as_ref().map(Object::addresses).unwrap_or_default();
@@ -275,7 +277,7 @@ impl Snapshot {
             for (network, address) in holds.into_iter().filter(|held| !had.contains(held)) {
                 let key = (network, address.is_ipv6());
                 let last = before.get(&key);
-                // Numbers go round, as addresses do. Of the last one itself this is the most.
+                // The distance wraps around, as allocation does. The previous cursor itself has the greatest distance.
                 let distance =
                     |to: &IpAddr| address_bits(to).wrapping_sub(last.map_or(0, address_bits)).wrapping_sub(1);
                 let newest = self.last_allocated_addresses.get(&key).filter(|newest| Some(*newest) != last);
@@ -286,12 +288,12 @@ impl Snapshot {
         }
     }
 
-    /// The addresses that were given last.
+    /// Returns the most recently allocated address of each network and family.
     pub(crate) fn last_allocated_addresses(&self) -> impl Iterator<Item = (&NetworkId, IpAddr)> {
         self.last_allocated_addresses.iter().map(|((network, _), address)| (network, *address))
     }
 
-    /// What another manager knows of these.
+    /// Restores an allocation cursor from a snapshot file.
     pub(crate) fn set_last_allocated_address(&mut self, network: NetworkId, address: IpAddr) {
         self.last_allocated_addresses.insert_mut((network, address.is_ipv6()), address);
     }
@@ -310,7 +312,8 @@ impl Snapshot {
         Some(old)
     }
 
-    /// The same, before it is known whether another version of it takes its place.
+    /// Removes an object from the tables and indexes, without updating usage or size, because a new version may replace
+    /// it.
     fn remove(&mut self, id: &ObjectId) -> Option<Object> {
         let old = self.get(id)?;
         self.objects.remove(id);
@@ -318,7 +321,7 @@ impl Snapshot {
         Some(old)
     }
 
-    /// Notes in the indexes an object that has come.
+    /// Adds an object to the indexes.
     fn add_to_indexes(&mut self, object: &Object) {
         let id = object.id();
         if let Some(name) = object.name() {
@@ -350,7 +353,7 @@ impl Snapshot {
         }
     }
 
-    /// The reverse, of an object that has gone.
+    /// Removes an object from the indexes.
     fn remove_from_indexes(&mut self, object: &Object) {
         let id = object.id();
         if let Some(name) = object.name() {
@@ -374,7 +377,7 @@ impl Snapshot {
         }
     }
 
-    /// Notes which of the few versions of some data are not the present one.
+    /// Updates the index of outdated data versions for one secret or config, which has only a few.
     fn mark_outdated(&mut self, of: &DependencyId) {
         let current = self.dependency(of).map(|d| d.data_version);
         let versions: Vec<PayloadId> = self.payloads_of(of).map(|p| p.id.clone()).collect();
@@ -421,11 +424,11 @@ impl Snapshot {
     }
 }
 
-// === usage ===
+// === Node resource usage ===
 
 impl Snapshot {
-    /// Brings the usage of nodes up to date with a task that was `old` and becomes `new`, while neither is in the indexes. Only
-    /// its slot is looked at, so it costs what the slot has tasks.
+    /// Updates node usage for a task that changes from `old` to `new`. Neither may be in the indexes. The cost is
+    /// proportional to the number of tasks in the slot.
     fn update_usage(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let slot_of = |t: &Task| (t.service_id.clone(), t.slot_key());
         if let (Some(old), Some(new)) = (old, new)
@@ -440,12 +443,13 @@ impl Snapshot {
             one.into_iter().for_each(|t| self.recompute_slot_usage(t, old, new));
             return;
         };
-        // A task does not move, but what is true of an index must not depend on that.
+        // Tasks never change nodes, but the index must stay correct without relying on that.
         self.recompute_slot_usage(a, Some(a), None);
         self.recompute_slot_usage(b, None, Some(b));
     }
 
-    /// Replaces what the slot of `like` holds on its node: the other tasks there with `old`, by the others with `new`.
+    /// Recomputes the usage of the slot of `like` on its node: subtracts the other tasks there plus `old`, and adds
+    /// them plus `new`.
     fn recompute_slot_usage(&mut self, like: &Task, old: Option<&Task>, new: Option<&Task>) {
         let Some(node) = &like.node_id else { return };
         let others: Vec<Arc<Task>> = self.slot_siblings(like, node).cloned().collect();
@@ -463,7 +467,7 @@ impl Snapshot {
         }
     }
 
-    /// The other tasks of its slot that hold something on the node.
+    /// Returns the other tasks of the same slot that use resources on the node.
     fn slot_siblings(&self, task: &Task, node: &NodeId) -> impl Iterator<Item = &Arc<Task>> {
         let key = task.slot_key();
         let of_service = self.tasks_of_service.get(&task.service_id);
@@ -478,13 +482,13 @@ fn sort_key(task: &Task) -> TaskSortKey {
     (task.slot_key(), task.id.clone())
 }
 
-/// Notes in an index that an object is found under `key`.
+/// Adds an object to an index under `key`.
 fn index_insert<K: Ord>(index: &mut Index<K>, key: K, id: &ObjectId) {
     let ids = index.get(&key).cloned().unwrap_or_default();
     index.insert_mut(key, ids.insert(id.clone(), ()));
 }
 
-/// The reverse; a key under which nothing is found any more goes.
+/// Removes an object from an index, and removes the key once it has no objects.
 fn index_remove<K: Ord + Clone>(index: &mut Index<K>, key: &K, id: &ObjectId) {
     let Some(ids) = index.get(key).map(|ids| ids.remove(id)) else { return };
     if ids.is_empty() {

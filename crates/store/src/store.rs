@@ -8,24 +8,24 @@ use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-/// The state machine: applies transactions, hands out snapshots and the stream of changes.
+/// The state machine. It applies transactions, and provides snapshots and the change stream.
 #[derive(Debug)]
 pub struct Store {
     current: RwLock<Snapshot>,
-    /// Held while applying, so that the stream has the order of the log.
+    /// Locked while a transaction is applied, so that the stream is in log order.
     feed: Mutex<ChangeFeed>,
 }
 
-/// A snapshot file that cannot be used.
+/// The reason why a snapshot file cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// Not decodable.
+    /// The file cannot be decoded.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// Written by a release that we are not compatible with.
+    /// The file was written by an incompatible release.
     #[error("the snapshot has format {found}, this release reads formats up to {FORMAT}; upgrade this manager")]
     Format {
-        /// Its format.
+        /// The format version of the file.
         found: u32,
     },
 }
@@ -35,7 +35,7 @@ struct PersistedState {
     format: u32,
     index: u64,
     objects: Vec<Object>,
-    /// The addresses of networks that were given last.
+    /// The most recently allocated address of each network and family.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     newest_addresses: Vec<(NetworkId, IpAddr)>,
 }
@@ -54,23 +54,23 @@ impl Default for Store {
 }
 
 impl Store {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new() -> Store {
         Store::default()
     }
 
-    /// The state as it is now.
+    /// Returns the current state.
     pub fn snapshot(&self) -> Snapshot {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Every change from now on.
+    /// Subscribes to all future changes.
     pub fn changes(&self) -> Changes {
         self.feed.lock().unwrap_or_else(PoisonError::into_inner).subscribe()
     }
 
-    /// Applies the transaction at a log index: all of it, or nothing and the first check that failed. The index rises
-    /// with every call, conflict or not.
+    /// Applies a transaction atomically at a log index. On a conflict, changes nothing and returns the first failed
+    /// check. The index advances in either case.
     pub fn apply(&self, index: u64, transaction: &Transaction) -> Result<(), Conflict> {
         let mut feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = self.snapshot();
@@ -91,13 +91,14 @@ impl Store {
         outcome
     }
 
-    /// Notes that the log has moved on without a transaction (membership entries, a new leader's blank entry).
+    /// Advances the log index for an entry without a transaction, such as a membership change or a new leader's blank
+    /// entry.
     pub fn advance(&self, index: u64) {
         let _feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         self.current.write().unwrap_or_else(PoisonError::into_inner).set_index(index);
     }
 
-    /// The whole state as bytes. Equal states give equal bytes.
+    /// Encodes the whole state. Equal states produce equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
         let format = if snapshot.networks().len() == 0 { FORMAT_WITH_NETWORKS - 1 } else { FORMAT_WITH_NETWORKS };
         let format = if snapshot.volumes().len() == 0 { format } else { FORMAT_WITH_VOLUMES };
@@ -113,10 +114,10 @@ impl Store {
         rmp_serde::to_vec_named(&persisted).expect("a snapshot is plain data, which always encodes")
     }
 
-    /// Replaces the state by [`Store::encode`]'s bytes. On an error nothing is changed.
+    /// Replaces the state with the output of [`Store::encode`]. On an error, nothing is changed.
     pub fn restore(&self, bytes: &[u8]) -> Result<(), RestoreError> {
         let decode_error = |source| DecodeError { what: "snapshot", bytes: bytes.len(), source };
-        // The format first: what another release wrote may not decode at all, and should be called by its name.
+        // Check the format first, so that a file from a newer release reports its version instead of a decoding error.
         let header: FormatHeader = model::persisted::decode(bytes).map_err(decode_error)?;
         if !(1..=FORMAT).contains(&header.format) {
             return Err(RestoreError::Format { found: header.format });
@@ -181,7 +182,7 @@ fn apply_change(state: &mut Snapshot, index: u64, tx: &Transaction, change: &Cha
     }
 }
 
-/// For tests and tools: a store that is shared.
+/// Creates a shared store from a snapshot, for tests and tools.
 impl From<Snapshot> for Arc<Store> {
     fn from(snapshot: Snapshot) -> Self {
         Arc::new(Store { current: RwLock::new(snapshot), feed: Mutex::new(ChangeFeed::new()) })

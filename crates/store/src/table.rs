@@ -1,8 +1,8 @@
-//! What a row of the table of kinds (`object.rs`) makes.
+//! The macro that generates code from the table of object kinds in `object.rs`.
 
-/// `Kind, its id, "in words", all of them, one of them, its name;`
+/// Each row is `Kind, IdType, "display name", getter_for_all, getter_by_id, name.field;`.
 ///
-/// A row ends early where the rest does not apply: there is only one cluster, and nobody finds a task by its name.
+/// Trailing columns are optional: there is only one cluster, and tasks are not looked up by name.
 macro_rules! kinds {
     ($(
         $kind:ident, $id:ident, $word:literal, $all:ident $(, $one:ident $(, $spec:ident . $name:ident)?)?;
@@ -13,58 +13,59 @@ macro_rules! kinds {
             $(#[doc = concat!("[`", stringify!($kind), "`].")] $kind,)*
         }
 
-        /// Names one object.
+        /// The kind and ID of an object.
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum ObjectId {
             $(#[doc = concat!("Of a [`", stringify!($kind), "`].")] $kind($id),)*
         }
 
-        /// An object of any kind. Shared, because snapshots, indexes and readers all hold the same one.
+        /// An object of any kind. It is reference-counted, because snapshots, indexes and readers all share it.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Object {
             $(#[doc = concat!("A [`", stringify!($kind), "`].")] $kind(Arc<$kind>),)*
         }
 
         impl Kind {
-            /// Every kind, in the order of the table.
+            /// All kinds, in table order.
             pub const ALL: &[Kind] = &[$(Kind::$kind),*];
 
-            /// The word for one.
+            /// Returns the name of the kind as used in messages.
             pub fn as_str(self) -> &'static str {
                 match self { $(Kind::$kind => $word,)* }
             }
         }
 
         impl ObjectId {
-            /// Of what kind the object is.
+            /// Returns the kind of the object.
             pub fn kind(&self) -> Kind {
                 match self { $(ObjectId::$kind(_) => Kind::$kind,)* }
             }
 
-            /// The id's characters; for data those of the secret or config.
+            /// Returns the ID as a string. For a payload, this is the ID of its secret or config.
             pub fn as_str(&self) -> &str {
                 match self { $(ObjectId::$kind(id) => id.as_str(),)* }
             }
         }
 
         impl Object {
-            /// Of what kind it is.
+            /// Returns the kind of the object.
             pub fn kind(&self) -> Kind {
                 match self { $(Object::$kind(_) => Kind::$kind,)* }
             }
 
-            /// The object's id.
+            /// Returns the ID of the object.
             pub fn id(&self) -> ObjectId {
                 match self { $(Object::$kind(o) => ObjectId::$kind(o.id.clone()),)* }
             }
 
-            /// The name that no other object of its kind should have; `None` for kinds that are not found by one.
-            #[allow(unused_variables)] // of the kinds that have none
+            /// Returns the name, which should be unique within the kind, or `None` for kinds that are not looked up by
+            /// name.
+            #[allow(unused_variables)] // for kinds without a name
             pub fn name(&self) -> Option<&str> {
                 match self { $(Object::$kind(o) => [$($(o.$spec.$name.as_str())?)?].first().copied(),)* }
             }
 
-            /// Version and times.
+            /// Returns the version and timestamps.
             pub fn meta(&self) -> &Meta {
                 match self { $(Object::$kind(o) => &o.meta,)* }
             }
@@ -108,12 +109,12 @@ macro_rules! kinds {
                 match id { $(ObjectId::$kind(id) => { self.$all.remove_mut(id); })* }
             }
 
-            /// Those of a kind, by id.
+            /// Returns the objects of a kind, ordered by ID.
             pub(crate) fn of(&self, kind: Kind) -> Box<dyn Iterator<Item = Object> + '_> {
                 match kind { $(Kind::$kind => Box::new(self.$all.values().cloned().map(Object::$kind)),)* }
             }
 
-            /// All, in the order of the table.
+            /// Returns all objects, in table order.
             pub(crate) fn iter(&self) -> impl Iterator<Item = Object> + '_ {
                 Kind::ALL.iter().flat_map(|kind| self.of(*kind))
             }

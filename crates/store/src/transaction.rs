@@ -1,4 +1,4 @@
-//! Transactions: what the Raft log carries.
+//! Transactions, the entries of the Raft log.
 
 use crate::{Kind, Object, ObjectId};
 use bytes::Bytes;
@@ -6,116 +6,117 @@ use model::{NetworkId, ServiceId, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// Checks and changes that are applied together or not at all.
+/// Checks and changes that are applied atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Transaction {
-    /// The proposer's clock; becomes the objects' times.
+    /// The proposer's wall-clock time, which becomes the timestamp of the changed objects.
     pub at: Timestamp,
-    /// Whose wish it is, as people know them; empty for the swarm's own.
+    /// The display name of the requesting user. Empty for the swarm's own changes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub by: String,
-    /// What must hold.
+    /// The preconditions.
     pub checks: Vec<Check>,
-    /// What is done if it does.
+    /// The changes to apply if all preconditions hold.
     pub changes: Vec<Change>,
 }
 
-/// Something that must hold for a transaction to be applied.
+/// A precondition of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Check {
-    /// The object is there and was last changed at this version.
+    /// The object exists and has this version.
     Unchanged {
-        /// Which.
+        /// The object.
         id: ObjectId,
-        /// The version that the proposer saw.
+        /// The version that the proposer read.
         version: u64,
     },
-    /// The object is there, at whatever version.
+    /// The object exists, at any version.
     Exists {
-        /// Which.
+        /// The object.
         id: ObjectId,
     },
-    /// There is no such object.
+    /// The object does not exist.
     Absent {
-        /// Which.
+        /// The object.
         id: ObjectId,
     },
-    /// No object of the kind has this name (kinds without names: always holds).
+    /// No object of the kind has this name. Always holds for kinds without names.
     NameFree {
-        /// Among which.
+        /// The kind of object.
         kind: Kind,
         /// The name.
         name: String,
     },
-    /// No service names the object in its spec (objects that services do not name: always holds). With it goes who uses
-    /// something: whoever puts a service checks that what it names exists, whoever removes the thing checks this, and of two
-    /// that race the second in the log fails.
+    /// No service references the object in its spec. Always holds for objects that services cannot reference. This
+    /// provides referential integrity: a transaction that stores a service checks that its references exist, a removal
+    /// uses this check, and if the two race, the later one in the log fails.
     Unreferenced {
-        /// Which.
+        /// The object.
         id: ObjectId,
     },
-    /// Nobody has this address.
+    /// No object holds this address.
     AddressFree {
-        /// On which network.
+        /// The network.
         network: NetworkId,
         /// The address.
         address: IpAddr,
     },
 }
 
-/// A change of one object.
+/// A change to one object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Creates or replaces. The store sets the version and the times, whatever the object says.
+    /// Creates or replaces an object. The store overwrites its version and timestamps.
     Put(Object),
-    /// Removes; nothing happens when it is not there.
+    /// Removes an object, if it exists.
     Remove(ObjectId),
 }
 
-/// A check that did not hold. Nothing was changed.
+/// A failed precondition. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Conflict {
-    /// The object was changed since the proposer read it. (SwarmKit's words.)
+    /// The object changed after the proposer read it. The message is SwarmKit's.
     #[error("update out of sequence")]
     Changed {
-        /// Which.
+        /// The object.
         id: ObjectId,
-        /// The version that the proposer saw.
+        /// The version that the proposer read.
         expected: u64,
-        /// The version it has.
+        /// The current version.
         actual: u64,
     },
-    /// The object is not there.
+    /// The object does not exist.
     #[error("{0} not found")]
     Missing(ObjectId),
-    /// The object is there already.
+    /// The object already exists.
     #[error("{0} already exists")]
     Exists(ObjectId),
     /// The name is taken.
     #[error("name conflicts with an existing object: {kind} {name} already exists")]
     NameTaken {
-        /// Among which.
+        /// The kind of object.
         kind: Kind,
         /// The name.
         name: String,
     },
-    /// A service names the object.
+    /// A service references the object.
     #[error("{id} is in use by service {by}")]
     Referenced {
-        /// Which.
+        /// The object.
         id: ObjectId,
-        /// The service, or the first of several.
+        /// The referencing service, or the first of several.
         by: ServiceId,
     },
-    /// Somebody has the address.
+    /// Another object holds the address.
     #[error("the address {address} is in use on network {network}")]
     AddressTaken {
-        /// On which network.
+        /// The network.
         network: NetworkId,
         /// The address.
         address: IpAddr,
     },
-    /// The state would become too large. Only who proposes finds this: what is in the log is applied.
+    /// The state would exceed its size limit. Only the proposer checks this; an entry that is already in the log is
+    /// always applied.
     #[error(
         "the swarm's state has no room for this: it would grow from {} to {} MiB, and {} MiB are the most that it may have. Remove services, secrets or configs that nobody needs, ask for fewer replicas, or keep a shorter history of tasks (swarm update --task-history-limit)",
         .holds >> 20,
@@ -123,16 +124,16 @@ pub enum Conflict {
         .max >> 20
     )]
     Full {
-        /// Bytes that it has.
+        /// The current size in bytes.
         holds: u64,
-        /// Bytes that the transaction would add, with the tasks that it asks for.
+        /// The bytes that the transaction would add, including the tasks that it causes.
         brings: u64,
-        /// Bytes that it may have.
+        /// The size limit in bytes.
         max: u64,
     },
 }
 
-/// A transaction that does not fit the log.
+/// A transaction that is too large for a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "transaction of {changes} changes in {bytes} bytes is too large: at most {} changes and {} bytes; split the change",
@@ -140,21 +141,21 @@ pub enum Conflict {
     limits::TRANSACTION_BYTES_MAX
 )]
 pub struct TransactionTooLarge {
-    /// How many changes it has.
+    /// The number of changes.
     pub changes: usize,
-    /// Its encoded size.
+    /// The encoded size in bytes.
     pub bytes: usize,
 }
 
-/// Bytes that are no transaction (or no snapshot).
+/// Bytes that are not a valid transaction or snapshot.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot decode a {what} of {bytes} bytes: {source}; was it written by a newer release?")]
 pub struct DecodeError {
-    /// What should have been there.
+    /// The expected kind of data.
     pub what: &'static str,
-    /// How many bytes there were.
+    /// The length of the input.
     pub bytes: usize,
-    /// Why not.
+    /// The underlying error.
     #[source]
     pub source: rmp_serde::decode::Error,
 }
@@ -162,12 +163,12 @@ pub struct DecodeError {
 // === impl Transaction ===
 
 impl Transaction {
-    /// An empty transaction, proposed at `at`.
+    /// Creates an empty transaction with the timestamp `at`.
     pub fn new(at: Timestamp) -> Transaction {
         Transaction { at, ..Default::default() }
     }
 
-    /// True when it would change nothing.
+    /// Returns true if the transaction has no changes.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
@@ -202,17 +203,17 @@ impl Transaction {
         self
     }
 
-    /// The form that travels and is stored.
+    /// Encodes the transaction for transmission and storage.
     pub fn encode(&self) -> Result<Bytes, TransactionTooLarge> {
         let bytes = rmp_serde::to_vec_named(self).expect("a transaction is plain data, which always encodes");
         if bytes.len() > limits::TRANSACTION_BYTES_MAX || self.changes.len() > limits::TRANSACTION_CHANGES_MAX {
             return Err(TransactionTooLarge { changes: self.changes.len(), bytes: bytes.len() });
         }
-        // The newest ones are kept, and counted by their length: without the room that was left while they grew.
+        // Drop the spare capacity, because recent entries are cached and accounted for by their length.
         Ok(bytes.into_boxed_slice().into())
     }
 
-    /// Reads [`Transaction::encode`]'s form.
+    /// Decodes the output of [`Transaction::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Transaction, DecodeError> {
         model::persisted::decode(bytes).map_err(|source| DecodeError {
             what: "transaction",

@@ -1,10 +1,10 @@
-//! Which address of a network was given last: the next one is behind it.
+//! Tests of the per-network cursor that records the most recently allocated address.
 
 use model::testing::{self, id};
 use model::{Attachment, Meta, Network, NetworkId, NetworkSpec, Subnet, Task, TaskState, Timestamp, Vni};
 use swarmlite_store::{Change, Snapshot, Store, Transaction};
 
-/// A running task with an address that ends so.
+/// Returns a running task whose address has this last octet.
 fn task(n: u64, address: u8) -> Task {
     let addresses = vec![format!("10.0.1.{address}/24").parse().unwrap()];
     Task {
@@ -35,7 +35,7 @@ fn address_cursor_ignores_order_and_survives_restore() {
     store.apply(1, &create).unwrap();
     assert_eq!(last_allocated(&store.snapshot()), None);
     assert_eq!(put(&store, vec![task(12, 4), task(10, 2), task(11, 3)]).as_deref(), Some("10.0.1.4"));
-    // Behind the last one it begins anew.
+    // Allocation wraps around at the end of the subnet.
     assert_eq!(put(&store, vec![task(13, 254)]).as_deref(), Some("10.0.1.254"));
     assert_eq!(put(&store, vec![task(15, 6), task(14, 5)]).as_deref(), Some("10.0.1.6"));
     let ended = |n, address| {

@@ -1,9 +1,9 @@
-//! The persisted form: what any release has written, every later one reads.
+//! Golden tests of the persisted form: every release must read the data of all earlier releases.
 //!
-//! A golden file is never changed. Number 1 is the form of the first release, with every field that it had. A field that is added
-//! has `serde(default)`, so that the old files still decode, and
-//! `SWARMLITE_RECORD_GOLDEN=<n> cargo test -p swarmlite-store --test golden` writes what is written now under a new number.
-#![allow(clippy::disallowed_methods)] // the golden files are read and recorded here
+//! Golden files are never modified. Version 1 has every field of the first release. A new field needs `serde(default)`,
+//! so that old files still decode. To record the current form under a new number, run `SWARMLITE_RECORD_GOLDEN=<n>
+//! cargo test -p swarmlite-store --test golden`.
+#![allow(clippy::disallowed_methods)] // reads and records the golden files
 
 use crate::sample;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ fn files(prefix: &str) -> Vec<(String, Vec<u8>)> {
     files
 }
 
-/// What was recorded under a number.
+/// The data recorded in the golden files with one number.
 struct Sample {
     number: u32,
     transaction: Transaction,
@@ -98,7 +98,8 @@ fn old_snapshots_still_restore() {
     }
 }
 
-/// Managers of earlier releases read what this one writes. These kinds have had the same fields since they came.
+/// Managers of earlier releases must read the data that this release writes. The fields of these kinds have never
+/// changed.
 // Promise: store-old
 #[test]
 fn secret_and_config_encoding_is_unchanged() {
@@ -133,7 +134,7 @@ fn invalid_snapshot_is_rejected_without_changes() {
     store.restore(&snapshot()).expect("ours");
     let before = Store::encode(&store.snapshot());
     let mut newer_format = snapshot();
-    // {"format": 1, ...}: a map of three, a string of six, a one.
+    // `{"format": 1, ...}`: a map with three entries, a six-byte string, and the integer 1.
     assert_eq!(&newer_format[..9], b"\x83\xa6format\x01");
     newer_format[8] = 4;
     let error = store.restore(&newer_format).expect_err("another format");

@@ -1,4 +1,4 @@
-//! All integration tests of this crate, in one program: one for each file takes minutes to link.
+//! All integration tests of this crate in one binary, because linking one binary per file takes minutes.
 
 mod addresses;
 mod golden;

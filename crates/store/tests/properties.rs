@@ -1,4 +1,4 @@
-//! The state machine under random logs.
+//! Property tests of the state machine with random logs.
 
 use crate::sample;
 use model::*;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use swarmlite_store::*;
 
-/// A few objects of each kind, so that transactions meet each other.
+/// Generates objects from a small set of IDs, so that transactions conflict.
 fn object() -> impl Strategy<Value = Object> {
     let c = prop::sample::select(vec!['a', 'b', 'd']);
     prop_oneof![
@@ -45,7 +45,7 @@ fn object() -> impl Strategy<Value = Object> {
                 task.service_id = sample::id(service);
                 task.node_id = node.map(sample::id);
                 task.slot = slot;
-                // Every second one has data of a secret.
+                // Half of the tasks use a secret.
                 if slot == 2 {
                     task.spec = sample::service_with_secrets().spec.task;
                 }
@@ -56,7 +56,7 @@ fn object() -> impl Strategy<Value = Object> {
     ]
 }
 
-/// Secrets, configs, their data, and a service that uses some of them or none.
+/// Generates secrets, configs, their data, and a service that references some of them.
 fn dependency_object() -> impl Strategy<Value = Object> {
     let c = prop::sample::select(vec!['k', 'i', 'j']);
     prop_oneof![
@@ -114,7 +114,7 @@ fn log() -> impl Strategy<Value = Vec<Transaction>> {
     prop::collection::vec(transaction(), 1..40)
 }
 
-/// The indexes say what the objects say.
+/// Asserts that the indexes match a full scan of the objects.
 fn assert_indexed(s: &Snapshot) {
     let ids =
         |i: &mut dyn Iterator<Item = &std::sync::Arc<Task>>| -> BTreeSet<TaskId> { i.map(|t| t.id.clone()).collect() };
@@ -146,7 +146,7 @@ fn assert_indexed(s: &Snapshot) {
     }
 }
 
-/// The same for secrets, configs and their data.
+/// Asserts that the indexes of secrets, configs and their data match a full scan.
 fn assert_dependencies_indexed(s: &Snapshot) {
     for c in ['k', 'i', 'j'] {
         for of in [DependencyId::Secret(sample::id(c)), DependencyId::Config(sample::id(c))] {
@@ -218,7 +218,7 @@ proptest! {
                     prop_assert_eq!(found.meta().updated_at, transaction.at);
                 }
             }
-            // Whoever follows the stream has the same state.
+            // Replaying the change stream produces the same state.
             if let Some(Event::Commit(commit)) = event {
                 prop_assert_eq!(commit.index, index);
                 for delta in &commit.deltas {
@@ -261,7 +261,7 @@ proptest! {
         let _no_panic = Transaction::decode(&garbage);
         let store = Store::new();
         prop_assert!(store.restore(&garbage).is_err());
-        // A damaged transaction, too, is refused or is a transaction.
+        // A corrupted transaction either decodes or returns an error.
         let sample = if garbage.len() % 2 == 0 { sample::transaction() } else { sample::stated::transaction() };
         let mut bytes = sample.encode().unwrap().to_vec();
         let at = at % bytes.len();
@@ -363,7 +363,7 @@ fn largest_config_fits_in_one_transaction() {
     assert_eq!(Transaction::decode(&encoded).unwrap(), transaction);
 }
 
-/// Two clients at once: one removes a secret that nobody uses, the other makes a service that uses it. Whoever is second fails.
+/// One client removes an unused secret while another creates a service that uses it. The later transaction fails.
 // Promise: S23
 #[test]
 fn concurrent_use_and_removal_conflict() {

@@ -1,4 +1,4 @@
-//! What the store says that tasks hold of nodes follows from the tasks alone, whatever was put and removed in which order.
+//! Tests that node resource usage depends only on the current tasks, not on the order of changes.
 
 use crate::sample;
 use model::*;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use swarmlite_store::*;
 
-/// Few ids, slots, nodes and amounts, so that tasks meet each other.
+/// The parameters of a generated task. The value ranges are small, so that tasks collide.
 #[derive(Debug, Clone)]
 struct TaskParams {
     id: char,
@@ -53,7 +53,7 @@ fn task(m: &TaskParams) -> Task {
     task
 }
 
-/// From all tasks anew.
+/// Computes the usage of a node from a full scan of the tasks.
 fn naive(snapshot: &Snapshot, node: &NodeId) -> NodeUsage {
     let mut slots: BTreeMap<_, Vec<&Task>> = BTreeMap::new();
     for task in snapshot.tasks().filter(|t| t.node_id.as_ref() == Some(node)) {
@@ -106,7 +106,7 @@ fn slot_usage_sums_concurrent_and_maxes_sequential() {
         port: 1,
         gpus: 0,
     };
-    // (what is wanted, what is being stopped, CPU that is held)
+    // Each case is (CPUs of active tasks, CPUs of stopping tasks, expected CPU usage).
     for (active, stopping, held) in
         [(&[2][..], &[][..], 2), (&[2, 3], &[], 5), (&[2], &[3, 1], 3), (&[], &[3, 1], 3), (&[2, 3], &[4], 5)]
     {

@@ -1,4 +1,4 @@
-//! Objects of each kind. Among them every field is set that there was when number 1 was recorded.
+//! Sample objects of each kind. Together they set every field that existed in golden version 1.
 
 pub(crate) mod stated;
 pub(crate) mod volumes;
@@ -329,7 +329,7 @@ pub(crate) fn payload(of: PayloadId) -> Payload {
     testing::payload(of, text.into_bytes())
 }
 
-/// A service that uses them.
+/// Returns a service that uses the sample secret and config.
 pub(crate) fn service_with_secrets() -> Service {
     let mut service = service();
     service.id = id('u');
@@ -446,7 +446,7 @@ fn with_mode(c: char, name: &str, mode: Mode) -> Service {
     service
 }
 
-/// Services of all modes, and a task of a run.
+/// Returns services of all modes, and a task of a job iteration.
 fn modes() -> Vec<Object> {
     let nightly = Service {
         id: id('j'),
@@ -494,7 +494,7 @@ fn modes() -> Vec<Object> {
     vec![nightly.into(), global.into(), once.into(), run.into()]
 }
 
-/// A service whose tasks are plugins, and one of its tasks.
+/// Returns a plugin service and one of its tasks.
 fn plugins() -> Vec<Object> {
     let plugin = PluginSpec {
         name: "net".into(),
@@ -520,7 +520,7 @@ fn plugins() -> Vec<Object> {
     vec![service.into(), task.into()]
 }
 
-/// All of them.
+/// Returns all sample objects.
 pub(crate) fn objects() -> Vec<Object> {
     let mut objects: Vec<Object> = vec![cluster().into(), node().into(), service().into(), task().into()];
     objects.extend([secret().into(), config().into(), service_with_secrets().into()]);
@@ -530,7 +530,7 @@ pub(crate) fn objects() -> Vec<Object> {
     objects
 }
 
-/// Every kind of check and change.
+/// Returns a transaction with every kind of check and change.
 pub(crate) fn transaction() -> Transaction {
     let mut transaction = Transaction::new(Timestamp(99));
     for object in objects() {

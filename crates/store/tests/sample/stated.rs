@@ -1,4 +1,5 @@
-//! What number 2 added: since when users state the same of an object, and generic resources that are asked for by name.
+//! The additions of golden version 2: the version of an object's last user change, and generic resources requested by
+//! name.
 
 use super::service;
 use model::*;

@@ -1,4 +1,5 @@
-//! The additions of number 3: volume records, the swarm's initial behavior on node loss, and the id of a node's engine.
+//! The additions of golden version 3: volume records, the swarm's initial behavior on node loss, and a node's engine
+//! ID.
 
 use super::{cluster, id, node};
 use model::*;
