@@ -1,31 +1,32 @@
-//! Text files as people's tools save them.
+//! Decoding of text files.
 //!
-//! **Owns** the way from a file's bytes to its text, whichever editor wrote it.
+//! **Owns** the conversion from a file's bytes to text, whichever editor wrote the file.
 //!
-//! **Must never** know what the text means.
+//! **Must never** interpret the text.
 
 #![forbid(unsafe_code)]
 
-/// What is wrong with a file's bytes.
+/// An error for a file that is not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {reason}")]
 pub struct DecodeError {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What it is, and what to do.
+    /// The problem and how to fix it.
     pub reason: String,
 }
 
-/// The text of a file in UTF-8 or UTF-16, without its byte-order mark.
+/// Decodes a UTF-8 or UTF-16 file and strips its byte-order mark.
 ///
 /// # Errors
-/// It is neither, or holds a NUL character.
+/// Fails if the file has another encoding or contains a NUL character.
 pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     let text = match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // No such file begins with a NUL, but every second byte of English UTF-16 is one.
+        // Detects UTF-16 without a byte-order mark: no text file starts with NUL, and every second byte of ASCII text
+        // in UTF-16 is zero.
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes),
         _ => utf8(bytes),
@@ -50,7 +51,7 @@ fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (units, rest) = bytes.as_chunks::<2>();
-    // Half a character at the end is none.
+    // Turns a trailing odd byte into an unpaired surrogate, so that decoding fails.
     let rest = (!rest.is_empty()).then_some(0xdc00);
     let mut text = String::with_capacity(units.len());
     for character in char::decode_utf16(units.iter().copied().map(unit).chain(rest)) {
@@ -62,7 +63,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> 
     Ok(text)
 }
 
-/// What is wrong with the line that follows the good part.
+/// Returns an error located at the end of the valid prefix.
 fn error_after(valid: &str, reason: String) -> DecodeError {
     DecodeError { line: valid.matches('\n').count() + 1, reason }
 }
