@@ -1,4 +1,4 @@
-//! The command line of the simulator: one seed in this process, or many, each in a process of its own.
+//! The simulator's command line. Runs one seed in this process, or a range of seeds in child processes.
 
 use crate::fleet::{self, FleetArgs, FleetNodeArgs, ManagerArgs};
 use crate::layer3::{self, Bug, RunOptions};
@@ -9,49 +9,49 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// Exit code of a run that found something wrong.
+/// Exit code for a run that found a violation.
 const EXIT_FAILED: u8 = 1;
-/// Exit code of a canary that was not caught.
+/// Exit code for an injected bug that no seed caught.
 const EXIT_NOT_CAUGHT: u8 = 3;
-/// A step of the simulation that takes so long will never end. One takes a few milliseconds.
+/// A simulation step that takes this long is considered stuck. A normal step takes a few milliseconds.
 const STALL_TIMEOUT_S: u32 = 60;
-/// Seeds that a canary may take.
+/// Number of layer 3 seeds within which an injected bug must be caught.
 const BUG_SEEDS_LAYER3: u64 = 60;
 
-/// Seeds of layer 2 that a canary may take.
+/// Number of layer 2 seeds within which an injected bug must be caught.
 const BUG_SEEDS_LAYER2: u64 = 200;
 
-/// Runs the cluster in a simulated world.
+/// Run a cluster in a deterministic simulation.
 #[derive(Debug, Parser)]
 #[command(name = "swarmlite-sim", args_conflicts_with_subcommands = true)]
 pub struct Args {
     #[command(subcommand)]
     command: Option<FleetCommand>,
-    /// The layer: 2 (Raft, store and control loops) or 3 (whole nodes).
-    /// Unless given it is 3, or the one that a canary is for.
+    /// Layer to run: 2 (Raft, store and control loops) or 3 (complete nodes). Defaults to 3, or to the layer of the
+    /// injected bug.
     #[arg(long, value_parser = clap::value_parser!(u8).range(2..=3))]
     layer: Option<u8>,
     /// Run one seed in this process.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Run a range of seeds, `A..B` (B excluded), each in a process of its own.
+    /// Run the seeds `A..B` (excluding B), each in a separate process.
     #[arg(long, value_parser = parse_range)]
     seeds: Option<Range<u64>>,
-    /// With --seed: print the trace, a line an event, and nothing else on standard output.
+    /// With --seed: print the trace to standard output, one event per line.
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Turn a deliberate bug on; without a seed: run seeds until one catches it.
+    /// Turn on an injected bug. Without a seed, run seeds until one catches it.
     #[arg(long, value_name = "NAME")]
     canary: Option<Bug>,
-    /// Run the scenario in which a node is cut off until its certificate has expired.
+    /// Run the scenario in which a node is partitioned until its certificate expires.
     #[arg(long, conflicts_with_all = ["seeds", "canary"])]
     expiry: bool,
-    /// Processes at once; the number of processors unless given.
+    /// Number of seeds to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
 }
 
-/// What the program does besides simulating.
+/// Subcommands for the fleet benchmark.
 #[derive(Debug, clap::Subcommand)]
 enum FleetCommand {
     Fleet(FleetArgs),
@@ -86,7 +86,7 @@ impl Args {
     }
 }
 
-/// Does what the command line says.
+/// Parses the command line and runs the simulator.
 pub fn main() -> ExitCode {
     let args = Args::parse();
     match &args.command {
@@ -107,8 +107,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// With `RUST_LOG` set, what the nodes log goes to standard error, each line under its machine's name.
-#[allow(clippy::disallowed_methods)] // the first hash map of this thread must be the simulation's, or logging would change what happens
+/// Writes the nodes' logs to standard error if `RUST_LOG` is set. Each line is prefixed with the host's name.
+#[allow(clippy::disallowed_methods)] // a separate thread, because creating this thread's first hash map here would change the run
 fn log_to_stderr() {
     let start = || {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
@@ -120,8 +120,8 @@ fn log_to_stderr() {
     }
 }
 
-/// A node that never waits stops the time of the simulation. Then there is no other way out than to end the process.
-#[allow(clippy::disallowed_methods)] // outside the simulation, by the machine's own clock
+/// Exits the process if the simulation stops advancing, which happens when a node never yields.
+#[allow(clippy::disallowed_methods)] // runs outside the simulation, in real time
 fn spawn_stall_watchdog(seed: u64) {
     std::thread::spawn(move || {
         let (mut last_steps, mut stalled_s) = (0, 0);
@@ -138,7 +138,7 @@ fn spawn_stall_watchdog(seed: u64) {
     });
 }
 
-/// A panic in one of a node's tasks would only end that task. It is always a bug: it ends the run.
+/// Makes any panic fail the run. By default, a panic would end only the async task in which it occurs.
 fn exit_on_panic(seed: u64) {
     std::panic::set_hook(Box::new(move |panic| {
         eprintln!("seed {seed} FAILED: {panic}\n{}", std::backtrace::Backtrace::capture());
@@ -190,7 +190,7 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     }
 }
 
-/// Runs each seed in a process of its own, some at once. With a canary it ends at the first seed that catches it.
+/// Runs the seeds in parallel, each in its own process. With an injected bug, stops at the first seed that catches it.
 fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
     if args.layer() == 2 {
         let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));

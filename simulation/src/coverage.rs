@@ -1,15 +1,15 @@
-//! M3: what the control loops did. A sweep in which something never happened proves nothing about it.
+//! Counts the actions of the control loops (M3). A sweep proves nothing about an action that never occurred.
 
 use model::{Service, Task, TaskState, UpdateState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Commit, Delta, Object, Snapshot};
 
-/// How often each of [`ACTIONS`] happened.
+/// The number of times that each control-loop action occurred.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
 
-/// Everything that is counted.
+/// All actions that are counted.
 const ACTIONS: [&str; 29] = [
     "update begins",
     "update completed",
@@ -45,17 +45,17 @@ const ACTIONS: [&str; 29] = [
 // === impl Coverage ===
 
 impl Coverage {
-    /// Counts what a commit did; `after` is the state that it made.
+    /// Counts the actions in a commit. `after` is the resulting state.
     pub fn observe(&mut self, commit: &Commit, after: &Snapshot) {
         commit.deltas.iter().for_each(|d| self.observe_delta(d, after));
     }
 
-    /// Adds what was counted elsewhere.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
         other.0.iter().for_each(|(action, n)| *self.0.entry(action).or_default() += n);
     }
 
-    /// What never happened.
+    /// Returns the actions that never occurred.
     pub fn missing(&self) -> Vec<&'static str> {
         ACTIONS.into_iter().filter(|m| !self.0.contains_key(m)).collect()
     }

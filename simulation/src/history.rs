@@ -1,62 +1,62 @@
-//! What users did and were told, and whether one order of it all explains it (linearizability, object by object).
+//! Records client operations and checks that they are linearizable, one object at a time.
 //!
-//! Each object (a service name) is a register: absent, or present with the mark that its last writer left. An operation
-//! took effect at one moment between its call and its answer; one whose outcome is unknown took effect at some moment after its
-//! call, or never. The search is Wing and Gong's with the memory of Lowe's: depth first over which operation comes next,
-//! never twice from the same set of done operations and the same state.
+//! Each object (a service name) is a register that is either absent or holds the ID of its last write. An operation
+//! takes effect at one instant between its call and its return. If its outcome is unknown, it takes effect at any time
+//! after the call, or never. The checker is Wing and Gong's algorithm with Lowe's memoization: a depth-first search for
+//! the next operation that never revisits the same set of completed operations with the same state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-/// A writer's mark: never used twice.
+/// The unique value that a write stores.
 pub type WriteId = u64;
 
-/// What a user asked for.
+/// The operation that a client requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Invocation {
-    /// To create the object, marked.
+    /// Create the object with this write ID.
     Create(WriteId),
-    /// To replace the mark that it saw by another.
+    /// Replace the write ID, provided that the object has not changed since the client read it.
     Update {
-        /// The mark at the version that it gave.
+        /// The write ID at the version that the client specified.
         seen: WriteId,
-        /// The new one.
+        /// The new write ID.
         new: WriteId,
     },
-    /// To remove it.
+    /// Remove the object.
     Remove,
-    /// To see it.
+    /// Read the object.
     Read,
 }
 
-/// What it was told.
+/// The response that the client received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Done.
+    /// The write succeeded.
     Done,
-    /// The object is there already (creation), or has changed (update): nothing done.
+    /// Nothing was written, because the object already exists (create) or has changed (update).
     Refused,
-    /// There is no such object: nothing done.
+    /// Nothing was written, because the object does not exist.
     Absent,
-    /// This mark (reading).
+    /// A read returned this write ID.
     Saw(WriteId),
-    /// Nothing that can be relied on: it may have been done, or may be done yet.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
-/// One operation.
+/// One client operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// Who.
+    /// The client's name.
     pub client: String,
-    /// What it asked for.
+    /// The request.
     pub invocation: Invocation,
-    /// What it was told.
+    /// The response.
     pub outcome: Outcome,
-    /// When it called.
+    /// The time of the call.
     pub called: Duration,
-    /// When it was answered (or gave up).
+    /// The time of the response or the timeout.
     pub returned: Duration,
 }
 
@@ -64,16 +64,16 @@ pub struct Operation {
 #[derive(Debug, Clone, Default)]
 pub struct History(BTreeMap<String, Vec<Operation>>);
 
-/// A history that no order explains.
+/// The error for a history that has no valid linearization.
 #[derive(Debug, thiserror::Error)]
 pub struct NotLinearizable {
     /// The object.
     pub object: String,
-    /// Its operations, by their calls.
+    /// Its operations, ordered by call time.
     pub operations: Vec<Operation>,
 }
 
-/// More operations on one object than the search can hold.
+/// The maximum number of operations per object. The search stores sets of operations in a `u128`.
 const OPERATIONS_MAX: usize = 128;
 
 type Register = Option<WriteId>;
@@ -81,35 +81,35 @@ type Register = Option<WriteId>;
 // === impl History ===
 
 impl History {
-    /// Adds an operation that was answered or given up.
+    /// Records an operation that has returned or timed out.
     pub fn add(&mut self, object: &str, operation: Operation) {
         self.0.entry(object.to_owned()).or_default().push(operation);
     }
 
-    /// How many operations there are.
+    /// Returns the total number of operations.
     pub fn len(&self) -> usize {
         self.0.values().map(Vec::len).sum()
     }
 
-    /// True when there are none.
+    /// Returns whether no operation has been recorded.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many operations an object has.
+    /// Returns the number of operations on an object.
     pub fn count(&self, object: &str) -> usize {
         self.0.get(object).map_or(0, Vec::len)
     }
 
-    /// True when another operation on the object still can be judged.
+    /// Returns whether the checker can handle more operations on an object.
     pub fn has_capacity(&self, object: &str) -> bool {
         self.count(object) + 8 < OPERATIONS_MAX
     }
 
-    /// Looks for an order of each object's operations that explains what was told.
+    /// Checks that the operations on each object are linearizable.
     ///
     /// # Errors
-    /// [`NotLinearizable`] for the first object that has none.
+    /// Returns [`NotLinearizable`] for the first object whose operations are not.
     // Promise: S9
     pub fn check(&self) -> Result<(), NotLinearizable> {
         for (object, operations) in &self.0 {
@@ -135,7 +135,7 @@ impl fmt::Display for NotLinearizable {
     }
 }
 
-/// False for what says nothing about the object, whatever happened.
+/// Returns false for operations that neither change the object nor constrain its state.
 fn is_informative(operation: &Operation) -> bool {
     !matches!(
         (operation.invocation, operation.outcome),
@@ -143,7 +143,7 @@ fn is_informative(operation: &Operation) -> bool {
     )
 }
 
-/// The state after the operation, when it could have happened in `state` with what was told.
+/// Returns the state after `operation`, or `None` if its outcome is impossible in `state`.
 fn next_state(state: Register, operation: &Operation) -> Option<Register> {
     match (operation.invocation, operation.outcome, state) {
         (Invocation::Create(write_id), Outcome::Done, None) => Some(Some(write_id)),
@@ -152,7 +152,7 @@ fn next_state(state: Register, operation: &Operation) -> Option<Register> {
         (Invocation::Remove, Outcome::Done, Some(_)) => Some(None),
         (Invocation::Update { .. } | Invocation::Remove | Invocation::Read, Outcome::Absent, None) => Some(None),
         (Invocation::Read, Outcome::Saw(write_id), Some(m)) if m == write_id => Some(state),
-        // Not known to be done: if it was done at all, then as it would have been.
+        // An operation with an unknown outcome that takes effect behaves like a successful one.
         (Invocation::Create(write_id), Outcome::Unknown, None) => Some(Some(write_id)),
         (Invocation::Update { seen, new }, Outcome::Unknown, Some(write_id)) if write_id == seen => Some(Some(new)),
         (Invocation::Remove, Outcome::Unknown, Some(_)) => Some(None),
@@ -172,7 +172,7 @@ fn is_linearizable(operations: &[Operation]) -> bool {
         if !visited.insert((done, state)) {
             continue;
         }
-        // What comes next was called before any other that is not done was answered.
+        // An operation can be next only if it was called before any other pending operation returned.
         let pending = || operations.iter().enumerate().filter(|(i, _)| done & (1 << i) == 0);
         let first_return = pending().filter(|(_, o)| o.outcome != Outcome::Unknown).map(|(_, o)| o.returned).min();
         for (i, operation) in pending() {
@@ -216,7 +216,7 @@ mod tests {
                 (Remove, Done, 6, 7),
                 (Read, Absent, 8, 9),
             ],
-            // Overlapping: either order.
+            // Overlapping operations may take effect in either order.
             &[(Create(1), Done, 0, 10), (Read, Absent, 1, 2), (Read, Saw(1), 3, 4)],
             &[(Create(1), Done, 0, 10), (Create(2), Refused, 0, 10), (Read, Saw(1), 11, 12)],
             &[
@@ -225,7 +225,7 @@ mod tests {
                 (Update { seen: 1, new: 3 }, Refused, 2, 9),
                 (Read, Saw(2), 10, 11),
             ],
-            // Unknown: done, done late, or never done.
+            // An operation with an unknown outcome may take effect immediately, later or never.
             &[(Create(1), Unknown, 0, 1), (Read, Saw(1), 2, 3)],
             &[(Create(1), Unknown, 0, 1), (Read, Absent, 2, 3), (Read, Saw(1), 4, 5)],
             &[(Create(1), Unknown, 0, 1), (Read, Absent, 2, 3), (Create(2), Done, 4, 5), (Read, Saw(2), 6, 7)],
@@ -244,22 +244,22 @@ mod tests {
         let bad: &[&[(Invocation, Outcome, u64, u64)]] = &[
             // An acknowledged write that is lost.
             &[(Create(1), Done, 0, 1), (Read, Absent, 2, 3)],
-            // A read of the past.
+            // A stale read.
             &[(Create(1), Done, 0, 1), (Update { seen: 1, new: 2 }, Done, 2, 3), (Read, Saw(1), 4, 5)],
-            // Seen, then not, then seen.
+            // A value that is read and then disappears.
             &[(Create(1), Unknown, 0, 1), (Read, Saw(1), 2, 3), (Read, Absent, 4, 5)],
-            // Two updates of one version.
+            // Two successful updates of the same version.
             &[
                 (Create(1), Done, 0, 1),
                 (Update { seen: 1, new: 2 }, Done, 2, 9),
                 (Update { seen: 1, new: 3 }, Done, 2, 9),
             ],
-            // Two creations of one name.
+            // Two successful creates of the same name.
             &[(Create(1), Done, 0, 9), (Create(2), Done, 0, 9)],
-            // From nowhere, and before its call.
+            // A value that was never written, and one that is read before it is written.
             &[(Read, Saw(9), 0, 1)],
             &[(Read, Saw(1), 0, 1), (Create(1), Done, 2, 3)],
-            // Removed, and back by itself.
+            // A removed object that reappears.
             &[(Create(1), Done, 0, 1), (Remove, Done, 2, 3), (Read, Saw(1), 4, 5)],
         ];
         for operations in bad {

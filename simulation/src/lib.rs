@@ -1,19 +1,19 @@
-//! The simulation: production code in a world that follows from a seed.
+//! Deterministic simulation: runs production code in an environment that is derived from a seed.
 //!
-//! **Owns** the model of everything outside (network, disk, clocks, container engines, users), the faults that befall it,
-//! the oracles that say whether what happened was right, and the switches that turn on deliberate bugs.
+//! This crate contains the models of the environment (network, disk, clocks, container engines and users), fault
+//! injection, the oracles that check each run, and the switches for injected bugs.
 //!
-//! **Must never** reach into what it tests except through its seams, its public interface, and views that change nothing.
-//! A run is a function of its seed: nothing in a trace may come from the machine that it runs on.
+//! It may access the code under test only through the I/O traits, public interfaces and read-only views. A run is a
+//! function of its seed: nothing in a trace may depend on the host.
 //!
 //! # Layers
 //!
-//! 1. The pure core under properties and scenarios: in the crates themselves.
-//! 2. [`layer2`]: Raft, the store and the control loops on a simulated runtime; thousands of seeds.
-//! 3. [`layer3`]: whole nodes, with their real protocols over a simulated network; one process a seed, because some libraries
-//!    keep counters for the life of a process.
+//! 1. Property tests and scenarios for the pure core, located in the product crates.
+//! 2. [`layer2`]: Raft, the store and the control loops on a simulated runtime, for thousands of seeds.
+//! 3. [`layer3`]: complete nodes with their real protocols on a simulated network. Each seed needs its own process,
+//!    because some libraries keep process-wide counters.
 //!
-//! Beside them, [`fleet`] measures real managers with a thousand machines around them, by the machine's own clock.
+//! In addition, [`fleet`] benchmarks real managers with a thousand simulated nodes, in real time.
 #![forbid(unsafe_code)]
 
 pub mod cli;

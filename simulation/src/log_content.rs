@@ -1,34 +1,34 @@
-//! What a model disk holds of a Raft log: the same in both layers, whatever the disk's manners are.
+//! The contents of a Raft log on a simulated disk, shared by layers 2 and 3.
 
 use bytes::Bytes;
 use raft::MetaKey;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The entries and records of one log, either as a reader sees them or as they would survive a crash.
+/// The entries and metadata of one log: either the visible state, or the state that would survive a crash.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct LogContent {
     entries: BTreeMap<u64, Bytes>,
     meta: BTreeMap<MetaKey, Bytes>,
 }
 
-/// One change of a log.
+/// One write to a log.
 #[derive(Debug, Clone)]
 pub(crate) enum LogChange {
-    /// Entries from an index on.
+    /// Appends entries, starting at an index.
     Append(u64, Vec<Bytes>),
-    /// Everything from an index on is gone.
+    /// Deletes all entries from an index onward.
     Truncate(u64),
-    /// Everything up to an index is gone; the mark says so.
+    /// Deletes all entries up to an index, and stores the purge marker.
     Purge(u64, Bytes),
-    /// A record is replaced.
+    /// Replaces a metadata record.
     Record(MetaKey, Bytes),
 }
 
 // === impl LogContent ===
 
 impl LogContent {
-    /// Changes it. An append behind a gap is a bug of whoever appends, and ends the run.
+    /// Applies a write. Panics if an append would leave a gap, which is a bug in the caller.
     pub(crate) fn apply(&mut self, change: &LogChange) {
         match change {
             LogChange::Append(first, entries) => {
@@ -46,17 +46,17 @@ impl LogContent {
         }
     }
 
-    /// The last index.
+    /// Returns the last index.
     pub(crate) fn last(&self) -> Option<u64> {
         self.entries.last_key_value().map(|(index, _)| *index)
     }
 
-    /// The first and the last index.
+    /// Returns the first and the last index.
     pub(crate) fn bounds(&self) -> Option<(u64, u64)> {
         self.entries.first_key_value().map(|(index, _)| *index).zip(self.last())
     }
 
-    /// Entries up to the first gap or until there are enough bytes; at least one, if there is one.
+    /// Returns entries up to the first gap or the byte limit. The first entry is returned even if it exceeds the limit.
     pub(crate) fn read(&self, range: Range<u64>, bytes_max: usize) -> Vec<Bytes> {
         let mut bytes = 0_usize;
         let mut out = Vec::new();
@@ -70,7 +70,7 @@ impl LogContent {
         out
     }
 
-    /// A record.
+    /// Returns a metadata record.
     pub(crate) fn meta(&self, key: MetaKey) -> Option<Bytes> {
         self.meta.get(&key).cloned()
     }

@@ -1,4 +1,4 @@
-//! Whether what happened was right: what can be judged from the managers' views and commits, in both layers.
+//! The oracles that check the managers' Raft views and commits, shared by layers 2 and 3.
 
 use invariants::{
     AddressReuseChecker, HistoryChecker, StateHash, Violation, VolumeChecker, check_commit, check_state, state_hash,
@@ -7,45 +7,45 @@ use raft::{RaftView, Role};
 use std::collections::BTreeMap;
 use store::{Change, Commit, Delta, Object, Snapshot, Store, Transaction};
 
-/// The one log that all managers apply, as pieced together from what each of them shows.
+/// The log that all managers apply, reconstructed from their commits.
 ///
-/// Its own copy of the state follows from the commits alone, so every commit can be judged with the states around it,
-/// however late it is seen.
+/// The oracle derives its own copy of the state from the commits. It can therefore check each commit against the states
+/// before and after it, however late the commit is observed.
 #[derive(Default)]
 pub struct CommitOracle {
     state: Store,
-    /// What each commit did, as a hash (S3, S6: a second manager must show the same).
+    /// The hash of each commit, which must be the same on every manager (S3, S6).
     commits: BTreeMap<u64, u64>,
     witness: HistoryChecker,
     turns: AddressReuseChecker,
     volumes: VolumeChecker,
-    /// Content at an index, without the index itself.
+    /// The hash of the state at each index, excluding the index itself.
     hashes: BTreeMap<u64, StateHash>,
 }
 
-/// What the managers' Raft views said so far.
+/// The history of the managers' Raft views.
 #[derive(Debug, Default)]
 pub struct RaftViewOracle {
     /// The leader of each term (S1).
     leaders: BTreeMap<u64, u64>,
-    /// Each member's last view in this life.
+    /// The latest view of each member's current process.
     last: BTreeMap<String, RaftView>,
 }
 
-/// Commits whose hashes are kept.
+/// The number of commit hashes to keep.
 const COMMITS_KEPT: usize = 20_000;
-/// Every so many commits the managers' whole states are compared.
+/// The number of commits between comparisons of the managers' complete states.
 const COMPARE_INTERVAL: u64 = 16;
 
 // === impl CommitOracle ===
 
 impl CommitOracle {
-    /// The state after the newest commit that was seen.
+    /// Returns the state after the latest observed commit.
     pub fn state(&self) -> Snapshot {
         self.state.snapshot()
     }
 
-    /// Judges a commit that a manager shows. True when it is new.
+    /// Checks a manager's commit. Returns whether the commit is new, and any violations.
     // Promise: S6
     pub fn observe(&mut self, manager_name: &str, commit: &Commit) -> (bool, Vec<Violation>) {
         let hash = commit_hash(commit);
@@ -71,7 +71,7 @@ impl CommitOracle {
         (true, violations)
     }
 
-    /// A manager shows a state of which some commits were never seen (they were applied while nobody looked).
+    /// Skips ahead to a manager's state if it contains commits that were never observed.
     pub fn catch_up(&mut self, snapshot: &Snapshot) {
         if snapshot.index() > self.state.snapshot().index() {
             self.state.restore(&Store::encode(snapshot)).expect("what was just encoded can be decoded");
@@ -80,7 +80,7 @@ impl CommitOracle {
         }
     }
 
-    /// S4: compares a manager's state with others' at the same index, now and then.
+    /// Compares a manager's state with that of other managers at the same index (S4). Only some indexes are checked.
     // Promise: S4
     pub fn compare(&mut self, manager_name: &str, snapshot: &Snapshot) -> Option<Violation> {
         let index = snapshot.index();
@@ -95,7 +95,7 @@ impl CommitOracle {
     }
 }
 
-/// The changes of a commit, so that they give the same objects with the same times again.
+/// Builds a transaction that reproduces a commit's objects, including their timestamps.
 fn transaction(commit: &Commit) -> Transaction {
     let at = commit.deltas.iter().find_map(|d| d.after.as_ref()).map(|o| o.meta().updated_at);
     let mut transaction = Transaction::new(at.unwrap_or_default());
@@ -126,7 +126,7 @@ fn commit_hash(commit: &Commit) -> u64 {
     hash
 }
 
-/// A commit for the trace: what of it tells the story.
+/// Describes a change for the trace. Returns `None` for changes that are not of interest.
 pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) -> Option<String> {
     match (&delta.before, &delta.after) {
         (before, Some(Object::Task(task))) => {
@@ -156,7 +156,7 @@ pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) ->
             service.spec.task.image_reference(),
             service.spec.labels.get("mark").map_or("", String::as_str)
         )),
-        // No key, no token: only how many, and which.
+        // Keys and tokens must not appear in the trace, so print only IDs and counts.
         (_, Some(Object::Cluster(cluster))) => Some(format!(
             "the cluster: gossip keys {:?}, {}, {} nodes removed",
             cluster.gossip_keys.iter().map(|k| k.id).collect::<Vec<_>>(),
@@ -171,7 +171,8 @@ pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) ->
 // === impl RaftViewOracle ===
 
 impl RaftViewOracle {
-    /// Judges a member's view: S1 (one leader a term), S7 (marks in order), S8 (marks never go back in one life).
+    /// Checks a member's view: one leader per term (S1), indexes in order (S7), and no regression within one process
+    /// (S8).
     // Promise: S1, S7, S8
     pub fn observe(&mut self, manager_name: &str, view: &RaftView) -> Vec<Violation> {
         let mut violations = Vec::new();
@@ -203,8 +204,8 @@ impl RaftViewOracle {
         violations
     }
 
-    /// The member's life is over; the next one begins from its disk. (A term that it had only in memory is gone, too: what
-    /// it promised in it, S1 shows.)
+    /// Forgets the view of a member that has exited, because its next process starts from its disk. A term that was
+    /// only in memory is lost too; S1 detects any resulting double vote.
     pub fn forget_process(&mut self, manager_name: &str) {
         self.last.remove(manager_name);
     }

@@ -1,5 +1,5 @@
-//! Raft members alone, on openraft's simulated runtime with a network in memory. The tests are here, and not with Raft's, because
-//! openraft is compiled for that runtime here anyway.
+//! Tests of Raft alone, on openraft's simulated runtime with an in-memory network. They are in this crate because it
+//! already compiles openraft for that runtime.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -19,20 +19,19 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Who can talk, and what happened.
+/// The members, their connectivity, and the trace.
 #[derive(Default)]
 struct World {
     members: Mutex<BTreeMap<u64, Raft<SimRuntime>>>,
     cut_off: Mutex<BTreeSet<u64>>,
-    /// From one to the other, beyond what it is in one place.
+    /// The one-way latency in addition to that of a local network.
     extra_latency: Mutex<Duration>,
-    /// Members have this one, when it is not the usual one.
+    /// Overrides the default Raft configuration.
     config: Option<RaftConfig>,
     begun: Mutex<Option<SimInstant>>,
     trace: Mutex<Vec<String>>,
 }
 
-/// The network as one member sees it.
 struct MemoryTransport {
     from: u64,
     world: Arc<World>,
@@ -120,7 +119,8 @@ fn node(id: u64) -> Member {
     Member { addr: format!("10.0.0.{id}:2377"), node_id: format!("node{id}") }
 }
 
-/// Proposes everywhere until somebody acknowledges; gives how long it took. Unknown outcomes are not tried again.
+/// Proposes a number on every member until one acknowledges it. Returns false, without retrying, if the outcome is
+/// unknown.
 async fn write(world: &World, number: u64) -> bool {
     for _ in 0..1000 {
         for id in [1, 2, 3] {
@@ -136,7 +136,8 @@ async fn write(world: &World, number: u64) -> bool {
     panic!("nobody acknowledged {number}");
 }
 
-/// From the leader that a majority confirms; one that was cut off may still think that it leads.
+/// Returns the read index of the leader that a majority confirms. A partitioned member may still believe that it is the
+/// leader.
 async fn read_index(world: &World) -> u64 {
     for _ in 0..1000 {
         for id in [1, 2, 3] {
@@ -149,7 +150,7 @@ async fn read_index(world: &World) -> u64 {
     panic!("nobody leads");
 }
 
-/// Three voters.
+/// Starts a group of three voters.
 async fn start_group(world: &Arc<World>) -> [Arc<NumberList>; 3] {
     let machines = [start(1, world).await, start(2, world).await, start(3, world).await];
     let first = member(world, 1);
@@ -166,7 +167,7 @@ async fn run_partition_scenario(world: Arc<World>) {
     let machines = start_group(&world).await;
     let mut acknowledged = Vec::new();
     for round in 0..6 {
-        // One that was cut off before may still think that it leads, in an older term.
+        // A member that was partitioned earlier may still believe that it leads an older term.
         let leader = (1..=3).filter(|id| member(&world, *id).leading_term().is_some());
         let leader = leader.max_by_key(|id| member(&world, *id).leading_term());
         world.cut_off.lock().extend(leader);
@@ -195,12 +196,13 @@ async fn run_partition_scenario(world: Arc<World>) {
 fn trace(seed: u64) -> Vec<String> {
     let world = Arc::new(World::default());
     SimRuntime::with_seed(seed).block_on(run_partition_scenario(world.clone()));
-    // The members refer to the world and the world to the members.
+    // Break the reference cycle between the members and the world.
     world.members.lock().clear();
     std::mem::take(&mut *world.trace.lock())
 }
 
-/// How often, of a hundred looks in fifty seconds, the leader of before leads still and hears a majority in time.
+/// Takes 100 samples over 50 seconds, and counts those in which the original leader still leads and has a responsive
+/// quorum.
 async fn count_stable_samples(world: Arc<World>) -> usize {
     start_group(&world).await;
     let leader = member(&world, 1);
@@ -227,7 +229,7 @@ fn leader_is_stable_with_intercontinental_latency() {
         world.members.lock().clear();
         stable
     };
-    // An answer takes 0.28 s. The usual wait for it is 0.15 s: they find out, where they are not told.
+    // A round trip takes 0.28 s, but the default timeout is 0.15 s. Members adapt to this even without configuration.
     for seed in 0..3 {
         let adaptive = stable_samples(RaftConfig::default(), seed);
         assert!(adaptive >= 95, "{adaptive}");

@@ -1,21 +1,21 @@
-//! Randomness that follows from the seed.
+//! Random numbers derived from the seed.
 
 use parking_lot::Mutex;
 use seams::{Rand, RandExt as _};
 use std::time::Duration;
 
-/// A generator (xoshiro256++, seeded by SplitMix64). Each part of the world has its own, so that one part's appetite does not
-/// change another's luck.
+/// A xoshiro256++ generator, seeded by SplitMix64. Each component has its own, so that drawing more numbers in one does
+/// not affect the others.
 #[derive(Debug)]
 pub struct SeededRand(Mutex<[u64; 4]>);
 
-/// A chance, in thousandths.
+/// A probability, in thousandths.
 pub type PerMille = u64;
 
 // === impl SeededRand ===
 
 impl SeededRand {
-    /// The generator of a part of the world.
+    /// Creates the generator for a named stream of a seed.
     pub fn new(seed: u64, stream: &str) -> SeededRand {
         let mut state =
             stream.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
@@ -29,22 +29,22 @@ impl SeededRand {
         SeededRand(Mutex::new([next(), next(), next(), next()]))
     }
 
-    /// True with this chance.
+    /// Returns true with the given probability.
     pub fn chance(&self, chance: PerMille) -> bool {
         self.below(1000) < chance
     }
 
-    /// A number in the range, both ends included.
+    /// Returns a number in `low..=high`.
     pub fn between(&self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// A duration in the range, in whole milliseconds.
+    /// Returns a duration of `low..=high` whole milliseconds.
     pub fn millis(&self, low: u64, high: u64) -> Duration {
         Duration::from_millis(self.between(low, high))
     }
 
-    /// One of them; `None` when there are none.
+    /// Returns a random item, or `None` if the slice is empty.
     pub fn pick<'a, T>(&self, items: &'a [T]) -> Option<&'a T> {
         items.get(usize::try_from(self.below(items.len() as u64)).unwrap_or(0))
     }

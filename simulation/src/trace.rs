@@ -1,11 +1,11 @@
-//! What happened, a line an event. Two runs of a seed must give the same bytes.
+//! The trace of a run, with one line per event. Two runs of the same seed must produce identical bytes.
 
 use std::cell::RefCell;
 use std::fmt;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// The lines kept for the report of a failure.
+/// The number of recent lines kept for failure reports.
 const TAIL_LINES: usize = 60;
 
 struct Trace {
@@ -22,34 +22,34 @@ thread_local! {
     };
 }
 
-/// What is left of a trace: enough to compare two.
+/// A digest for comparing two traces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint {
     /// FNV-1a over all lines.
     pub hash: u64,
-    /// How many there were.
+    /// The number of lines.
     pub events: u64,
 }
 
-/// Begins a new trace; with `print` its lines go to standard output.
+/// Starts a new trace. If `print` is true, its lines are written to standard output.
 pub fn begin(print: bool) {
     TRACE.with_borrow_mut(|t| {
         *t = Trace { now: Duration::ZERO, print, hash: 0xcbf2_9ce4_8422_2325, events: 0, tail: Default::default() };
     });
 }
 
-/// Events from now on happen at this time of the simulation.
+/// Sets the simulated time for subsequent events.
 pub fn set_now(now: Duration) {
     TRACE.with_borrow_mut(|t| t.now = now);
 }
 
-/// The time of the simulation.
+/// Returns the simulated time.
 pub fn now() -> Duration {
     TRACE.with_borrow(|t| t.now)
 }
 
-/// Adds an event: who (a node, a client, `world`), and what. Never put in an address in memory, a key, a token, a
-/// certificate, or what hangs on the order of a hash map.
+/// Adds an event. `actor` is a node, a client or `world`. The message must not contain memory addresses, keys, tokens,
+/// certificates, or anything that depends on hash map order.
 pub fn event(actor: &str, message: fmt::Arguments<'_>) {
     TRACE.with_borrow_mut(|t| {
         let line = format!("{:>10.3} {actor:<8} {message}\n", t.now.as_secs_f64());
@@ -58,7 +58,7 @@ pub fn event(actor: &str, message: fmt::Arguments<'_>) {
         }
         t.events += 1;
         if t.print {
-            // A reader that has had enough (`| head`) is no reason to stop.
+            // Keep running if the reader closes the pipe, as `| head` does.
             let _reader_gone = std::io::stdout().write_all(line.as_bytes());
         }
         if t.tail.len() == TAIL_LINES {
@@ -68,12 +68,12 @@ pub fn event(actor: &str, message: fmt::Arguments<'_>) {
     });
 }
 
-/// The trace so far.
+/// Returns the fingerprint of the trace so far.
 pub fn fingerprint() -> Fingerprint {
     TRACE.with_borrow(|t| Fingerprint { hash: t.hash, events: t.events })
 }
 
-/// The last lines.
+/// Returns the most recent lines.
 pub fn tail() -> String {
     TRACE.with_borrow(|t| t.tail.iter().map(String::as_str).collect())
 }

@@ -1,4 +1,4 @@
-//! The simulator as a program: what it prints, and that a seed is all there is to a run.
+//! Tests of the simulator binary: its output and its determinism.
 
 use std::process::{Command, Output};
 
@@ -16,7 +16,7 @@ fn same_seed_gives_identical_trace() {
     assert_eq!(errors[0], errors[1]);
     let trace = String::from_utf8(runs[0].stdout.clone()).expect("a trace is text");
     assert!(trace.lines().count() > 50, "{trace}");
-    // A line an event, and nothing else: each begins with the time.
+    // Standard output contains only events, and each line starts with its time.
     let times: Vec<f64> =
         trace.lines().map(|l| l[..10].trim().parse().unwrap_or_else(|_| panic!("no time: {l}"))).collect();
     assert!(times.is_sorted());

@@ -1,15 +1,15 @@
-//! The simulator's hold on the two things of the C library that no seam reaches: randomness and clocks.
+//! Overrides the C library's randomness and clocks for the simulator, in code that does not use the I/O traits.
 //!
-//! **Owns** definitions of `getrandom`, `clock_gettime` and `syscall`. A binary that links this crate gets them instead of the C
-//! library's, in our code and in everybody else's: hash map seeds, `rand::rng()` in dependencies, `Instant::now()` in tokio, keys
-//! and signatures of *ring*, which asks for its randomness by the system call's number. (An ECDSA signature's length is random: it
-//! decides how long a slow link needs for a certificate, and so what comes next.) Until a thread is [`arm`]ed they pass everything
-//! on to the kernel, and other threads are never touched.
+//! This crate defines `getrandom`, `clock_gettime` and `syscall`. A binary that links it uses these definitions
+//! everywhere, including in dependencies: hash map seeds, `rand::rng()`, tokio's `Instant::now()`, and the keys and
+//! signatures of *ring*, which calls `getrandom` by system call number. (The length of an ECDSA signature is random. It
+//! determines how long a certificate takes to cross a slow link, and therefore the order of later events.) The
+//! functions forward to the kernel until a thread calls [`arm`], and never affect other threads.
 //!
-//! **Must never** be linked into anything but simulator and test binaries, nor grow: it is the only crate of ours with
-//! unsafe code, which is here because defining a C function and writing through its pointers cannot be had without.
-//! What it does not reach: code that makes system calls without the C library.
-#![allow(unsafe_code)] // see above
+//! Link this crate only into simulator and test binaries, and keep it small. It is the project's only crate with unsafe
+//! code, which is required to define C functions and write through their pointers. It cannot intercept system calls
+//! that bypass the C library.
+#![allow(unsafe_code)] // see the crate documentation
 
 use std::cell::Cell;
 use std::mem::transmute;
@@ -19,25 +19,24 @@ thread_local! {
     static ARMED: Cell<bool> = const { Cell::new(false) };
     /// State of the generator (SplitMix64).
     static RANDOM: Cell<u64> = const { Cell::new(0) };
-    /// What the clocks say, in nanoseconds: the monotonic ones, and the one since 1970.
+    /// The simulated monotonic time and Unix time, in nanoseconds.
     static MONOTONIC: Cell<u64> = const { Cell::new(0) };
     static UNIX: Cell<u64> = const { Cell::new(0) };
 }
 
-/// From now on this thread's randomness follows from the seed, and its clocks stand at zero until they are [`set_clocks`].
+/// Derives this thread's randomness from `seed`, and freezes its clocks at zero until [`set_clocks`] is called.
 pub fn arm(seed: u64) {
     RANDOM.set(seed ^ 0x9e37_79b9_7f4a_7c15);
     set_clocks(0, 0);
     ARMED.set(true);
 }
 
-/// This thread sees the kernel's randomness and clocks again.
+/// Restores the kernel's randomness and clocks for this thread.
 pub fn disarm() {
     ARMED.set(false);
 }
 
-/// What this thread's clocks say from now on, in nanoseconds: `CLOCK_MONOTONIC` and its like, and `CLOCK_REALTIME`. The
-/// monotonic one must not go back.
+/// Sets this thread's monotonic clocks and its `CLOCK_REALTIME`, in nanoseconds. The monotonic time must not decrease.
 pub fn set_clocks(monotonic_ns: u64, unix_ns: u64) {
     MONOTONIC.set(monotonic_ns);
     UNIX.set(unix_ns);
@@ -52,15 +51,16 @@ fn next_random() -> u64 {
     z ^ (z >> 31)
 }
 
-/// True while the thread is armed. A thread that is being torn down has no state any more, and is not.
+/// Returns whether this thread is armed. A thread whose thread-local storage is being destroyed is treated as not
+/// armed.
 fn is_armed() -> bool {
     ARMED.try_with(Cell::get).unwrap_or(false)
 }
 
-/// Replaces the C library's.
+/// Overrides the C library's `getrandom`.
 ///
 /// # Safety
-/// As the C library's: `buffer` must be valid for writes of `length` bytes.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(
     buffer: *mut libc::c_void,
@@ -68,10 +68,10 @@ pub unsafe extern "C" fn getrandom(
     flags: libc::c_uint,
 ) -> libc::ssize_t {
     if !is_armed() {
-        // SAFETY: the kernel checks the pointer itself; the arguments are the caller's.
+        // SAFETY: the caller's arguments are forwarded unchanged, and the kernel validates the pointer.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as libc::ssize_t };
     }
-    // SAFETY: the caller promises `length` writable bytes; a null pointer is only allowed with none.
+    // SAFETY: the caller guarantees `length` writable bytes. The pointer may be null only if `length` is 0.
     let buffer =
         if length == 0 { &mut [][..] } else { unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) } };
     for chunk in buffer.chunks_mut(8) {
@@ -80,10 +80,10 @@ pub unsafe extern "C" fn getrandom(
     length as libc::ssize_t
 }
 
-/// Replaces the C library's.
+/// Overrides the C library's `clock_gettime`.
 ///
 /// # Safety
-/// As the C library's: `time` must be valid for a write.
+/// `time` must be valid for a write.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     let virtual_ns = match clock {
@@ -91,29 +91,29 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
         libc::CLOCK_MONOTONIC | libc::CLOCK_MONOTONIC_COARSE | libc::CLOCK_MONOTONIC_RAW | libc::CLOCK_BOOTTIME => {
             &MONOTONIC
         }
-        // Processor time is nobody's business in a simulation, and harmless.
+        // CPU-time clocks do not affect the simulation.
         _ => return unsafe { real_clock_gettime(clock, time) },
     };
     if !is_armed() {
-        // SAFETY: passed on as it came.
+        // SAFETY: the caller's arguments are forwarded unchanged.
         return unsafe { real_clock_gettime(clock, time) };
     }
     let ns = virtual_ns.get();
     let value =
         libc::timespec { tv_sec: (ns / 1_000_000_000) as libc::time_t, tv_nsec: (ns % 1_000_000_000) as libc::c_long };
-    // SAFETY: the caller promises a valid pointer.
+    // SAFETY: the caller guarantees a valid pointer.
     unsafe { time.write(value) };
     0
 }
 
 /// # Safety
-/// As `clock_gettime`.
+/// The same requirements as for `clock_gettime` apply.
 unsafe fn real_clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
-    // SAFETY: the kernel checks the pointer itself.
+    // SAFETY: the kernel validates the pointer.
     unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as libc::c_int }
 }
 
-/// The C library's `syscall`, as its machine code takes its arguments: a number and up to six words.
+/// The ABI of the C library's `syscall`: a system call number and up to six word-sized arguments.
 type SyscallFn = unsafe extern "C" fn(
     libc::c_long,
     libc::c_long,
@@ -124,13 +124,14 @@ type SyscallFn = unsafe extern "C" fn(
     libc::c_long,
 ) -> libc::c_long;
 
-/// Where the C library's is; null until it was looked for.
+/// The address of the C library's `syscall`, or null before the first lookup.
 static REAL_SYSCALL: AtomicPtr<libc::c_void> = AtomicPtr::new(std::ptr::null_mut());
 
-/// Replaces the C library's, which takes any number of words. On Linux's 64-bit machines they come in the same registers as these.
+/// Overrides the C library's variadic `syscall`. On 64-bit Linux, variadic arguments use the same registers as these
+/// fixed ones.
 ///
 /// # Safety
-/// As the C library's: the arguments must be such as the call with this number takes.
+/// The arguments must be valid for the system call `number`.
 #[cfg(target_pointer_width = "64")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn syscall(
@@ -148,11 +149,11 @@ pub unsafe extern "C" fn syscall(
     }
     let mut real = REAL_SYSCALL.load(Ordering::Relaxed);
     if real.is_null() {
-        // SAFETY: a name that ends in zero.
+        // SAFETY: the name is NUL-terminated.
         real = unsafe { libc::dlsym(libc::RTLD_NEXT, c"syscall".as_ptr()) };
         assert!(!real.is_null(), "the C library has a function `syscall`");
         REAL_SYSCALL.store(real, Ordering::Relaxed);
     }
-    // SAFETY: it is the C library's function, which reads no more of the words than the call needs.
+    // SAFETY: this is the C library's function, which reads only the arguments that the system call needs.
     unsafe { transmute::<*mut libc::c_void, SyscallFn>(real)(number, a, b, c, d, e, f) }
 }

@@ -1,4 +1,4 @@
-//! The simulator's program.
+//! The simulator binary.
 
 fn main() -> std::process::ExitCode {
     swarmlite_simulation::cli::main()

@@ -1,4 +1,4 @@
-//! The machines: agents with engines in memory, hundreds in one process.
+//! The fleet's simulated nodes: hundreds of agents with in-memory engines in one process.
 
 use super::hardware::ZoneHost;
 use super::listeners::{ReceivedBytes, count_network_updates};
@@ -20,41 +20,41 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// All machines that are on.
+/// All running simulated nodes.
 pub(super) struct Fleet {
     zones: Vec<Zone>,
 }
 
-/// A single machine in a process of its own, which has networks as a real one: to see what memory they take. Started by `fleet`.
+/// Run one node with full network support in a separate process, to measure its memory. Started by `fleet`.
 #[derive(Debug, Clone, Args)]
 pub struct FleetNodeArgs {
-    /// The file that a manager wrote.
+    /// Credentials file written by the first manager.
     #[arg(long)]
     file: PathBuf,
-    /// The managers' addresses.
+    /// Addresses of the managers.
     #[arg(long)]
     addrs: Vec<String>,
 }
 
-/// What a machine has of networks.
+/// The extent to which a simulated node supports overlay networks.
 #[derive(Clone)]
 enum NetworkSupport {
-    /// Nothing: its containers do without.
+    /// Its containers run without networks.
     None,
-    /// It counts what it is told.
+    /// It only counts the bytes of the network updates that it receives.
     CountUpdates(Arc<ReceivedBytes>),
-    /// All.
+    /// It runs the complete data path.
     Full,
 }
 
-/// Machines that are lost together.
+/// Nodes that fail together.
 struct Zone {
-    /// `None` once they are lost. Its threads are all that the machines have: without them they say nothing any more.
+    /// `None` after the zone has failed. Stopping its runtime makes all its nodes unresponsive.
     host: Option<ZoneHost>,
     node_count: usize,
 }
 
-/// A way to some manager.
+/// A link that connects to the managers in turn.
 struct ManagerLink {
     channels: Channels,
     addrs: Vec<String>,
@@ -64,8 +64,8 @@ struct ManagerLink {
 // === impl Fleet ===
 
 impl Fleet {
-    /// Switches on all machines of a file that a manager wrote, but for the first `apart`. The next `listeners` count what they hear of
-    /// networks.
+    /// Starts all nodes in the credentials file except the first `skip`. The next `listeners` nodes count the network
+    /// updates that they receive.
     pub(super) fn start(
         file: &Path,
         zones: usize,
@@ -92,7 +92,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Switches a zone off, as a power cut does: nobody says goodbye. Returns how many machines it had.
+    /// Stops a zone without closing its sessions, like a power cut. Returns the number of nodes in the zone.
     pub(super) fn fail_zone(&mut self, zone: usize) -> usize {
         let Some(zone) = self.zones.get_mut(zone) else { return 0 };
         zone.host.take().into_iter().for_each(|host| host.runtime.shutdown_background());
@@ -106,14 +106,14 @@ impl Drop for Fleet {
     }
 }
 
-#[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
+#[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 fn read_credentials(file: &Path) -> Result<Vec<NodeCredentials>, String> {
     let text = std::fs::read_to_string(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
     serde_json::from_str(&text).map_err(|e| format!("{}: {e}", file.display()))
 }
 
-/// Is the first machine, and says for each line that it reads how much memory it has.
-#[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
+/// Runs the first node in the credentials file, and responds to each input line with its memory usage.
+#[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 pub(super) fn main(args: &FleetNodeArgs) -> ExitCode {
     let host = ZoneHost::start().expect("threads can be started");
     let nodes = read_credentials(&args.file);
@@ -157,7 +157,7 @@ async fn start_agent(
     if let NetworkSupport::Full = network_support {
         config.data_path = Some(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 4789));
         let fabric = Arc::<MemoryFabric>::default();
-        // Nobody asks it for anything: its containers are not plugged in.
+        // The data path receives no driver requests, because the containers are never attached.
         let started = node::start_data_path(fabric, Path::new("/state"), &env, &mut networks, &tasks).await;
         let _data_path = started.map_err(|e| e.to_string())?;
     } else {
@@ -169,7 +169,7 @@ async fn start_agent(
     if let NetworkSupport::CountUpdates(received) = network_support {
         tasks.spawn("listener", count_network_updates(agent.session(), link, received));
     }
-    // It lives as long as the threads of its zone.
+    // Keeps the agent alive until the zone's runtime stops.
     tasks.clone().spawn("machine", async move {
         let _kept = (agent, sender, tasks);
         std::future::pending::<()>().await;
@@ -188,7 +188,7 @@ impl ManagerConnector for ManagerLink {
 
     fn failed(&self, _reason: &str) {
         let failed = self.next.fetch_add(1, Ordering::Relaxed) % self.addrs.len();
-        // As a node does.
+        // A real node also drops the channel after a failure.
         self.channels.evict(&self.addrs[failed]);
     }
 }

@@ -1,5 +1,5 @@
-//! What a real machine has for itself, and a simulated one has to be given: an address, a disk that takes its time, and processors that
-//! are not the managers'.
+//! The resources of a simulated node: its own IP address, a disk with write latency, and CPU time that does not starve
+//! the managers.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,23 +14,25 @@ use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
-/// The first machine's address; the others follow it. All of 127.0.0.0/8 is this computer's.
+/// The first node's address. The other nodes use the following ones, as all of 127.0.0.0/8 is local.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 201, 0, 1);
-/// What a write to a disk takes. An agent writes all its tasks at once, with what has come since the last time.
+/// The duration of one disk write. An agent writes all its tasks together, including every change since its last write.
 const WRITE_LATENCY: Duration = Duration::from_millis(2);
-/// Writes at once in a zone. An agent starts no task that is not on its disk, so this bounds how many machines of a zone work at the
-/// same time: they have one thread, and if all did, heartbeats would wait there for seconds, as on no real machine.
+/// Concurrent disk writes per zone. An agent persists a task before starting it, so this limits how many nodes work at
+/// the same time. A zone has one thread: without the limit, heartbeats would queue for seconds, which does not happen
+/// on real hosts.
 const CONCURRENT_WRITES_MAX: usize = 8;
-/// Three threads that are so nice count for as much as one of a manager.
+/// At this nice value, three threads get as much CPU time as one manager thread.
 const NICE: i32 = 5;
 
-/// The thread that the machines of a zone share.
+/// The thread and disk that the nodes of a zone share.
 pub(super) struct ZoneHost {
     pub(super) runtime: Runtime,
     writes: Arc<Semaphore>,
 }
 
-/// The computer's network, from an address of its own: managers take only so many new connections from one, and know each other's.
+/// The real network, with a fixed source address. Managers limit new connections per source, and recognize each other
+/// by address.
 pub(super) struct BoundNet(pub(super) Ipv4Addr);
 
 struct SlowDisk {
@@ -42,7 +44,7 @@ struct SlowDisk {
 
 impl ZoneHost {
     pub(super) fn start() -> Result<ZoneHost, String> {
-        // Linux has a priority for each thread.
+        // On Linux, the nice value applies to the calling thread only.
         let lower_priority = || _ = rustix::process::nice(NICE);
         let runtime =
             Builder::new_multi_thread().worker_threads(1).on_thread_start(lower_priority).enable_all().build();
@@ -50,7 +52,7 @@ impl ZoneHost {
         Ok(ZoneHost { runtime, writes: Arc::new(Semaphore::new(CONCURRENT_WRITES_MAX)) })
     }
 
-    /// The world of the machine with this number in the fleet.
+    /// Returns the I/O environment for the node with this index.
     pub(super) fn node_env(&self, node_index: usize) -> Env {
         let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + node_index as u32);
         let disk = SlowDisk { files: MemoryDisk::default(), writes: Arc::clone(&self.writes) };

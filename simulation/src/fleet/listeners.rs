@@ -1,4 +1,5 @@
-//! Machines that are told who is on a network. A thousand of them do not fit one computer, so they count what they hear and forget it.
+//! Nodes that subscribe to network membership. A thousand member lists do not fit in one host's memory, so these nodes
+//! count the updates and discard them.
 
 use agent::{ManagerConnector, SessionInfo};
 use bytes::Bytes;
@@ -10,10 +11,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Status;
 
-/// After an end of the stream.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// What all listeners were told together, in bytes.
+/// The total size of the updates that all listeners have received.
 #[derive(Default)]
 pub(super) struct ReceivedBytes(AtomicU64);
 
@@ -25,7 +25,7 @@ impl ReceivedBytes {
     }
 }
 
-/// Listens beside a machine's agent, which itself takes no part in networks.
+/// Subscribes with the session of an agent that does not use networks itself.
 pub(super) async fn count_network_updates(
     mut session: watch::Receiver<SessionInfo>,
     link: Arc<dyn ManagerConnector>,

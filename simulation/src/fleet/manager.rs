@@ -1,4 +1,4 @@
-//! A manager in a process of its own, and the end of the line to it.
+//! A fleet manager's process, and the handle through which the fleet controls it.
 
 use super::hardware::BoundNet;
 use super::monitor::DisruptionMonitor;
@@ -24,18 +24,18 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 use store::{Delta, Event, Object, StoreClient, Transaction};
 
-/// The process of a manager of a fleet; started by `fleet`.
+/// Run one manager of a fleet. Started by `fleet`.
 #[derive(Debug, Clone, Args)]
 pub struct ManagerArgs {
     /// `ip:port` to listen on.
     #[arg(long)]
     addr: String,
-    /// Where it keeps its state.
+    /// State directory.
     #[arg(long)]
     dir: PathBuf,
 }
 
-/// The other end of the line to a manager's process. The process ends with it.
+/// A child process that is controlled through its standard input and output. Dropping the handle kills the process.
 pub(super) struct ChildProcess {
     process: std::process::Child,
     requests: std::process::ChildStdin,
@@ -50,12 +50,12 @@ impl Interfaces for LoopbackInterface {
     }
 }
 
-/// What a manager counts as changes go by.
+/// Task and node counts, updated from the change stream.
 #[derive(Default)]
 struct TaskCounts {
-    /// Wanted tasks that have a node which is not down.
+    /// Active tasks that are assigned to a node that is not down.
     assigned: u64,
-    /// Those of them that run.
+    /// The subset of those tasks that is running.
     running: u64,
     down: BTreeSet<NodeId>,
     by_node: BTreeMap<NodeId, (u64, u64)>,
@@ -63,7 +63,7 @@ struct TaskCounts {
 
 // === impl ChildProcess ===
 
-#[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
+#[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 impl ChildProcess {
     pub(super) fn start(n: u8, dir: &ScratchDir) -> Result<ChildProcess, String> {
         ChildProcess::spawn(|command| {
@@ -71,7 +71,7 @@ impl ChildProcess {
         })
     }
 
-    /// Another process of this program.
+    /// Starts another instance of this executable.
     pub(super) fn spawn(configure: impl FnOnce(&mut Command) -> &mut Command) -> Result<ChildProcess, String> {
         let executable = std::env::current_exe().map_err(|e| format!("cannot find this program's own file: {e}"))?;
         let mut command = Command::new(executable);
@@ -117,10 +117,10 @@ impl Drop for ChildProcess {
     }
 }
 
-// === the process ===
+// === the child process ===
 
-/// Reads orders from standard input until it ends.
-#[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
+/// Handles requests from standard input until it is closed.
+#[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 pub(super) fn main(args: &ManagerArgs) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads can be started");
     let node = match runtime.block_on(open_node(args)) {
@@ -170,8 +170,7 @@ async fn handle_request(
     let store = || node.store().map_err(|e| e.to_string());
     match request {
         FleetRequest::Init { heartbeat_s } => {
-            // Managers run no tasks: they are what is measured.
-            // A network has room for a million tasks.
+            // Managers are drained, because they are being measured. A /12 subnet has addresses for a million tasks.
             let mut options =
                 InitOptions { availability: Availability::Drain, subnet_size: 12, ..InitOptions::default() };
             if let Some(seconds) = heartbeat_s {
@@ -195,7 +194,7 @@ async fn handle_request(
         }
         FleetRequest::Enrol { nodes, zones } => enroll(&*store()?, *nodes, *zones, args).await,
         FleetRequest::AwaitReady { nodes } => {
-            // The managers are ready as well.
+            // Count only workers: the managers are ready too.
             let ready = |s: &store::Snapshot| {
                 let workers = s.nodes().filter(|n| n.spec.role == Role::Worker);
                 workers.filter(|n| n.status.state == NodeState::Ready).count() >= *nodes
@@ -218,8 +217,8 @@ async fn handle_request(
     }
 }
 
-/// Makes the nodes with their certificates, and writes those to a file.
-#[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
+/// Creates the node objects and their certificates, and writes the credentials to a file.
+#[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 async fn enroll(
     store: &dyn StoreClient,
     nodes: usize,
@@ -272,8 +271,9 @@ fn now() -> model::Timestamp {
     model::Timestamp::from_unix(seams::real::env().clock.unix_now())
 }
 
-/// Creates the services, with published ports or without, or scales them, and waits for their tasks.
-#[allow(clippy::disallowed_methods)] // it measures by the machine's own clock
+/// Creates or scales the services and waits until their tasks run. `create` is `None` to scale, or else specifies
+/// whether to publish a port.
+#[allow(clippy::disallowed_methods)] // measures real time
 async fn create_or_scale_services(
     store: &dyn StoreClient,
     count: u64,
@@ -320,8 +320,8 @@ fn new_service(name: &model::ServiceName, replicas: u64, published: bool) -> Ser
     service
 }
 
-/// Waits until all machines of a zone are down, and all that was wanted before is assigned and runs again.
-#[allow(clippy::disallowed_methods)] // it measures by the machine's own clock
+/// Waits until all nodes of a zone are down and their tasks have been rescheduled and are running.
+#[allow(clippy::disallowed_methods)] // measures real time
 async fn await_loss(store: &dyn StoreClient, zone: usize) -> Result<FleetResponse, String> {
     let mut changes = store.changes();
     let snapshot = store.local();
@@ -354,7 +354,7 @@ async fn await_loss(store: &dyn StoreClient, zone: usize) -> Result<FleetRespons
     }
 }
 
-#[allow(clippy::disallowed_methods)] // it measures by the machine's own clock
+#[allow(clippy::disallowed_methods)] // measures real time
 pub(super) fn elapsed_ms(since: Instant) -> u64 {
     since.elapsed().as_millis() as u64
 }

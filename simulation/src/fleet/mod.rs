@@ -1,11 +1,12 @@
-//! A fleet: real managers, each in a process of its own as in production, around simulated machines.
+//! The fleet benchmark: real managers, each in its own process, with many simulated nodes.
 //!
-//! The managers are whole nodes: Raft over mutual TLS on loopback addresses, sled and sealed files on the disk, dispatcher,
-//! control loops. Each machine is a real agent with a real session and an engine in memory; hundreds of them share a process.
-//! They are enrolled by the first manager (a node object and a certificate each) instead of joining one by one, and they do
-//! not gossip: on one computer a thousand gossiping processes would measure each other.
+//! The managers are complete nodes, with Raft over mutual TLS on loopback addresses, sled and encrypted files on disk,
+//! the dispatcher and the control loops. Each simulated node is a real agent with a real session and an in-memory
+//! engine, and hundreds share one process. The first manager creates their node objects and certificates, so they need
+//! not join one by one. They do not gossip, because the load of a thousand gossiping nodes on one host would distort
+//! the results.
 //!
-//! Unlike the rest of the simulation this runs by the machine's own clock: it measures.
+//! Unlike the rest of the simulation, the fleet runs in real time.
 
 mod agents;
 mod hardware;
@@ -27,73 +28,73 @@ use std::time::{Duration, Instant};
 pub use agents::FleetNodeArgs;
 pub use manager::ManagerArgs;
 
-/// Runs a cluster of simulated machines around real managers, and measures it.
+/// Benchmark real managers with many simulated nodes.
 #[derive(Debug, Clone, Args)]
 pub struct FleetArgs {
-    /// Machines.
+    /// Number of simulated nodes.
     #[arg(long, default_value_t = 1000)]
     nodes: usize,
-    /// Zones that the machines are spread over; the last one is lost in the end.
+    /// Number of zones. The last zone fails during the run.
     #[arg(long, default_value_t = 10)]
     zones: usize,
-    /// Tasks before the zone is lost.
+    /// Number of tasks before the zone fails.
     #[arg(long, default_value_t = 20_000)]
     tasks: u64,
-    /// Tasks to which the services are scaled at last, when the memory is measured; 0 leaves that out.
+    /// Number of tasks to scale to for the final memory measurement. 0 skips this step.
     #[arg(long, default_value_t = 100_000)]
     most_tasks: u64,
-    /// Services that the tasks belong to.
+    /// Number of services.
     #[arg(long, default_value_t = 20)]
     services: u64,
-    /// Managers.
+    /// Number of managers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     managers: u8,
-    /// Seconds between a machine's heartbeats, as `swarm init --dispatcher-heartbeat`; the swarm's default without it.
+    /// Heartbeat period in seconds, like `swarm init --dispatcher-heartbeat`. Defaults to the swarm's default.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=60))]
     heartbeat_s: Option<u64>,
-    /// Measure a network instead: every task publishes a port, so that every machine is told of every task, and so many of them count
-    /// what they are told. No zone is lost.
+    /// Benchmark network updates instead of a zone failure, with this many nodes counting the updates that they
+    /// receive. Every service publishes a port, so every node is notified of every task.
     #[arg(long, default_value_t = 0)]
     listeners: usize,
-    /// Seconds after which a step is given up.
+    /// Timeout for each step, in seconds.
     #[arg(long, default_value_t = 600)]
     patience_s: u64,
-    /// Print the figures as JSON.
+    /// Print the results as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// What was measured. Times are in milliseconds, sizes in bytes.
+/// The results of a run. Times are in milliseconds and sizes in bytes.
 #[derive(Debug, Default, Serialize)]
 struct FleetResults {
     nodes: usize,
     managers: u8,
     tasks: u64,
-    /// From the services' creation until every task has a node, and until every task runs.
+    /// Time from service creation until all tasks are assigned, and until all are running.
     assigned_ms: u64,
     running_ms: u64,
-    /// Machines of the zone that was lost, and tasks that they had.
+    /// Number of nodes and tasks in the failed zone.
     lost_nodes: usize,
     lost_tasks: u64,
-    /// From the loss until the first machine is known to be down.
+    /// Time from the failure until the first node is marked down.
     detected_ms: u64,
-    /// From then until each lost task has another node, and until it runs there.
+    /// Time from detection until all lost tasks are reassigned, and until all are running.
     replanned_ms: u64,
     running_again_ms: u64,
-    /// Of the leader, before there were tasks, with `tasks`, and with `most_tasks`.
+    /// The leader's memory usage with no tasks, with `tasks`, and with `most_tasks`.
     memory_empty_bytes: u64,
     memory_bytes: u64,
     most_tasks: u64,
     memory_most_bytes: u64,
-    /// From the machines' start until all are ready, and from the last scaling until every task runs.
+    /// Time from node startup until all nodes are ready, and from the final scaling until all tasks are running.
     ready_ms: u64,
     running_most_ms: u64,
-    /// What should not have happened at all: leaders after the first, and machines that were put down while they ran.
+    /// Leader changes, and healthy nodes that were marked down. Both should be zero.
     other_leaders: u64,
     wrongly_down: usize,
 }
 
-/// Does what the command line says.
+/// Runs the `fleet` subcommand.
 pub fn main(args: &FleetArgs) -> ExitCode {
     init_logging();
     if args.listeners > 0 {
@@ -111,13 +112,13 @@ pub fn main(args: &FleetArgs) -> ExitCode {
     }
 }
 
-/// The part of a manager's process.
+/// The entry point of a manager process.
 pub fn manager_main(args: &ManagerArgs) -> ExitCode {
     init_logging();
     manager::main(args)
 }
 
-/// The part of a single machine's process.
+/// The entry point of a single node's process.
 pub fn node_main(args: &FleetNodeArgs) -> ExitCode {
     agents::main(args)
 }
@@ -129,7 +130,7 @@ fn init_logging() {
     }
 }
 
-#[allow(clippy::disallowed_methods)] // it measures by the machine's own clock, outside any simulated world
+#[allow(clippy::disallowed_methods)] // measures real time, outside the simulation
 fn measure(args: &FleetArgs) -> Result<FleetResults, String> {
     let time_limit = Duration::from_secs(args.patience_s);
     if args.zones == 0 || args.nodes < args.zones * 2 {

@@ -1,5 +1,5 @@
-//! What the first manager sees of the swarm beside what it is asked for. Times alone would not show a swarm that gets there by way of
-//! elections, and of moving tasks from machines that live.
+//! Counts disruptions on the first manager. Timings alone would not reveal that a swarm went through elections or moved
+//! tasks off healthy nodes.
 
 use super::protocol::FleetResponse;
 use model::{NodeState, TaskState};
@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Delta, Event, Object, Snapshot};
 
-/// Between two lines in the log that say how far the swarm has come.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -23,14 +22,14 @@ pub(super) struct DisruptionMonitor {
 struct Disruptions {
     leader_changes: u64,
     marked_down: usize,
-    /// Some changes went by unseen.
+    /// Whether the change stream skipped commits.
     has_gaps: bool,
 }
 
 // === impl DisruptionMonitor ===
 
 impl DisruptionMonitor {
-    /// From when the manager has founded the swarm, and leads it.
+    /// Starts monitoring. Call this after the manager has initialized the swarm and become leader.
     pub(super) fn start(&self, manager: ManagerWatch) {
         let (counts, mut changes) = (Arc::clone(&self.counts), manager.store.changes());
         self.tasks.spawn("nodes put down", async move {

@@ -1,4 +1,5 @@
-//! What one network of many containers costs: the managers, who tell every machine of all of them, and each machine, which knows them.
+//! Measures the cost of a large network: manager CPU time to distribute membership updates, and the traffic and memory
+//! per node.
 
 use super::agents::Fleet;
 use super::listeners::ReceivedBytes;
@@ -10,21 +11,22 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// New tasks of each service, to see what a change costs.
+/// Tasks added to each service to measure the cost of a change.
 const NEW_TASKS: u64 = 5;
-/// So long the managers are watched for what they do anyway, and after each change until everybody was told.
+/// The period over which idle CPU usage is measured. A change is considered fully distributed after this long without
+/// updates.
 const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
-/// What was measured with so many containers on the network.
+/// The results for one network size.
 #[derive(Debug, Serialize)]
 struct NetworkResults {
     tasks: u64,
-    /// Tasks that came then, and what each listener was told because of them, in bytes.
+    /// The number of tasks added, and the resulting bytes received per listener.
     new_tasks: u64,
     told_bytes: u64,
-    /// For how long all managers together had a processor because of them: to place them and to tell everybody.
+    /// The total CPU time that the managers spent scheduling the new tasks and distributing the updates.
     managers_ms: u64,
-    /// What a machine has in memory that knows the network.
+    /// The memory usage of a node that holds the member list.
     machine_bytes: u64,
 }
 
@@ -54,7 +56,7 @@ fn rows(f: &NetworkResults) -> [(String, String); 3] {
     ]
 }
 
-#[allow(clippy::disallowed_methods)] // it measures by the machine's own clock, outside any simulated world
+#[allow(clippy::disallowed_methods)] // measures real time, outside the simulation
 fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
     let (time_limit, started) = (Duration::from_secs(args.patience_s), Instant::now());
     let log_progress = |what: &str| eprintln!("[{:7.1} s] {what}", started.elapsed().as_secs_f64());
@@ -104,8 +106,8 @@ fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
     }
 }
 
-/// Until nobody is told anything any more.
-#[allow(clippy::disallowed_methods)] // it measures by the machine's own clock
+/// Waits until the listeners stop receiving updates.
+#[allow(clippy::disallowed_methods)] // measures real time
 fn wait_until_quiet(received: &ReceivedBytes) {
     loop {
         let before = received.bytes();

@@ -1,37 +1,37 @@
-//! What the process of the fleet and those of its managers say to each other: a line of JSON each.
+//! The protocol between the fleet process and its child processes: one JSON value per line.
 
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// Linux counts a process's time so, whatever its own clock does.
+/// The unit of CPU times in `/proc` (`USER_HZ`), which is independent of the kernel's tick rate.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// What a manager is asked to do.
+/// A request to a manager process.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum FleetRequest {
-    /// Make a swarm.
+    /// Initialize a swarm.
     Init { heartbeat_s: Option<u64> },
-    /// Join one.
+    /// Join the swarm.
     Join { addr: String, token: String },
-    /// Make so many nodes, spread over so many zones, and a certificate for each.
+    /// Create `nodes` nodes with certificates, spread over `zones` zones.
     Enrol { nodes: usize, zones: usize },
-    /// Wait until so many machines are ready.
+    /// Wait until this many workers are ready.
     AwaitReady { nodes: usize },
-    /// Create so many services, and wait until their tasks run. Where they publish a port, every node is told of every task.
+    /// Create services and wait until their tasks run. If they publish a port, every node is notified of every task.
     Services { count: u64, replicas: u64, published: bool },
-    /// Scale them, and wait until their tasks run.
+    /// Scale the services and wait until their tasks run.
     Scale { count: u64, replicas: u64 },
-    /// Wait until a zone is lost and what ran there runs elsewhere.
+    /// Wait until the zone has failed and its tasks run on other nodes.
     AwaitLoss { zone: usize },
-    /// Say how much memory this process has.
+    /// Report the memory usage of this process.
     Memory,
-    /// Say for how long this process had a processor.
+    /// Report the CPU time of this process.
     Cpu,
-    /// Say what has happened since the swarm was made that is no part of a calm life.
+    /// Report the leader changes and the nodes marked down since the swarm was initialized.
     Upsets,
 }
 
-/// What it says then.
+/// The response to a request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum FleetResponse {
     Done,
@@ -45,7 +45,7 @@ pub(super) enum FleetResponse {
     Failed { why: String },
 }
 
-/// A machine that was enrolled: what it needs to speak to managers.
+/// The credentials with which an enrolled node connects to the managers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct NodeCredentials {
     pub(super) node_id: String,
@@ -55,8 +55,8 @@ pub(super) struct NodeCredentials {
     pub(super) zone: usize,
 }
 
-/// What this process holds in memory.
-#[allow(clippy::disallowed_methods)] // it measures the machine
+/// Returns the resident set size of this process.
+#[allow(clippy::disallowed_methods)] // reads the host's /proc
 pub(super) fn resident_bytes() -> Result<u64, String> {
     let status =
         std::fs::read_to_string("/proc/self/status").map_err(|e| format!("cannot read /proc/self/status: {e}"))?;
@@ -65,22 +65,22 @@ pub(super) fn resident_bytes() -> Result<u64, String> {
     Ok(kib * 1024)
 }
 
-/// For how long this process had a processor.
-#[allow(clippy::disallowed_methods)] // it measures the machine
+/// Returns the CPU time that this process has used.
+#[allow(clippy::disallowed_methods)] // reads the host's /proc
 pub(super) fn cpu_ms() -> Result<u64, String> {
     let stat = std::fs::read_to_string("/proc/self/stat").map_err(|e| format!("cannot read /proc/self/stat: {e}"))?;
-    // Behind the program's name, which may have spaces: its state is the third field, its times are the 14th and the 15th.
+    // Skip the command name, which may contain spaces. The next field is number 3; `utime` and `stime` are 14 and 15.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
     Ok(ticks * 1000 / TICKS_PER_SECOND)
 }
 
-/// A directory that goes when the fleet does.
+/// A temporary directory that is removed on drop.
 pub(super) struct ScratchDir(PathBuf);
 
 // === impl ScratchDir ===
 
-#[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
+#[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 impl ScratchDir {
     pub(super) fn new() -> Result<ScratchDir, String> {
         let path = std::env::temp_dir().join(format!("swarmlite-fleet-{}", std::process::id()));
@@ -94,13 +94,13 @@ impl ScratchDir {
 }
 
 impl Drop for ScratchDir {
-    #[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
+    #[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
     fn drop(&mut self) {
         let _ignored = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// Where the manager with this number listens. Addresses of 127.0.0.0/8 that nothing else here uses.
+/// Returns the listen address of manager `n`, in a part of 127.0.0.0/8 that no other test uses.
 pub(super) fn manager_addr(n: u8) -> String {
     format!("127.200.{}.{n}:2377", std::process::id() % 250)
 }

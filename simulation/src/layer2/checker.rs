@@ -1,4 +1,4 @@
-//! Whether what happens is right, at every step.
+//! Checks the safety invariants at every step of a run.
 
 use super::worker::HEARTBEAT;
 use crate::coverage::Coverage;
@@ -13,33 +13,34 @@ use std::time::Duration;
 use store::{Change, Commit, Conflict, Object, Snapshot, Transaction};
 use tokio::time::Instant;
 
-/// A node that is silent for so long counts as silent for the brake, whatever the leader knew before.
+/// After this long without a heartbeat, the mass-failure guard must treat a node as unresponsive, regardless of the
+/// leader's earlier information.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
-/// After so long a node may be put down though the brake holds; less than the dispatcher's bound, as a leader may have
-/// heard less than this judge.
+/// After this long, a node may be marked down even while the guard is active. This is less than the dispatcher's limit,
+/// because a leader may have seen fewer heartbeats than the checker.
 const GUARD_MIN_DURATION: Duration = Duration::from_secs(25);
 
-/// Sees everything, and remembers what it needs to judge it.
+/// Observes all managers and workers, and keeps the history needed to check the invariants.
 #[derive(Default)]
 pub(super) struct Checker {
     log: CommitOracle,
     raft: RaftViewOracle,
     /// The hash of the command at each index (S2, S3, S6).
     commands: BTreeMap<u64, u64>,
-    /// The term in which a leader decided upon a command, for what leaders decide (S31).
+    /// The term in which a leader decided on each command, by command hash (S31).
     decision_terms: BTreeMap<u64, u64>,
-    /// How much the leader of a term knew when it began to decide (S31).
+    /// The applied index at which the leader of each term started making decisions (S31).
     term_start_index: BTreeMap<u64, u64>,
-    /// How far each manager's state machine is in this life (S8).
+    /// The last index that each manager's current process has applied (S8).
     applied: BTreeMap<String, u64>,
-    /// When a leader last heard of a node.
+    /// The last time that any leader received a heartbeat from each node.
     last_heartbeat: BTreeMap<NodeId, Instant>,
     positions: BTreeMap<NodeId, Position>,
     roles: BTreeMap<String, (u64, Role)>,
     violations: Vec<Violation>,
     pub(super) leader_changes: u64,
     pub(super) commits: u64,
-    /// What the control loops did (M3).
+    /// The control-loop actions that have occurred (M3).
     pub(super) coverage: Coverage,
 }
 
@@ -57,24 +58,24 @@ impl Checker {
         self.add(vec![Violation { invariant, message: what }]);
     }
 
-    /// What was found so far.
+    /// Returns the violations found so far.
     pub(super) fn violations(&self) -> &[Violation] {
         &self.violations
     }
 
-    /// The state after the newest commit.
+    /// Returns the state after the latest commit.
     pub(super) fn state(&self) -> Snapshot {
         self.log.state()
     }
 
-    /// A manager's process is over.
+    /// Discards the state kept for a manager process that has exited.
     pub(super) fn forget_process(&mut self, actor: &str) {
         self.raft.forget_process(actor);
         self.applied.remove(actor);
         self.roles.remove(actor);
     }
 
-    /// S1, S7, S8.
+    /// Checks a manager's Raft view (S1, S7, S8).
     // Promise: S1, S7, S8
     pub(super) fn observe_view(&mut self, actor: &str, view: &RaftView) {
         let violations = self.raft.observe(actor, view);
@@ -85,7 +86,8 @@ impl Checker {
         }
     }
 
-    /// S3, S6, S8: each index is applied once in a life, in order, and with the same command everywhere.
+    /// Checks that a process applies each index once and in order, and that all managers apply the same command (S3,
+    /// S6, S8).
     // Promise: S3, S6, S8
     pub(super) fn observe_apply(&mut self, actor: &str, index: u64, command: Option<&[u8]>) {
         let hash = command.map_or(0, hash);
@@ -106,20 +108,20 @@ impl Checker {
         }
     }
 
-    /// A leader proposes what it decided itself.
+    /// Records that a leader proposed one of its own decisions.
     pub(super) fn observe_decision(&mut self, term: u64, command: &[u8]) {
         let newest = self.decision_terms.entry(hash(command)).or_default();
         *newest = term.max(*newest);
     }
 
-    /// A leader begins to decide.
+    /// Records that a leader started making decisions at `index`.
     pub(super) fn observe_leader_start(&mut self, term: u64, index: u64) {
         self.term_start_index.insert(term, index);
         let late: Vec<(u64, u64)> = self.commands.range(index + 1..).map(|(index, hash)| (*index, *hash)).collect();
         late.into_iter().for_each(|(index, hash)| self.check_decision_order(index, hash));
     }
 
-    /// S31: what a leader decided is not in the log behind what a later one began with.
+    /// Checks that a leader's decision is not committed after the index at which a later leader started (S31).
     // Promise: S31
     fn check_decision_order(&mut self, index: u64, hash: u64) {
         let Some(term) = self.decision_terms.get(&hash).copied() else { return };
@@ -139,7 +141,7 @@ impl Checker {
         }
     }
 
-    /// S4 and S10: states are equal, and nothing stale is applied.
+    /// Checks that all managers reach the same state and that no stale write is applied (S4, S10).
     // Promise: S4, S10
     pub(super) fn check_apply_result(
         &mut self,
@@ -160,7 +162,7 @@ impl Checker {
         self.add(violations);
     }
 
-    /// S6 and S12–S20.
+    /// Checks a commit (S6, S12 to S20).
     pub(super) fn observe_commit(&mut self, actor: &str, commit: &Commit, name: impl Fn(&NodeId) -> String) {
         let (new, violations) = self.log.observe(actor, commit);
         if new {
@@ -175,14 +177,14 @@ impl Checker {
         self.add(violations);
     }
 
-    /// S10: what was acknowledged is in the log. That it stays there, S3 shows.
+    /// Checks that an acknowledged write is in the log (S10). S3 guarantees that it stays there.
     pub(super) fn check_acknowledged(&mut self, index: u64, command: &[u8]) {
         if self.commands.get(&index) != Some(&hash(command)) {
             self.report("S10", format!("a write was acknowledged at {index}, where something else is"));
         }
     }
 
-    /// S28: a worker never goes backwards.
+    /// Checks that a worker never accepts older assignments (S28).
     // Promise: S28
     pub(super) fn observe_position(&mut self, node: &NodeId, to: Position) {
         if let Some(from) = self.positions.insert(node.clone(), to)
@@ -192,17 +194,16 @@ impl Checker {
         }
     }
 
-    /// A worker lost its disk.
+    /// Resets the position of a worker that lost its disk.
     pub(super) fn forget_position(&mut self, node: &NodeId) {
         self.positions.remove(node);
     }
 
-    /// A leader heard of a node.
     pub(super) fn record_heartbeat(&mut self, node: &NodeId, now: Instant) {
         self.last_heartbeat.insert(node.clone(), now);
     }
 
-    /// The brake: while more than half of the ready nodes are silent, none of them is put down.
+    /// Checks that no node is marked down while more than half of the ready nodes are unresponsive.
     // Promise: brake
     pub(super) fn check_mass_failure_guard(
         &mut self,
@@ -231,7 +232,7 @@ impl Checker {
         }
     }
 
-    /// L7: the nodes whose state is not as it should be.
+    /// Returns the nodes whose recorded state does not match reality (L7).
     pub(super) fn nodes_in_wrong_state<'a>(
         &self,
         state: &'a Snapshot,
@@ -242,10 +243,10 @@ impl Checker {
     }
 }
 
-// Rounded so that a heartbeat's way does not matter.
+// The threshold is rounded up so that a heartbeat's network delay does not matter.
 const _: () = assert!(UNRESPONSIVE_AFTER.as_millis() >= HEARTBEAT.as_millis() * 19 / 4);
 
 fn hash(command: &[u8]) -> u64 {
-    // Never zero: that is an entry without a command.
+    // Never zero, because zero represents an entry without a command.
     command.iter().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x100_0000_01b3)) | 1
 }

@@ -1,5 +1,5 @@
-//! The store as everybody on a manager sees it. The node crate's `RaftStore` with the simulated network and clock: a proposal
-//! travels to the leader in one hop, and what was sent and not answered is unknown.
+//! A manager's store client: the equivalent of the node crate's `RaftStore` on the simulated network and clock. A
+//! proposal reaches the leader in one hop. If it was sent but gets no response, its outcome is unknown.
 
 use super::manager::{FOREVER, ManagerProcess};
 use super::net::{Addr, CallError, call};
@@ -16,14 +16,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use store::{Changes, ProposeError, ReadError, Snapshot, Store, StoreClient, Transaction};
 
-/// How long a write or a read waits for a leader. Half of the node crate's, so that a run sees more of them.
+/// How long a read or write waits for a leader. This is half of the production value, so that a run completes more
+/// operations.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two looks for a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
-/// For one question to one leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// [`StoreClient`] of one manager's process.
+/// The [`StoreClient`] of one manager process.
 pub(super) struct SimStore {
     world: Weak<World>,
     slot: Addr,
@@ -31,7 +30,7 @@ pub(super) struct SimStore {
     store: Arc<Store>,
 }
 
-/// A question without an answer that settles it.
+/// The result of one attempt to send a proposal to the leader.
 enum Attempt {
     Committed(u64),
     Retry,
@@ -117,7 +116,7 @@ impl StoreClient for SimStore {
             match attempt {
                 Attempt::Committed(index) => {
                     self.world().check_acknowledged(index, &bytes);
-                    // Being late here does not unmake the commit.
+                    // The write is committed even if this wait times out.
                     let _applied = self.raft.wait_applied(index, remaining(started)).await;
                     return Ok(index);
                 }
@@ -137,7 +136,7 @@ impl StoreClient for SimStore {
     }
 }
 
-/// The store as one term's leader sees it: the node crate's `LeaderStore`.
+/// A store client bound to one leadership term: the equivalent of the node crate's `LeaderStore`.
 pub(super) struct SimLeaderStore {
     store: Arc<SimStore>,
     term: u64,

@@ -1,4 +1,4 @@
-//! Managers that are short of CPU: they stand still in turns, and go on having a leader.
+//! A scenario in which managers are starved of CPU time. They stall in turn and must still keep a leader.
 
 use super::faults::{RELIABLE_NETWORK, Scenario};
 use super::manager::ManagerProcess;
@@ -13,39 +13,35 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient as _;
 
-/// How long founding the cluster may take.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
-/// A user gives up after so long, and tries again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Between two of a user's tries.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A machine that is shared.
+/// The pattern in which managers on an overloaded host stall.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StallSchedule {
-    /// Each manager stands still for so long ...
+    /// How long each manager stalls in each period.
     pub(super) stall: Duration,
-    /// ... of every so long.
+    /// The time between the starts of two stalls of one manager.
     pub(super) period: Duration,
 }
 
-/// What a user of a busy machine saw.
+/// The results of one client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct ClientStats {
-    /// Writes that were acknowledged.
+    /// The number of acknowledged writes.
     pub(super) writes: u32,
     /// The longest time without an acknowledgement.
     pub(super) longest_gap: Duration,
-    /// Changes of the leader.
     pub(super) leader_changes: u64,
-    /// How long a write takes when the machine is quiet again.
+    /// The latency of a write after the stalls have ended.
     pub(super) latency_after: Duration,
 }
 
 // === impl StallSchedule ===
 
 impl StallSchedule {
-    /// One manager's share, for so long.
+    /// Stalls one manager once per period, starting after `offset`.
     async fn stall_repeatedly(self, group: &TaskGroup, offset: Duration, duration: Duration) {
         sleep(offset).await;
         let rounds = duration.as_millis() / self.period.as_millis().max(1);
@@ -57,7 +53,7 @@ impl StallSchedule {
         }
     }
 
-    /// All of them, for so long.
+    /// Stalls all managers, with their stalls spread evenly over the period.
     pub(super) async fn apply(self, processes: &[Arc<ManagerProcess>], duration: Duration) {
         let share = self.period / u32::try_from(processes.len()).unwrap_or(1).max(1);
         let stalls = processes
@@ -68,7 +64,7 @@ impl StallSchedule {
     }
 }
 
-/// Lets three managers take turns, while a user writes through each of them.
+/// Stalls three managers in turn while a client writes through each of them.
 pub(super) fn run(seed: u64, schedule: StallSchedule, duration: Duration) -> Result<Vec<ClientStats>, Failure> {
     trace::begin(false);
     let scenario = Scenario {

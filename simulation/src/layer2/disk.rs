@@ -1,4 +1,4 @@
-//! A manager's disk: writes take time to become durable, and a crash loses what had not.
+//! A manager's simulated disk. Writes take time to become durable, and a crash loses unsynced writes.
 
 use super::runtime::{sleep, spawn_outside};
 use super::world::World;
@@ -17,20 +17,20 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How the disk behaves at the moment.
+/// The current latency and faults of a disk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DiskBehavior {
-    /// A sync takes at least so long.
+    /// The minimum duration of a sync.
     pub(super) sync_min: Duration,
-    /// And at most so long.
+    /// The maximum duration of a sync.
     pub(super) sync_max: Duration,
-    /// The next sync fails.
+    /// Whether the next sync fails.
     pub(super) fail_next: bool,
-    /// A deliberate bug: appends are called durable at once.
+    /// Injected bug: appends are acknowledged before they are durable.
     pub(super) ack_early: bool,
 }
 
-/// The disk of one manager; clones are the same disk.
+/// The disk of one manager. Clones share the same state.
 #[derive(Clone)]
 pub(super) struct SimDisk(Arc<Mutex<DiskState>>);
 
@@ -39,15 +39,15 @@ struct DiskState {
     world: Weak<World>,
     rand: SeededRand,
     behavior: DiskBehavior,
-    /// What a reader sees.
+    /// The log as reads see it.
     visible: LogContent,
-    /// What survives a crash.
+    /// The log as it would be after a crash.
     durable: LogContent,
     unsynced: VecDeque<(LogChange, Option<SyncCallback>)>,
     flushing: bool,
-    /// Rises with every crash: what was under way then has no effect.
+    /// Incremented on every crash, which invalidates syncs in progress.
     generation: u64,
-    /// A sync failed in this life.
+    /// Whether a sync has failed in this generation.
     failed: bool,
     files: BTreeMap<PathBuf, Bytes>,
 }
@@ -71,17 +71,16 @@ impl SimDisk {
         })))
     }
 
-    /// Changes how it behaves.
     pub(super) fn configure(&self, f: impl FnOnce(&mut DiskBehavior)) {
         f(&mut self.0.lock().behavior);
     }
 
-    /// A sync failed since the process began.
+    /// Returns whether a sync has failed since the process started.
     pub(super) fn has_failed(&self) -> bool {
         self.0.lock().failed
     }
 
-    /// The machine loses power: some of the oldest unsynced writes may have made it, the others are gone. Gives how many.
+    /// Simulates a power loss. A random prefix of the unsynced writes survives. Returns the number of lost writes.
     pub(super) fn crash(&self) -> usize {
         let mut state = self.0.lock();
         let state = &mut *state;
@@ -95,7 +94,7 @@ impl SimDisk {
         lost
     }
 
-    /// The process dies and the machine does not: what was written is written.
+    /// Simulates a process crash without a power loss, so all writes survive.
     pub(super) fn process_exited(&self) {
         let mut state = self.0.lock();
         let state = &mut *state;
@@ -105,7 +104,7 @@ impl SimDisk {
         state.next_generation();
     }
 
-    /// A new, empty disk.
+    /// Erases the disk.
     pub(super) fn wipe(&self) {
         let mut state = self.0.lock();
         state.durable = LogContent::default();
@@ -113,7 +112,7 @@ impl SimDisk {
         state.next_generation();
     }
 
-    /// Writes, and calls back once it is durable.
+    /// Queues a write, and calls `synced` once it is durable.
     fn write(&self, op: LogChange, synced: SyncCallback) {
         let mut state = self.0.lock();
         state.visible.apply(&op);
@@ -144,7 +143,7 @@ impl SimDisk {
         outcome.await.unwrap_or_else(|_| Err(io::Error::other("the disk is gone")))
     }
 
-    /// Syncs what is there, again and again, until nothing is left: what comes meanwhile shares the next sync.
+    /// Syncs until no writes are pending. Writes that arrive during a sync are batched into the next one.
     async fn flush(&self, generation: u64) {
         loop {
             let (batch, latency) = {
@@ -169,7 +168,7 @@ impl SimDisk {
         }
     }
 
-    /// Makes the oldest writes durable, and gives the callbacks to run.
+    /// Makes the oldest `batch` writes durable, and returns the callbacks to run.
     fn complete_sync(&self, generation: u64, batch: usize) -> Vec<(SyncCallback, io::Result<()>)> {
         let mut state = self.0.lock();
         let state = &mut *state;
@@ -182,7 +181,7 @@ impl SimDisk {
             if let Some(world) = state.world.upgrade() {
                 world.event(&state.name, format_args!("its disk fails to sync {batch} writes"));
             }
-            // Nothing after a failed sync is ever durable; all who wait are told so.
+            // After a failed sync no write becomes durable, so every waiter gets an error.
             let waiters = state.unsynced.iter_mut().filter_map(|(_, synced)| synced.take());
             return waiters.map(|s| (s, Err(io::Error::other("the disk failed to sync")))).collect();
         }

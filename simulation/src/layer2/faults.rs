@@ -1,4 +1,4 @@
-//! What a seed makes of the world (each draws which faults there are, and how strong), and the faults themselves.
+//! Fault injection. Each seed selects a subset of the fault kinds and their intensity.
 
 use super::disk::DiskBehavior;
 use super::manager::ManagerProcess;
@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// For one step of a change of the group.
+/// The timeout for one step of a membership change.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// It has two steps at most, and says by itself when they take too long.
+/// The overall timeout for a membership change, which has at most two steps with their own timeouts.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(7);
-/// Steps of a change of the group, at most.
+/// The maximum number of attempts at a membership change.
 const STEPS_MAX: usize = 40;
 
-/// What a seed makes of the world.
+/// The parameters of a run, derived from its seed.
 #[derive(Debug, Clone)]
 pub(super) struct Scenario {
     pub(super) managers: usize,
@@ -34,42 +34,42 @@ pub(super) struct Scenario {
     pub(super) keep_behind_snapshot: u64,
     pub(super) conditions: NetworkConditions,
     pub(super) sync: (Duration, Duration),
-    /// The chance that a task fails when its node looks at it.
+    /// The probability that a task fails each time its node polls it.
     pub(super) task_failures: PerMille,
-    /// The kinds of fault that there are.
+    /// The fault kinds that are enabled.
     pub(super) fault_kinds: Vec<FaultKind>,
-    /// Milliseconds between two faults.
+    /// The minimum and maximum time between two faults.
     pub(super) fault_interval_ms: (u64, u64),
-    /// Workers that never come back.
+    /// The number of workers that stay down after the fault phase.
     pub(super) permanently_down: usize,
-    /// Services are spread anew when a node comes to take tasks.
+    /// Whether services are rebalanced when a node becomes available.
     pub(super) rebalance_on_join: bool,
 }
 
-/// The kinds of fault.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// Two managers do not reach each other.
+    /// Two managers cannot reach each other.
     CutPair,
-    /// One manager does not reach another.
+    /// One manager cannot reach another, in one direction only.
     CutOneWay,
-    /// The leader reaches no manager.
+    /// The leader cannot reach any other manager.
     IsolateLeader,
-    /// The managers fall into two parts.
+    /// The managers are partitioned into two groups.
     Split,
     /// A manager's process is killed.
     Kill,
-    /// A manager's machine loses power.
+    /// A manager's host loses power.
     PowerLoss,
-    /// All managers' machines lose power.
+    /// All managers' hosts lose power.
     PowerCut,
-    /// A manager's process is stopped for a while.
+    /// A manager's process is paused temporarily.
     Pause,
-    /// The leader hands over.
+    /// The leader transfers leadership.
     Transfer,
-    /// A manager is replaced by a new machine.
+    /// A manager is replaced by a new host.
     Replace,
-    /// A manager's wall clock is set.
+    /// A manager's wall clock jumps.
     SetClock,
     /// A manager's disk becomes slow.
     SlowDisk,
@@ -77,18 +77,18 @@ pub enum FaultKind {
     FailSync,
     /// A worker crashes.
     WorkerCrash,
-    /// A worker reaches no manager.
+    /// A worker cannot reach any manager.
     WorkerCut,
-    /// Most workers reach no manager.
+    /// Most workers cannot reach any manager.
     Blackout,
-    /// A manager's machine loses power while it compacts its log, or just after.
+    /// A manager's host loses power during or just after log compaction.
     // Promise: raft-compaction
     CutCompaction,
     /// The leader loses its majority but still reaches some managers.
     PartialPartition,
 }
 
-/// All kinds.
+/// All fault kinds.
 pub const FAULT_KINDS: [FaultKind; 18] = [
     FaultKind::CutPair,
     FaultKind::CutOneWay,
@@ -110,7 +110,7 @@ pub const FAULT_KINDS: [FaultKind; 18] = [
     FaultKind::PartialPartition,
 ];
 
-/// The machines that a fault has in hand, so that no other one befalls them meanwhile.
+/// The hosts that are currently affected by a fault. No other fault may target them at the same time.
 #[derive(Default)]
 pub(super) struct FaultLocks(Mutex<BTreeSet<Addr>>);
 
@@ -157,7 +157,7 @@ impl Scenario {
     }
 }
 
-/// Nothing is lost.
+/// Network conditions without loss, duplication or reordering.
 pub(super) const RELIABLE_NETWORK: NetworkConditions =
     NetworkConditions { loss: 0, duplicate: 0, straggle: 0, delay_max: Duration::from_millis(2) };
 
@@ -182,9 +182,9 @@ impl Drop for FaultLockGuard<'_> {
     }
 }
 
-// === the storm ===
+// === the fault phase ===
 
-/// Lets faults happen until the storm is over.
+/// Injects random faults until the fault phase ends.
 pub(super) async fn inject_faults(world: Arc<World>, seed: u64) {
     let rand = SeededRand::new(seed, "faults");
     let locks = Arc::new(FaultLocks::default());
@@ -210,7 +210,7 @@ pub(super) async fn inject_faults(world: Arc<World>, seed: u64) {
     }
 }
 
-/// Brings every manager back into the group, as a new member if it is none any more: what the node crate's leader does.
+/// Returns every manager to the Raft group, as the node crate's leader does. A removed manager joins as a new member.
 pub(super) async fn restore_membership(world: Arc<World>, seed: u64) {
     let rand = SeededRand::new(seed, "regroup");
     let fault = FaultInjector { rand, world: world.clone(), locks: Arc::default() };
@@ -272,7 +272,7 @@ impl FaultInjector {
         usize::try_from(self.rand.between(0, self.world.workers.len() as u64 - 1)).unwrap_or(0)
     }
 
-    /// More often than not the leader: that is where it hurts.
+    /// Picks a manager, preferring the leader because faults have the most impact there.
     fn pick_target(&self) -> Addr {
         let leader = self.world.leader().filter(|_| self.rand.chance(500));
         leader.unwrap_or_else(|| self.random_manager())
@@ -284,7 +284,7 @@ impl FaultInjector {
         vec![(a, b)]
     }
 
-    // --- the network ---
+    // --- network ---
 
     async fn cut(&self, links: &[(Addr, Addr)], both: bool) {
         self.record_start(if both { FaultKind::CutPair } else { FaultKind::CutOneWay }, format_args!("{links:?}"));
@@ -356,7 +356,7 @@ impl FaultInjector {
         let Some(process) = manager.process() else { return };
         let index = process.raft.view().last_applied.unwrap_or_default();
         self.record_start(FaultKind::CutCompaction, format_args!("m{slot} at {index}"));
-        // Sometimes in the middle of it; and when it is done, within the next sync.
+        // The timeout sometimes interrupts the compaction. Otherwise, the crash happens before the next sync completes.
         let limit = self.rand.millis(1, 400);
         let done = within(limit, process.raft.compact_through(index, limit)).await.is_some_and(|done| done.is_ok());
         drop(process);
@@ -411,7 +411,7 @@ impl FaultInjector {
         self.record_start(FaultKind::FailSync, format_args!("m{slot}"));
         manager.disk.configure(|m| m.fail_next = true);
         sleep(self.rand.millis(200, 3000)).await;
-        // Its supervisor starts the daemon again.
+        // Simulates the service manager restarting the daemon.
         manager.crash(&self.world, true);
         sleep(self.rand.millis(50, 2000)).await;
         manager.start(&self.world).await;
@@ -437,7 +437,7 @@ impl FaultInjector {
         self.world.event("world", format_args!("transfer from m{leader}: {outcome:?}"));
     }
 
-    /// A manager is removed from the group, and a new one takes its place.
+    /// Removes a manager from the Raft group and adds a new one in its slot.
     async fn replace(&self) {
         let slot = self.random_manager();
         let Some(_guard) = self.locks.try_lock(slot) else { return };
@@ -454,7 +454,7 @@ impl FaultInjector {
         self.world.event("world", format_args!("m{slot} is replaced: {done}"));
     }
 
-    /// What a confirmed leader says of a member.
+    /// Evaluates a predicate for member `id` on the view of a leader that has confirmed its leadership.
     async fn query_leader(&self, id: u64, detail: impl Fn(&RaftView, u64) -> bool) -> Option<bool> {
         for _ in 0..STEPS_MAX {
             if let Some(process) = self.world.leader().and_then(|m| self.world.manager(m).process()) {
@@ -468,7 +468,7 @@ impl FaultInjector {
         None
     }
 
-    /// Asks leaders until a member is in the group (as a voter) or out of it.
+    /// Retries until the member has been added as a voter (if `add` is true) or removed. Returns whether it succeeded.
     async fn change_membership(&self, id: u64, add: bool) -> bool {
         for step in 0..STEPS_MAX {
             let leader = self.world.leader().and_then(|m| self.world.manager(m).process());
@@ -480,7 +480,7 @@ impl FaultInjector {
                 if done && matches!(confirmed, Some(Ok(_))) {
                     return true;
                 }
-                // To remove is dangerous for as long as others are away; then the manager stays.
+                // Removal is unsafe while other managers are unreachable, so give up early and keep the member.
                 if !add && step > STEPS_MAX / 4 {
                     return false;
                 }
@@ -533,7 +533,7 @@ impl FaultInjector {
     }
 }
 
-/// Towards a member in the group, or out of it when none is given.
+/// Performs one attempt to add `member` to the Raft group, or to remove `id` if `member` is `None`.
 async fn membership_step(process: &ManagerProcess, id: u64, member: Option<Member>) -> Result<u64, MembershipError> {
     match member {
         Some(member) => {

@@ -1,5 +1,5 @@
-//! A manager: production Raft, store and control loops on a model disk and network. What its shell (the node crate's) does
-//! with tonic and tokio's clock is done here with the simulated ones.
+//! A simulated manager: production Raft, store and control loops on a simulated disk and network. This module replaces
+//! the node crate's glue code, which uses tonic and tokio's clock.
 
 use super::client::{SimLeaderStore, SimStore};
 use super::disk::{DiskBehavior, SimDisk};
@@ -22,31 +22,29 @@ use std::time::Duration;
 use store::{Changes, Event, ProposeError, Store, StoreClient as _, Transaction};
 use tokio::sync::oneshot;
 
-/// As good as for ever.
+/// A timeout that never expires during a run.
 pub(super) const FOREVER: Duration = Duration::from_secs(86_400);
-/// For the first confirmation of a new leader by a majority, as in the node crate.
+/// The timeout for a new leader's first confirmation by a majority, as in the node crate.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a step that failed, as in the node crate.
+/// The same delay as in the node crate.
 const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Between two looks at the nodes.
 const FAILURE_DETECTION_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a commit of statuses is tried again, as in the dispatcher crate.
+/// The maximum number of attempts to commit task statuses, as in the dispatcher crate.
 const CONFLICTS_MAX: usize = 20;
-/// For telling the leader of a session.
 const SESSION_REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// A manager's machine; it outlives its processes.
+/// A manager's host, which outlives its processes.
 pub(super) struct Manager {
     slot: Addr,
     pub(super) name: String,
     pub(super) disk: SimDisk,
     raft_id: Mutex<u64>,
     process: Mutex<Option<Arc<ManagerProcess>>>,
-    /// How wrong its wall clock is.
+    /// The offset of its wall clock from the correct time.
     pub(super) clock_error_ms: Arc<AtomicI64>,
 }
 
-/// One process of a manager.
+/// One run of a manager's daemon, from start to crash.
 pub(super) struct ManagerProcess {
     pub(super) slot: Addr,
     pub(super) name: String,
@@ -56,29 +54,30 @@ pub(super) struct ManagerProcess {
     pub(super) client: Arc<SimStore>,
     pub(super) group: Arc<TaskGroup>,
     clock: Arc<SkewedClock>,
-    /// The term of the newest leader that it knows: what was elected is not forgotten, as a term on the way may be.
+    /// The term of the latest known leader. The current term is unsuitable, because a term without an elected leader
+    /// can be lost in a crash.
     leader_term: AtomicU64,
-    /// Set while it leads.
+    /// Set while this process is the leader.
     leader_state: Mutex<Option<Arc<LeaderState>>>,
 }
 
-/// What a leader has in memory.
+/// A leader's in-memory state.
 struct LeaderState {
     since: tokio::time::Instant,
     sessions: Mutex<SessionRecords>,
     store: Arc<SimLeaderStore>,
 }
 
-/// Takes the reign away when it ends, however it ends.
+/// Clears the leader state when leadership ends, including by cancellation.
 struct StepDownGuard<'a>(&'a ManagerProcess);
 
-/// A machine's wall clock.
+/// A host's wall clock, with an adjustable error.
 struct SkewedClock {
     world: std::sync::Weak<World>,
     error_ms: Arc<AtomicI64>,
 }
 
-/// The production state machine, watched.
+/// Wraps the production state machine and reports every call to the checker.
 struct ObservedStateMachine {
     inner: StoreMachine,
     store: Arc<Store>,
@@ -87,7 +86,7 @@ struct ObservedStateMachine {
     name: String,
 }
 
-/// A report that was not (provably) taken.
+/// The error for a heartbeat or status report that was not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReportRejected;
 
@@ -112,22 +111,21 @@ impl Manager {
         }
     }
 
-    /// Its process, while it runs.
+    /// Returns the running process, if any.
     pub(super) fn process(&self) -> Option<Arc<ManagerProcess>> {
         self.process.lock().clone()
     }
 
-    /// Its Raft id.
     pub(super) fn raft_id(&self) -> u64 {
         *self.raft_id.lock()
     }
 
-    /// How the others reach it.
+    /// Returns this manager's Raft membership record.
     pub(super) fn member(&self) -> Member {
         Member { addr: self.name.clone(), node_id: self.name.clone() }
     }
 
-    /// Starts its process. It is up when this returns.
+    /// Starts the process and waits until it is running.
     pub(super) async fn start(&self, world: &Arc<World>) {
         let group = TaskGroup::new();
         let (done, started) = oneshot::channel();
@@ -146,7 +144,7 @@ impl Manager {
         }
     }
 
-    /// Its process dies. With `power` the machine does, too, and forgets what it had not synced.
+    /// Kills the process. If `power` is true, the host also loses power and with it any unsynced writes.
     pub(super) fn crash(&self, world: &World, power: bool) {
         let Some(process) = self.process.lock().take() else { return };
         process.group.kill();
@@ -155,14 +153,14 @@ impl Manager {
         world.checker.lock().forget_process(&self.name);
     }
 
-    /// The run is over.
+    /// Stops the process at the end of the run.
     pub(super) fn stop(&self) {
         if let Some(process) = self.process.lock().take() {
             process.group.kill();
         }
     }
 
-    /// A new machine takes its place.
+    /// Replaces the host with a new one that has an empty disk and a new Raft ID.
     pub(super) fn replace(&self, raft_id: u64) {
         self.disk.wipe();
         *self.raft_id.lock() = raft_id;
@@ -224,7 +222,7 @@ impl ManagerProcess {
         Ok(process)
     }
 
-    /// Does something in this process; `None` when the process dies before it is done.
+    /// Runs `work` in this process. Returns `None` if the process dies first.
     pub(super) async fn run<R, Fut>(self: &Arc<Self>, work: impl FnOnce(Arc<ManagerProcess>) -> Fut) -> Option<R>
     where
         R: Send + 'static,
@@ -238,7 +236,7 @@ impl ManagerProcess {
         outcome.await.ok()
     }
 
-    /// Shows every view to the judge.
+    /// Passes every Raft view to the checker.
     async fn report_views(self: Arc<Self>, world: Arc<World>) {
         let observe = |view: &raft::RaftView| {
             world.observe_view(&self.name, view);
@@ -250,7 +248,7 @@ impl ManagerProcess {
         let _ended = self.raft.wait_view("the end", FOREVER, observe).await;
     }
 
-    /// As the node crate's: leads whenever it is the leader.
+    /// Runs the leader tasks whenever this manager is the leader, as the node crate does.
     async fn lead_when_leader(self: Arc<Self>, world: Arc<World>) {
         loop {
             let Ok(view) = self.raft.wait_view("leadership", FOREVER, |v| v.role == Role::Leader).await else { return };
@@ -285,7 +283,7 @@ impl ManagerProcess {
         self.raft.wait_applied(index, CONFIRM_TIMEOUT).await.map_err(|e| e.to_string())
     }
 
-    /// As the dispatcher's: keeps judging the nodes.
+    /// Runs failure detection periodically, as the dispatcher does.
     async fn detect_failures(&self, world: &Arc<World>, store: Arc<SimLeaderStore>) {
         let leader_state = Arc::new(LeaderState { since: world.instant(), sessions: Mutex::default(), store });
         *self.leader_state.lock() = Some(leader_state.clone());
@@ -320,14 +318,14 @@ impl ManagerProcess {
         }
     }
 
-    /// The wall clock of its machine.
+    /// Returns the host's wall-clock time.
     pub(super) fn wall(&self) -> Timestamp {
         Timestamp::from_unix(self.clock.unix_now())
     }
 
-    // --- what workers ask for ---
+    // --- requests from workers ---
 
-    /// Takes a heartbeat, and tells the leader.
+    /// Forwards a worker's heartbeat to the leader.
     pub(super) async fn heartbeat(self: Arc<Self>, world: Arc<World>, node: NodeId) -> Result<(), ReportRejected> {
         let Some(leader) = self.leader(&world) else { return Err(ReportRejected) };
         let leader_world = world.clone();
@@ -344,7 +342,7 @@ impl ManagerProcess {
         Ok(())
     }
 
-    /// The tasks of a node as this manager knows them, and how new that is.
+    /// Returns a node's tasks from this manager's local state, and the position of that state.
     pub(super) fn assignments(&self, node: &NodeId) -> (agent::Position, Vec<Arc<model::Task>>) {
         let snapshot = self.store.snapshot();
         let position = agent::Position { term: self.leader_term.load(Ordering::Relaxed), index: snapshot.index() };
@@ -352,7 +350,7 @@ impl ManagerProcess {
         (position, assigned.cloned().collect())
     }
 
-    /// Hands statuses to the leader, and waits until they are committed.
+    /// Forwards task statuses to the leader and waits until they are committed.
     pub(super) async fn report(
         self: Arc<Self>,
         world: Arc<World>,
@@ -364,7 +362,8 @@ impl ManagerProcess {
         call(&world, self.slot, leader, Duration::from_secs(3), write).await.unwrap_or(Err(ReportRejected))
     }
 
-    /// As the dispatcher's: puts statuses onto the tasks as they are now; what would move one backwards is dropped.
+    /// Commits statuses to the current task objects, as the dispatcher does. Drops any status that would move a task
+    /// backward.
     async fn write_statuses(
         &self,
         node: &NodeId,

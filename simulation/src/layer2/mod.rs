@@ -1,9 +1,9 @@
 //! Layer 2: Raft, the store and the control loops on a simulated runtime.
 //!
-//! Production code: the Raft handle with its log and snapshot files, the store and its state machine, the control loops with
-//! their driver, the dispatcher's verdict on nodes. Models: disks, network, clocks, workers, users, and the thin shells that
-//! tie them together in the node crate. Everything of a run happens on one thread, in an order that follows from the seed,
-//! and runs leave nothing behind: thousands of them fit one process.
+//! The production code under test is the Raft handle with its log and snapshot files, the store and its state machine,
+//! the control loops and their driver, and the dispatcher's failure detection. Disks, the network, clocks, workers,
+//! users and the node crate's glue code are simulated. A run uses one thread, in an order determined by the seed, and
+//! leaves no state behind, so one process can run thousands of seeds.
 
 mod checker;
 mod client;

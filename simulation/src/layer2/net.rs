@@ -1,4 +1,4 @@
-//! The network between managers, and between workers and managers.
+//! The simulated network between managers, and between workers and managers.
 
 use super::manager::ManagerProcess;
 use super::runtime::{sleep, within};
@@ -13,49 +13,45 @@ use std::future::Future;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// A machine: managers from 0, workers from [`FIRST_WORKER_ADDR`].
+/// A host's address. Managers are numbered from 0, and workers from [`FIRST_WORKER_ADDR`].
 pub(super) type Addr = usize;
-/// The first worker's address.
 pub(super) const FIRST_WORKER_ADDR: Addr = 100;
 
-/// When a message is lost, keep-alive finds its connection broken after so long.
+/// The time after a lost message at which keep-alive detects the broken connection.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What the network does to every message.
+/// The faults and delays that apply to every message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NetworkConditions {
-    /// Lost.
+    /// The probability that a message is lost.
     pub(super) loss: PerMille,
-    /// Delivered twice (between managers).
+    /// The probability that a message between managers is delivered twice.
     pub(super) duplicate: PerMille,
-    /// Delayed for long, so that later ones overtake it.
+    /// The probability that a message is delayed so long that later ones overtake it.
     pub(super) straggle: PerMille,
-    /// The usual delay, at most.
+    /// The maximum normal delay.
     pub(super) delay_max: Duration,
 }
 
-/// The network.
 pub(super) struct SimNet {
     rand: SeededRand,
     conditions: Mutex<NetworkConditions>,
-    /// How many cuts there are from one machine to another.
+    /// The number of active cuts on each directed link.
     cuts: Mutex<BTreeMap<(Addr, Addr), u32>>,
 }
 
-/// A call without an answer.
+/// The reason why a call got no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CallError {
-    /// It did not reach anybody.
+    /// The request was not delivered.
     NotSent,
-    /// It may have.
+    /// The request may have been delivered.
     Lost,
 }
 
-/// The network as one manager's Raft sees it.
+/// The Raft transport of one manager.
 pub(super) struct SimTransport {
-    /// From where.
     pub(super) from: Addr,
-    /// The world.
     pub(super) world: Weak<World>,
 }
 
@@ -66,17 +62,16 @@ impl SimNet {
         SimNet { rand, conditions: Mutex::new(conditions), cuts: Mutex::default() }
     }
 
-    /// Changes the weather.
     pub(super) fn set_conditions(&self, conditions: NetworkConditions) {
         *self.conditions.lock() = conditions;
     }
 
-    /// Cuts the way from one machine to another, once more.
+    /// Cuts a directed link. Cuts are counted, so overlapping faults do not heal each other.
     pub(super) fn cut(&self, from: Addr, to: Addr) {
         *self.cuts.lock().entry((from, to)).or_default() += 1;
     }
 
-    /// Takes one cut away.
+    /// Removes one cut from a directed link.
     pub(super) fn heal(&self, from: Addr, to: Addr) {
         let mut cuts = self.cuts.lock();
         if let Some(n) = cuts.get_mut(&(from, to)) {
@@ -87,13 +82,13 @@ impl SimNet {
         }
     }
 
-    /// True when nothing is cut between two machines.
+    /// Returns whether two hosts can reach each other in both directions.
     pub(super) fn is_connected(&self, a: Addr, b: Addr) -> bool {
         let cuts = self.cuts.lock();
         !cuts.contains_key(&(a, b)) && !cuts.contains_key(&(b, a))
     }
 
-    /// How long a message takes; `None` when it does not arrive.
+    /// Returns the delay of a message, or `None` if it is lost.
     fn delivery_delay(&self, from: Addr, to: Addr) -> Option<Duration> {
         if from == to {
             return Some(Duration::from_micros(20));
@@ -108,14 +103,14 @@ impl SimNet {
         Some(if straggles { base + self.rand.millis(20, 400) } else { base })
     }
 
-    /// Another copy of a message, if there is one.
+    /// Returns the delay of a duplicate, or `None` if the message is not duplicated.
     fn duplicate_delay(&self, from: Addr, to: Addr) -> Option<Duration> {
         let duplicate = self.conditions.lock().duplicate;
         self.rand.chance(duplicate).then(|| self.delivery_delay(from, to)).flatten()
     }
 }
 
-/// Asks a manager, at most for `limit`. The work is the asked process's own: it dies with it.
+/// Calls a manager with a timeout. `work` runs in the target's process and is canceled if that process dies.
 pub(super) async fn call<R, Fut>(
     world: &Arc<World>,
     from: Addr,

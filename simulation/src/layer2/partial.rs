@@ -13,9 +13,7 @@ use store::StoreClient as _;
 
 /// L13: how long a connected majority may take to acknowledge a write.
 const RECOVERY_MAX: Duration = Duration::from_secs(20);
-/// Timeout of one attempt to write.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The shape of a partial partition. Each contains a majority whose members all reach each other, and the old leader is not part of it.

@@ -1,4 +1,4 @@
-//! One run from its seed to its verdict.
+//! Runs one seed through all its phases and returns the result.
 
 use super::faults::{FaultKind, RELIABLE_NETWORK, Scenario, inject_faults, restore_membership};
 use super::manager::Manager;
@@ -23,52 +23,50 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Snapshot, Store, StoreClient as _, Transaction};
 
-/// How long founding the cluster may take.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long what was under way when the storm ended may take to end.
+/// How long faults and user operations may take to finish after the fault phase.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
-/// L1: how long a healed cluster may take to have a leader.
+/// L1: how long a healed cluster may take to elect a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// L2, L4, L5, L7: how long it may take until all is as it is wanted.
+/// L2, L4, L5, L7: how long the cluster may take to converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
-/// L3: for a fresh write.
+/// L3: how long a new write may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A run that went well.
+/// The statistics of a run that passed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
-    /// The trace.
+    /// The fingerprint of the trace.
     pub fingerprint: Fingerprint,
     /// Simulated time.
     pub elapsed: Duration,
-    /// What users did.
+    /// The number of user operations.
     pub operations: usize,
-    /// Commits.
+    /// The number of commits.
     pub commits: u64,
-    /// Leader changes.
+    /// The number of leader changes.
     pub leader_changes: u64,
-    /// Faults of each kind.
+    /// The number of faults of each kind.
     pub faults: BTreeMap<FaultKind, u64>,
-    /// What the control loops did (M3).
+    /// The control-loop actions that occurred (M3).
     pub coverage: Coverage,
 }
 
-/// A run that did not.
+/// A run that failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("at {:.3} s: {}", at.as_secs_f64(), violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
 pub struct Failure {
-    /// When.
+    /// The simulated time of the failure.
     pub at: Duration,
-    /// What was found.
+    /// The violated invariants.
     pub violations: Vec<Violation>,
 }
 
-/// Runs a seed, and leaves its trace in [`trace`].
+/// Runs one seed and records its trace in [`trace`].
 ///
 /// # Errors
-/// What was wrong.
+/// Returns the violations if an invariant does not hold or a task panics.
 pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
     trace::begin(options.print);
     let scenario = Scenario::generate(seed);
@@ -120,7 +118,7 @@ async fn run_phases(world: &Arc<World>, seed: u64) -> Result<Summary, Failure> {
     })
 }
 
-/// What the judge has found so far, and what panicked.
+/// Fails if the checker has found a violation or a task has panicked.
 pub(super) fn check_violations(world: &World) -> Result<(), Failure> {
     let panics = world.managers.iter().filter_map(Manager::process).filter_map(|l| l.group.panic());
     let mut what: Vec<Violation> = panics.map(|what| Violation { invariant: "panic", message: what }).collect();
@@ -134,7 +132,7 @@ pub(super) fn liveness_failure(world: &World, invariant: &'static str, what: &st
     Failure { at: world.elapsed(), violations: vec![what] }
 }
 
-// --- founding ---
+// --- bootstrap ---
 
 pub(super) async fn bootstrap(world: &Arc<World>) {
     world.net.set_conditions(RELIABLE_NETWORK);
@@ -168,7 +166,7 @@ pub(super) async fn bootstrap(world: &Arc<World>) {
     }
 }
 
-/// The cluster object and a node for each worker.
+/// Returns a transaction that creates the cluster object, the ingress network and a node for each worker.
 fn initial_objects(world: &World) -> Transaction {
     let mut tx = Transaction::new(world.wall_time());
     let mut spec = ClusterSpec { heartbeat_period: HEARTBEAT, ..ClusterSpec::default() };
@@ -194,7 +192,7 @@ fn initial_objects(world: &World) -> Transaction {
     tx
 }
 
-// --- the storm ---
+// --- fault phase ---
 
 async fn run_fault_phase(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
     world.net.set_conditions(world.scenario.conditions);
@@ -232,7 +230,7 @@ async fn run_fault_phase(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
     }
 }
 
-// --- the calm after it ---
+// --- recovery phase ---
 
 async fn run_recovery_phase(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
     world.end_task_failures();
@@ -270,7 +268,7 @@ async fn run_recovery_phase(world: &Arc<World>, seed: u64) -> Result<(), Failure
     }
 }
 
-/// The first thing that is not as it should be in the end.
+/// Returns the first convergence condition that does not hold yet.
 // Promise: L1, L2, L4, L7
 fn first_unmet_condition(world: &World) -> Option<(&'static str, String)> {
     let Some(leader) = world.leader() else { return Some(("L1", "there is no leader".into())) };
@@ -316,7 +314,7 @@ fn nodes_in_wrong_state(world: &World, state: &Snapshot) -> Vec<String> {
     checker.nodes_in_wrong_state(state, |id| gone.contains(id)).into_iter().map(|id| world.name_of(id)).collect()
 }
 
-/// S18: a task that is where it must not be, since whenever.
+/// Finds a task on a node that must not run it, ignoring grace periods (S18).
 fn find_misplaced_task(state: &Snapshot) -> Option<Violation> {
     let end_of_time = Timestamp(u64::MAX);
     let mut found = check_drained(state, end_of_time, Duration::ZERO, &BTreeMap::new());
@@ -324,7 +322,7 @@ fn find_misplaced_task(state: &Snapshot) -> Option<Violation> {
     found.into_iter().next()
 }
 
-/// Containers that run on a node and should not.
+/// Finds a container that is running although its task should not be.
 fn find_orphan(world: &World, state: &Snapshot) -> Option<String> {
     let wanted = |id: &TaskId| state.task(id).is_some_and(|t| t.should_run());
     let alive = world.workers.iter().filter(|w| w.down_since().is_none());
@@ -334,7 +332,7 @@ fn find_orphan(world: &World, state: &Snapshot) -> Option<String> {
         .map(|(w, t)| format!("{} runs task {t}, which is not wanted", w.name))
 }
 
-/// L3, and the end of the history: a write through every manager is acknowledged, and everything is read once more.
+/// Checks that a write through every manager is acknowledged (L3), then completes the history by reading every service.
 // Promise: L3
 async fn check_final_writes(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
     for (n, manager) in world.managers.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! openraft's simulated runtime, with a group of tasks for each process: a group can be killed at any await point, as a
-//! crash does, and paused, as SIGSTOP does.
+//! Extends openraft's simulated runtime with a task group for each process. A group can be killed at any await point,
+//! like a crash, or paused, like SIGSTOP.
 
 use futures::FutureExt as _;
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// The runtime that managers run on: [`SimRuntime`], where a task belongs to the group of the task that spawned it.
+/// The managers' runtime: a [`SimRuntime`] in which a task inherits the group of the task that spawned it.
 #[derive(Debug)]
 pub(super) struct GroupRuntime(SimRuntime);
 
@@ -26,7 +26,7 @@ struct GroupState {
     dead: bool,
     paused: bool,
     tasks: Vec<Weak<dyn Kill>>,
-    /// So many tasks make it worth to forget those that have ended.
+    /// The length of `tasks` at which finished tasks are pruned.
     prune_at: usize,
     /// Tasks that became runnable during a pause.
     parked: Vec<Waker>,
@@ -37,7 +37,7 @@ trait Kill: Send + Sync {
     fn kill(&self);
 }
 
-/// A task's future, where the group can reach it; empty once it is killed.
+/// Holds a task's future so that the group can drop it. Empty after the task is killed.
 struct FutureSlot<F>(Mutex<Option<Pin<Box<F>>>>);
 
 struct GroupFuture<F> {
@@ -53,12 +53,11 @@ thread_local! {
 // === impl TaskGroup ===
 
 impl TaskGroup {
-    /// A process that begins.
     pub(super) fn new() -> Arc<TaskGroup> {
         Arc::default()
     }
 
-    /// Ends every task where it stands.
+    /// Drops every task at its current await point.
     pub(super) fn kill(&self) {
         let tasks = {
             let mut state = self.0.lock();
@@ -69,12 +68,12 @@ impl TaskGroup {
         tasks.iter().filter_map(Weak::upgrade).for_each(|task| task.kill());
     }
 
-    /// Stops polling.
+    /// Stops polling the group's tasks.
     pub(super) fn pause(&self) {
         self.0.lock().paused = true;
     }
 
-    /// Polls again, first what became runnable meanwhile, in that order.
+    /// Resumes polling, and wakes the tasks that became runnable during the pause in their original order.
     pub(super) fn resume(&self) {
         let parked = {
             let mut state = self.0.lock();
@@ -84,12 +83,12 @@ impl TaskGroup {
         parked.into_iter().for_each(Waker::wake);
     }
 
-    /// What a task said when it panicked.
+    /// Returns the message of the first panic in this group.
     pub(super) fn panic(&self) -> Option<String> {
         self.0.lock().panic.clone()
     }
 
-    /// Spawns a task of this process.
+    /// Spawns a task in this group.
     pub(super) fn spawn<F>(self: &Arc<Self>, future: F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -117,7 +116,7 @@ impl TaskGroup {
 impl<F: Send> Kill for FutureSlot<F> {
     fn kill(&self) {
         let future = self.0.lock().take();
-        // Outside the lock: what is dropped may wake or spawn.
+        // Drop outside the lock, because destructors may wake or spawn tasks.
         drop(future);
     }
 }
@@ -218,7 +217,7 @@ impl AsyncRuntime for GroupRuntime {
     }
 }
 
-/// Spawns a task that belongs to no process; `on_panic` gets what it said when it panicked.
+/// Spawns a task that belongs to no process. If it panics, `on_panic` receives the message.
 pub(super) fn spawn_outside<F>(future: F, on_panic: impl FnOnce(String) + Send + 'static)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -230,22 +229,22 @@ where
     }));
 }
 
-/// Waits.
+/// Sleeps in simulated time.
 pub(super) async fn sleep(duration: Duration) {
     SimRuntime::sleep(duration).await;
 }
 
-/// The future's output, unless `limit` passes first.
+/// Returns the future's output, or `None` if it does not complete within `limit`.
 pub(super) async fn within<F: Future + Send>(limit: Duration, future: F) -> Option<F::Output> {
     SimRuntime::timeout(limit, future).await.ok()
 }
 
-/// The simulated time.
+/// Returns the simulated time.
 pub(super) fn now() -> SimInstant {
     SimInstant::now()
 }
 
-/// What a panic said.
+/// Extracts the message from a panic payload.
 pub(super) fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|s| (*s).to_owned());
     text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no text".into())

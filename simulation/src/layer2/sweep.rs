@@ -1,4 +1,4 @@
-//! Many seeds in one process.
+//! Runs many seeds in one process.
 
 use super::faults::{FAULT_KINDS, FaultKind};
 use super::run::{Failure, Summary, run};
@@ -12,16 +12,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Exit code of a run that found something wrong.
+/// Exit code for a run that found a violation.
 const EXIT_FAILED: u8 = 1;
-/// Exit code of a canary that was not caught.
+/// Exit code for an injected bug that no seed caught.
 const EXIT_NOT_CAUGHT: u8 = 3;
 
-/// In so many seeds everything happens that is counted (M3).
+/// A sweep of this many seeds must cover every fault kind and control-loop action (M3).
 // Promise: M3
 const FULL_COVERAGE_SEEDS: u64 = 1000;
 
-/// What a sweep has seen.
 #[derive(Default)]
 struct SweepTotals {
     failed: Vec<u64>,
@@ -62,7 +61,7 @@ fn print_failure(seed: u64, failure: &Failure, tail: bool) {
     eprintln!("{tail}seed {seed} FAILED {failure}\nits trace: {}", trace::fingerprint());
 }
 
-/// Runs a range of seeds on so many threads. With a bug it ends at the first seed that catches it.
+/// Runs a range of seeds on `jobs` threads. With an injected bug, stops at the first seed that catches it.
 pub fn run_seeds(seeds: Range<u64>, jobs: usize, bug: Option<Bug>) -> ExitCode {
     if bug == Some(Bug::AdoptNothing) {
         eprintln!("layer 2 has no containers to adopt: run this canary in layer 3");

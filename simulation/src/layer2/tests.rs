@@ -1,4 +1,4 @@
-//! A handful of seeds. The sweeps are the binary's (`swarmlite-sim --layer 2`).
+//! Tests that run a few seeds. Use `swarmlite-sim --layer 2` for full sweeps.
 
 use super::cpu_starvation::{self, StallSchedule};
 use super::run;
@@ -43,7 +43,8 @@ fn plans_travel_bug_is_caught() {
 // Promise: raft-patience
 #[test]
 fn rotating_stalls_do_not_prevent_writes() {
-    // Never two of three managers at once have the processor: a read takes two rounds of turns, and a write after it two more.
+    // No two of the three managers ever run at the same time, so a read takes two periods and the following write two
+    // more.
     let schedule = StallSchedule { stall: Duration::from_secs(1), period: Duration::from_millis(1500) };
     let duration = Duration::from_secs(60);
     let run = |seed| cpu_starvation::run(seed, schedule, duration).unwrap_or_else(|f| panic!("seed {seed}: {f}"));

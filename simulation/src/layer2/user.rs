@@ -1,4 +1,4 @@
-//! Users: they ask any manager, as the API would for them, and write down what they were told.
+//! Simulated users. They send requests to random managers, as the API would, and record the responses in the history.
 
 use super::manager::ManagerProcess;
 use super::runtime::{sleep, within};
@@ -19,41 +19,40 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Conflict, Object, ObjectId, ProposeError, Snapshot, StoreClient as _, Transaction};
 
-/// Users look for the same few names, so that they meet.
+/// Users share a few service names, so that their operations conflict.
 pub(super) const SERVICE_NAMES: [&str; 5] = ["web", "api", "db", "job", "cron"];
-/// Its failed updates are rolled back, and with them the mark that the last user left: what users are told of it is not judged.
+/// This service rolls back failed updates, which also reverts its write ID. It is therefore excluded from the
+/// linearizability check.
 const ROLLED_BACK: &str = "db";
-/// The label of nodes that some services ask for, and the values that it has.
+/// The node label that placement constraints use, and its values.
 pub(super) const LABEL: &str = "disk";
 pub(super) const LABEL_VALUES: [&str; 2] = ["ssd", "hdd"];
-/// Replicas of a service at most.
 const REPLICAS_MAX: u64 = 4;
-/// How long a user waits.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The networks that users make and remove.
+/// The networks that users create and remove.
 const NETWORKS: [&str; 2] = ["front", "back"];
-/// One of them is so small that it is full now and then, and its addresses are soon given again.
+/// This network is small enough to fill up occasionally, which forces its addresses to be reused soon.
 const SMALL_NETWORK: (&str, &str) = ("front", "10.99.0.0/28");
-/// Some services come after others, now and then: which after which.
+/// Possible dependencies, as (service, dependency, condition).
 const DEPENDENCIES: [(&str, &str, DependencyCondition); 4] = [
     ("web", "db", DependencyCondition::Running),
     ("web", "job", DependencyCondition::Complete),
     ("api", "web", DependencyCondition::Running),
     ("job", "db", DependencyCondition::Running),
 ];
-/// The ports that services publish; the swarm chooses one for 0.
+/// The ports that services publish. For 0, the swarm chooses a port.
 const PORTS: [u16; 3] = [0, 8080, 8081];
 /// The local volumes that services mount. Services with different names share them.
 const VOLUMES: [&[&str]; 5] = [&["data"], &["data"], &["logs"], &["data", "logs"], &["data-{{.Task.Slot}}"]];
 
-/// One user.
+/// A simulated user.
 pub(super) struct User {
     pub(super) name: String,
     pub(super) rand: SeededRand,
 }
 
-/// How a service is to be reached.
+/// The networks and the published port of a service.
 struct Connectivity {
     networks: Vec<&'static str>,
     port: Option<u16>,
@@ -62,7 +61,7 @@ struct Connectivity {
 // === impl User ===
 
 impl User {
-    /// Works until the storm is over; then reads everything once more.
+    /// Performs random operations until the fault phase ends.
     pub(super) async fn run(self: Arc<Self>, world: Arc<World>) {
         while world.phase() == Phase::Storm {
             let names: Vec<&str> =
@@ -81,7 +80,7 @@ impl User {
         world.run_state.lock().finished_users += 1;
     }
 
-    /// Most of the time a short thought; now and then a long one.
+    /// Returns the delay before the next operation, which is usually short.
     fn think_time(&self) -> Duration {
         if self.rand.chance(200) { self.rand.millis(300, 1500) } else { self.rand.millis(10, 200) }
     }
@@ -95,7 +94,8 @@ impl User {
         }
     }
 
-    /// Does something in a manager's process; `None` when it does not run, `Some(None)` when nobody answers.
+    /// Runs `work` in a random manager's process. Returns `None` if that manager is down, and `Some(None)` if it does
+    /// not respond.
     async fn on_random_manager<R, Fut>(
         &self,
         world: &Arc<World>,
@@ -120,7 +120,7 @@ impl User {
         }
     }
 
-    /// Reads a service as of now.
+    /// Reads a service linearizably.
     pub(super) async fn read(&self, world: &Arc<World>, name: &'static str) -> Option<Service> {
         let called = world.elapsed();
         let read = self
@@ -154,7 +154,7 @@ impl User {
 
     async fn update(&self, world: &Arc<World>, name: &'static str) {
         let Some(old) = self.read(world, name).await else { return };
-        // Meanwhile somebody else may change it.
+        // Give other users a chance to change the service concurrently.
         sleep(self.rand.millis(0, 80)).await;
         let (new, called) = (world.next_write_id(), world.elapsed());
         let mut spec = old.spec.clone();
@@ -166,7 +166,7 @@ impl User {
             let (value, _) = self.rand.pick(&OnNodeLoss::VALUES).expect("there are some");
             spec.labels.insert(OnNodeLoss::LABEL.into(), (*value).into());
         }
-        // A user who wants back what was before says nothing else.
+        // A rollback request contains no other changes.
         let can_roll_back = !spec.mode.is_job() && old.progress.waits.is_none();
         let rollback_to = old.previous_spec.clone().filter(|_| can_roll_back && self.rand.chance(150));
         let is_rollback = rollback_to.is_some();
@@ -197,7 +197,7 @@ impl User {
                 proposal_outcome(process.client.propose(tx).await)
             })
             .await;
-        // The one that it read is gone; there may be another of that name by now.
+        // The service that was read has been removed, but another one with the same name may exist by now.
         let outcome = match updated.and_then(outcome_or_unknown) {
             Some(Outcome::Absent) => Some(Outcome::Refused),
             outcome => outcome,
@@ -205,7 +205,7 @@ impl User {
         self.record(world, name, Invocation::Update { seen, new }, outcome, called);
     }
 
-    /// Asks for all replicated services to be spread anew.
+    /// Rebalances all replicated services.
     async fn rebalance(&self, world: &Arc<World>) {
         let result = self
             .on_random_manager(world, |process| async move {
@@ -218,7 +218,7 @@ impl User {
         world.event(&self.name, format_args!("spreads all services anew -> {:?}", result.flatten().flatten()));
     }
 
-    /// Makes a network, or removes it, as the API does.
+    /// Creates or removes a network, as the API does.
     async fn change_network(&self, world: &Arc<World>) {
         let name = *self.rand.pick(&NETWORKS).expect("there are some");
         let id: NetworkId = self.rand.id25().parse().expect("id25 makes ids");
@@ -250,7 +250,7 @@ impl User {
         let called = world.elapsed();
         let removed = self
             .on_random_manager(world, |process| async move {
-                // As the API: what is not there now is not there.
+                // Like the API, report "not found" based on a linearizable read.
                 let snapshot = process.client.current().await.ok()?;
                 let found = name.parse().ok().and_then(|n| snapshot.service_named(&n));
                 let Some(found) = found else { return Some(Outcome::Absent) };
@@ -273,7 +273,7 @@ impl User {
         self.set_availability(world, worker, availability).await;
     }
 
-    /// Changes a node's availability; true when it is known to be so.
+    /// Sets a node's availability. Returns whether the change is confirmed.
     pub(super) async fn set_availability(&self, world: &Arc<World>, id: model::NodeId, to: Availability) -> bool {
         let changed = self
             .on_random_manager(world, |process| async move {
@@ -293,7 +293,7 @@ impl User {
         done.is_some()
     }
 
-    /// Gives a node another value of the label that services ask for.
+    /// Sets the node label that placement constraints use.
     async fn set_label(&self, world: &Arc<World>, id: model::NodeId, value: &'static str) {
         let changed = self
             .on_random_manager(world, |process| async move {
@@ -311,7 +311,7 @@ impl User {
         done.iter().for_each(|id| world.event(&self.name, format_args!("node {} has {value}", world.name_of(id))));
     }
 
-    /// A service keeps its mode; each name has its own.
+    /// Returns a mode for the service. The kind of mode depends only on the name, because a service cannot change it.
     fn mode(&self, name: &str) -> Mode {
         match name {
             "api" => Mode::Global,
@@ -376,7 +376,6 @@ impl User {
             ..TaskSpec::default()
         };
         let mode = self.mode(name);
-        // With a schedule, or without.
         let cron = (name == "cron" && self.rand.chance(500)).then(|| CronSpec {
             schedule: "* * * * *".parse().expect("it is a schedule"),
             timezone: "UTC".parse().expect("it is a time zone"),
@@ -398,7 +397,7 @@ impl User {
         }
     }
 
-    /// The services that come first.
+    /// Picks random dependencies for a service.
     fn dependencies(&self, name: &str) -> BTreeMap<ServiceName, DependencyCondition> {
         let before = DEPENDENCIES.iter().filter(|(later, ..)| *later == name && self.rand.chance(200));
         before.map(|(_, first, until)| (first.parse().expect("it is a name"), *until)).collect()
@@ -415,7 +414,7 @@ fn network_spec(name: &str) -> NetworkSpec {
 // === impl Connectivity ===
 
 impl Connectivity {
-    /// Asks for the networks that there are, and for the port.
+    /// Adds the port and those networks that currently exist to `spec`.
     fn apply_to(&self, state: &Snapshot, spec: &mut ServiceSpec) {
         let existing = state.networks().filter(|n| self.networks.contains(&n.spec.name.as_str()));
         let request = |network: &Arc<Network>| NetworkRequest {
@@ -428,7 +427,7 @@ impl Connectivity {
     }
 }
 
-/// What the API writes when a user asks for what was before.
+/// Returns the update status that the API writes for a manual rollback.
 fn rolled_back(spec_version: u64, now: Timestamp) -> UpdateStatus {
     UpdateStatus {
         state: UpdateState::RollbackStarted,
@@ -443,22 +442,23 @@ fn write_id_of(service: &Service) -> WriteId {
     service.spec.labels.get("mark").and_then(|m| m.parse().ok()).unwrap_or_default()
 }
 
-/// What a user was told, if anybody answered.
+/// Treats a missing response as an unknown outcome.
 fn outcome_or_unknown(response: Option<Option<Outcome>>) -> Option<Outcome> {
     response.unwrap_or(Some(Outcome::Unknown))
 }
 
-/// What a refusal says of the service itself.
+/// Converts a rejection to an outcome, if it reveals whether the service exists.
 fn rejection_outcome(rejection: &Rejection) -> Option<Outcome> {
     matches!(rejection, Rejection::NameTaken { .. }).then_some(Outcome::Refused)
 }
 
-/// What an answer means; `None` when it was certainly not done.
+/// Converts a proposal's result to an outcome. Returns `None` if the write failed for a reason unrelated to the
+/// service's state.
 fn proposal_outcome(response: Result<u64, ProposeError>) -> Option<Outcome> {
     match response {
         Err(ProposeError::Unknown { .. }) => Some(Outcome::Unknown),
         Ok(_) => Some(Outcome::Done),
-        // Its network was removed meanwhile.
+        // One of the service's networks was removed concurrently.
         Err(ProposeError::Conflict(Conflict::Missing(ObjectId::Network(_)))) => None,
         Err(ProposeError::Conflict(Conflict::Missing(_))) => Some(Outcome::Absent),
         Err(ProposeError::Conflict(_)) => Some(Outcome::Refused),

@@ -1,5 +1,5 @@
-//! A worker: a model of a node's agent. It heartbeats to some manager, follows that manager's assignments and never goes
-//! backwards, moves its tasks along their states, and reports what they do.
+//! A simplified model of an agent. It sends heartbeats to a manager, polls it for assignments (ignoring older ones),
+//! advances its tasks through their states, and reports their statuses.
 
 use super::manager::ReportRejected;
 use super::net::{Addr, CallError, call};
@@ -14,14 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For a heartbeat or a look at the assignments.
+/// The timeout for a heartbeat or an assignment poll.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// For a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The cluster's heartbeat period.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// A worker's machine.
+/// A worker host.
 pub(super) struct Worker {
     pub(super) id: NodeId,
     pub(super) name: String,
@@ -30,14 +29,14 @@ pub(super) struct Worker {
     state: Mutex<WorkerState>,
 }
 
-/// What is lost when a worker crashes.
+/// The state that a worker loses in a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CrashScope {
-    /// Only the agent's process.
+    /// Only the agent process.
     Agent,
-    /// Its containers, too.
+    /// The agent process and the containers.
     Containers,
-    /// Everything.
+    /// Everything, including the disk.
     Disk,
 }
 
@@ -50,11 +49,10 @@ struct WorkerState {
     local: BTreeMap<TaskId, LocalTask>,
 }
 
-/// A task as the node knows it.
+/// A task's state on the node.
 #[derive(Debug, Clone)]
 struct LocalTask {
     status: TaskStatus,
-    /// When it takes its next step.
     next_step_at: Duration,
     reported: Option<TaskState>,
 }
@@ -74,7 +72,7 @@ impl Worker {
         Worker { id, name: format!("w{number}"), addr, rand, state: Mutex::new(state) }
     }
 
-    /// Starts its loops.
+    /// Spawns the worker's loops.
     pub(super) fn start(self: &Arc<Self>, world: &Arc<World>) {
         world.spawn(self.clone().send_heartbeats(world.clone()));
         world.spawn(self.clone().poll_assignments(world.clone()));
@@ -82,12 +80,12 @@ impl Worker {
         world.spawn(self.clone().report_statuses(world.clone()));
     }
 
-    /// Since when it does not run.
+    /// Returns the time of the crash, if the worker is down.
     pub(super) fn down_since(&self) -> Option<Duration> {
         self.state.lock().down_since
     }
 
-    /// It stops. False when it does not run.
+    /// Crashes the worker. Returns false if it was already down.
     pub(super) fn crash(&self, world: &World, scope: CrashScope) -> bool {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.alive, false) {
@@ -111,7 +109,7 @@ impl Worker {
         true
     }
 
-    /// It is back.
+    /// Restarts the worker if it is down.
     pub(super) fn restart(&self, world: &World) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.alive, true) {
@@ -120,7 +118,7 @@ impl Worker {
         }
     }
 
-    /// The tasks whose containers run on it.
+    /// Returns the tasks that have a running container.
     pub(super) fn running_tasks(&self) -> Vec<TaskId> {
         let state = self.state.lock();
         let runs = |l: &LocalTask| (TaskState::Starting..=TaskState::Running).contains(&l.status.state);
@@ -137,7 +135,6 @@ impl Worker {
         self.state.lock().manager = manager;
     }
 
-    /// Sends heartbeats.
     async fn send_heartbeats(self: Arc<Self>, world: Arc<World>) {
         sleep(self.rand.millis(0, 1000)).await;
         loop {
@@ -157,7 +154,6 @@ impl Worker {
         }
     }
 
-    /// Follows the assignments.
     async fn poll_assignments(self: Arc<Self>, world: Arc<World>) {
         loop {
             sleep(self.rand.millis(80, 300)).await;
@@ -184,11 +180,10 @@ impl Worker {
         state.position = Some(position);
         state.assigned = tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
         let state = &mut *state;
-        // What is no longer assigned is removed.
+        // Remove tasks that are no longer assigned.
         state.local.retain(|id, _| state.assigned.contains_key(id));
     }
 
-    /// Moves the tasks along.
     async fn advance_tasks(self: Arc<Self>, world: Arc<World>) {
         loop {
             sleep(self.rand.millis(40, 120)).await;
@@ -206,7 +201,7 @@ impl Worker {
         }
     }
 
-    /// Reports, again and again until it is taken.
+    /// Reports status changes, retrying until they are acknowledged.
     async fn report_statuses(self: Arc<Self>, world: Arc<World>) {
         loop {
             sleep(self.rand.millis(40, 160)).await;
@@ -238,7 +233,7 @@ impl Worker {
 // === impl LocalTask ===
 
 impl LocalTask {
-    /// A task that is new here.
+    /// Creates the local state for a newly assigned task.
     fn from_task(task: &Task, now: Duration, at: Timestamp) -> LocalTask {
         let reported = Some(task.status.state);
         let mut local = LocalTask { status: task.status.clone(), next_step_at: now, reported };

@@ -1,4 +1,4 @@
-//! The world of a run: machines, network, what users and the judge know.
+//! The simulated world of one run: hosts, network, operation history and checker.
 
 use super::checker::Checker;
 use super::faults::{FaultKind, Scenario};
@@ -24,17 +24,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use store::{Commit, Conflict, Snapshot};
 
-/// Where wall clocks begin, since the Unix epoch.
+/// The initial wall-clock time, since the Unix epoch.
 const WALL_EPOCH: Duration = Duration::from_secs(1_700_000_000);
-/// How long a silent worker is before gossip suspects it.
+/// How long a worker must be down before gossip suspects it.
 const SUSPECT_AFTER: Duration = Duration::from_secs(2);
 
-/// Everything.
+/// All state of one run.
 pub(super) struct World {
     pub(super) scenario: Scenario,
     pub(super) bug: Option<Bug>,
     started: SimInstant,
-    /// Tokio's instants, which the dispatcher measures with, count from here.
+    /// The origin of the tokio instants that the dispatcher uses.
     base: tokio::time::Instant,
     pub(super) net: SimNet,
     pub(super) managers: Vec<Manager>,
@@ -44,30 +44,28 @@ pub(super) struct World {
     failures: AtomicU64,
 }
 
-/// What all parts of a run share.
+/// The mutable bookkeeping of a run.
 #[derive(Default)]
 pub(super) struct RunState {
     pub(super) history: History,
     pub(super) phase: Phase,
-    /// Users that have ended.
     pub(super) finished_users: usize,
-    /// Faults that have not ended.
     pub(super) active_faults: usize,
-    /// Faults of each kind.
+    /// The number of faults of each kind.
     pub(super) faults: BTreeMap<FaultKind, u64>,
     last_write_id: WriteId,
     last_raft_id: u64,
 }
 
-/// How far a run is.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Phase {
-    /// The cluster is being made.
+    /// The cluster is being created.
     #[default]
     Bootstrap,
-    /// Users work, things break.
+    /// Users send requests while faults are injected.
     Storm,
-    /// Nothing breaks any more.
+    /// Faults have stopped, and the cluster must converge.
     Calm,
 }
 
@@ -88,7 +86,7 @@ impl World {
             World {
                 bug,
                 started,
-                // A day later, so that subtracting from it never depends on how long this machine has been up.
+                // Add a day, so that subtracting from this instant cannot depend on the host's uptime.
                 base: tokio::time::Instant::now() + Duration::from_secs(86_400),
                 net: SimNet::new(rand("net"), scenario.conditions),
                 managers: (0..scenario.managers).map(manager).collect(),
@@ -103,38 +101,38 @@ impl World {
 
     // --- time ---
 
-    /// The simulated time since the beginning.
+    /// Returns the simulated time since the run started.
     pub(super) fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// The simulated time as the dispatcher measures it.
+    /// Returns the simulated time as a tokio instant, for the dispatcher.
     pub(super) fn instant(&self) -> tokio::time::Instant {
         self.base + self.elapsed()
     }
 
-    /// The right wall-clock time, since the Unix epoch.
+    /// Returns the correct wall-clock time, since the Unix epoch.
     pub(super) fn wall(&self) -> Duration {
         WALL_EPOCH + self.elapsed()
     }
 
-    /// The right wall-clock time.
+    /// Returns the correct wall-clock time as a timestamp.
     pub(super) fn wall_time(&self) -> Timestamp {
         Timestamp::from_unix(self.wall())
     }
 
-    // --- who is who ---
+    // --- hosts ---
 
     pub(super) fn manager(&self, slot: usize) -> &Manager {
         &self.managers[slot]
     }
 
-    /// The machine of a Raft member.
+    /// Returns the slot of the manager with this Raft ID.
     pub(super) fn slot_of(&self, raft_id: u64) -> Option<usize> {
         self.managers.iter().position(|m| m.raft_id() == raft_id)
     }
 
-    /// The leader of the newest term, if it runs.
+    /// Returns the running leader with the highest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let leading_term = |m: &Manager| m.process().and_then(|l| l.raft.leading_term());
         let leaders = self.managers.iter().enumerate().filter_map(|(slot, m)| Some((leading_term(m)?, slot)));
@@ -145,7 +143,8 @@ impl World {
         self.workers.iter().find(|w| w.id == *id).map_or_else(|| id.to_string(), |w| w.name.clone())
     }
 
-    /// The workers that a manager's gossip suspects: they do not run, or no machine that it reaches reaches them.
+    /// Returns the workers that gossip on this manager would suspect: those that are down, or unreachable both directly
+    /// and through other managers.
     pub(super) fn suspects(&self, slot: usize) -> BTreeSet<NodeId> {
         let now = self.elapsed();
         let reaches = |a: usize, w: &Worker| self.net.is_connected(a, w.addr);
@@ -157,14 +156,14 @@ impl World {
         self.workers.iter().filter(|w| is_down(w) || !reachable(w)).map(|w| w.id.clone()).collect()
     }
 
-    /// A mark that was never used.
+    /// Returns an unused write ID.
     pub(super) fn next_write_id(&self) -> WriteId {
         let mut run_state = self.run_state.lock();
         run_state.last_write_id += 1;
         run_state.last_write_id
     }
 
-    /// A Raft id that was never used.
+    /// Returns an unused Raft ID.
     pub(super) fn next_raft_id(&self) -> u64 {
         let mut run_state = self.run_state.lock();
         run_state.last_raft_id += 1;
@@ -180,7 +179,7 @@ impl World {
         self.event("world", format_args!("{phase:?}"));
     }
 
-    /// The chance that a task fails when it is looked at.
+    /// Returns the probability that a task fails each time it is polled.
     pub(super) fn task_failures(&self) -> PerMille {
         self.failures.load(Ordering::Relaxed)
     }
@@ -195,14 +194,14 @@ impl World {
         spawn_outside(future, move |panic| world.report_panic(&panic));
     }
 
-    /// Ends all processes, so that nothing refers to the world any more.
+    /// Stops all processes, which releases their references to the world.
     pub(super) fn shut_down(&self) {
         for manager in &self.managers {
             manager.stop();
         }
     }
 
-    // --- what is seen ---
+    // --- observations ---
 
     pub(super) fn event(&self, actor: &str, message: fmt::Arguments<'_>) {
         trace::set_now(self.elapsed());
@@ -214,7 +213,7 @@ impl World {
         self.checker.lock().add(vec![Violation { invariant, message }]);
     }
 
-    /// The simulation itself went wrong, or what it tests panicked.
+    /// Reports a failure of the simulation itself, or a panic in the code under test.
     pub(super) fn report_panic(&self, message: &str) {
         self.report_violation("panic", message.to_owned());
     }
@@ -230,7 +229,7 @@ impl World {
         self.checker.lock().observe_view(actor, view);
     }
 
-    #[allow(clippy::too_many_arguments)] // one moment, seen from all sides
+    #[allow(clippy::too_many_arguments)] // the checker needs all inputs and outputs of one apply
     pub(super) fn observe_apply(
         &self,
         actor: &str,
@@ -260,13 +259,13 @@ impl World {
         self.checker.lock().observe_restore(actor, index);
     }
 
-    /// A leader proposes what it decided itself.
+    /// Records that a leader proposed one of its own decisions.
     pub(super) fn observe_decision(&self, term: u64, command: &[u8]) {
         trace::set_now(self.elapsed());
         self.checker.lock().observe_decision(term, command);
     }
 
-    /// A leader begins to decide, with all that is applied up to an index in mind.
+    /// Records that a leader started making decisions after applying `index`.
     pub(super) fn observe_leader_start(&self, term: u64, index: u64) {
         trace::set_now(self.elapsed());
         self.checker.lock().observe_leader_start(term, index);

@@ -1,4 +1,5 @@
-//! What agents hold: where they are in the log, as their disks say (S28), and the data of secrets, in memory and in files (S22).
+//! Checks the state that agents hold: the assignment position on disk (S28), and secret data in memory and in files
+//! (S22).
 
 use super::host::{DATA_DIR, SimHost};
 use bytes::Bytes;
@@ -13,21 +14,20 @@ use std::path::Path;
 use std::sync::Arc;
 use store::{Object, Snapshot};
 
-/// The file of the data keys, which is no sealed one.
+/// The file with the data keys, which is not encrypted with them.
 const DATA_KEYS_FILE: &str = "data-keys";
-/// The agent's assignments.
 const ASSIGNMENTS_FILE: &str = "agent/assignments";
 
-/// What was ever needed where.
+/// Tracks which secret and config data each node has ever needed.
 #[derive(Default)]
 pub(super) struct SecretChecker {
-    /// The versions of data that some task on the node was made with.
+    /// The payloads that any task on the node has referenced.
     needed: BTreeMap<NodeId, BTreeSet<PayloadId>>,
-    /// What each piece of data is.
+    /// Maps the content of each payload to its ID.
     payload_ids: BTreeMap<Bytes, PayloadId>,
 }
 
-/// The part of the agent's state file that S28 is about.
+/// The assignment position in the agent's state file (S28).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(super) struct Position {
     pub(super) term: u64,
@@ -42,7 +42,7 @@ struct SavedAssignments {
 // === impl SecretChecker ===
 
 impl SecretChecker {
-    /// Takes note of an object as it was written, or is.
+    /// Records an object from a commit or a snapshot.
     pub(super) fn observe(&mut self, object: &Object) {
         match object {
             Object::Task(task) => {
@@ -57,7 +57,7 @@ impl SecretChecker {
         }
     }
 
-    /// S22: a node has no data, in memory or in files, that no task of it was ever made with.
+    /// Checks that a node holds no payload, in memory or in files, that none of its tasks ever referenced (S22).
     // Promise: S22
     pub(super) fn check(&self, host: &SimHost, id: &NodeId) -> Vec<Violation> {
         let none = BTreeSet::new();
@@ -80,7 +80,7 @@ impl SecretChecker {
         out
     }
 
-    /// S22 in rest: what the node has is what its tasks are made with, and nothing is left of those that are gone.
+    /// Checks that, after convergence, a node holds exactly the payloads of its live tasks (S22).
     // Promise: S22
     pub(super) fn check_converged(&self, host: &SimHost, snapshot: &Snapshot, id: &NodeId) -> Vec<String> {
         let tasks = || snapshot.tasks_on_node(id).filter(|t| !t.status.state.is_terminal());
@@ -99,7 +99,7 @@ impl SecretChecker {
     }
 }
 
-/// The position in a machine's state file, past its seal.
+/// Decrypts a host's agent state file and returns its assignment position.
 pub(super) fn saved_position(host: &SimHost) -> Option<Position> {
     let disk: Arc<dyn Disk> = Arc::new(host.disk.clone());
     let (root, rand) = (Path::new(DATA_DIR), Arc::new(crate::rng::SeededRand::new(0, "nothing is sealed here")));

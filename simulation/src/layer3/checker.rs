@@ -1,4 +1,4 @@
-//! Looks at every machine after every step, and says what is wrong (safety) or not yet right (liveness).
+//! Inspects every host after every step, and reports safety violations and unmet liveness conditions.
 
 use super::agent_state::{self, Position, SecretChecker};
 use super::host::{DATA_DIR, FOREIGN_CONTAINER, SimHost};
@@ -17,19 +17,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, Commit, Event, Object, Snapshot};
 
-/// The label that says which task a container belongs to, and which node.
+/// The label that holds a container's task ID.
 const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 
-/// Watches the machines.
+/// Checks the invariants on all hosts.
 pub(super) struct Checker {
     hosts: Vec<Arc<SimHost>>,
     managers: Vec<Option<ObservedManager>>,
     log: CommitOracle,
     raft: RaftViewOracle,
     names: BTreeMap<NodeId, String>,
-    /// Each machine's assignment position as its disk has it (S28).
+    /// The assignment position on each host's disk (S28).
     positions: Vec<Option<Position>>,
-    /// The files that they are in, as they were seen last.
+    /// The last seen content of each host's assignments file.
     files: Vec<Option<Bytes>>,
     secrets: SecretChecker,
     networks: NetworkChecker,
@@ -38,25 +38,24 @@ pub(super) struct Checker {
     leader_changes: u64,
 }
 
-/// A manager that is being watched, during one life.
+/// The subscriptions to one run of a manager.
 struct ObservedManager {
     watch: ManagerWatch,
     changes: Changes,
     index: u64,
 }
 
-/// What the weather has to do with it.
+/// The active faults that affect the checks.
 pub(super) struct ActiveFaults<'a> {
-    /// Machines whose nodes do not run.
+    /// The hosts whose daemon is not running.
     pub down: &'a BTreeSet<usize>,
-    /// Machines that a big cut, and nothing else, cuts off.
+    /// The hosts isolated by a big cut, which is then the only partition.
     pub big_cut: Option<&'a BTreeSet<usize>>,
 }
 
 // === impl Checker ===
 
 impl Checker {
-    /// Watches these machines.
     pub(super) fn new(hosts: Vec<Arc<SimHost>>) -> Checker {
         Checker {
             managers: hosts.iter().map(|_| None).collect(),
@@ -74,12 +73,12 @@ impl Checker {
         }
     }
 
-    /// How often another manager became the leader.
+    /// Returns how often leadership has moved to another manager.
     pub(super) fn leader_changes(&self) -> u64 {
         self.leader_changes
     }
 
-    /// Looks at all machines once.
+    /// Runs the per-step checks on all hosts.
     pub(super) fn check_step(&mut self, faults: &ActiveFaults<'_>) -> Vec<Violation> {
         let mut violations = Vec::new();
         for i in 0..self.hosts.len() {
@@ -87,7 +86,8 @@ impl Checker {
             self.check_manager(i, faults, &mut violations);
             self.check_agent(i, &mut violations);
         }
-        // What a node was told some manager has applied.
+        // Check networks last: anything that a node has received was applied by a manager, so it has been observed
+        // above.
         for host in &self.hosts {
             if let Some((id, _)) = self.names.iter().find(|(_, name)| **name == host.name) {
                 violations.extend(self.networks.check(host, id));
@@ -96,7 +96,7 @@ impl Checker {
         violations
     }
 
-    /// Looks at what is too costly for every step.
+    /// Runs the checks that are too expensive for every step.
     // Promise: S29
     pub(super) fn check_full(&mut self) -> Vec<Violation> {
         let mut violations = Vec::new();
@@ -134,7 +134,7 @@ impl Checker {
             if watch.raft.has_changed().is_err() {
                 return;
             }
-            // First the stream, then the snapshot: nothing falls between.
+            // Subscribe before taking the snapshot, so that no commit is missed.
             let changes = watch.store.changes();
             let snapshot = watch.store.local();
             self.catch_up(&snapshot);
@@ -155,7 +155,7 @@ impl Checker {
         self.networks.observe(object);
     }
 
-    /// A node is called by its host name, which is its machine's.
+    /// Records a node's hostname, which is also its name in the simulation.
     fn record_name(&mut self, node: &Node) {
         if let Some(description) = &node.description {
             self.names.insert(node.id.clone(), description.hostname.clone());
@@ -195,7 +195,8 @@ impl Checker {
         self.managers[i] = Some(manager);
     }
 
-    /// D7: an agent finds the containers that run already. What it gives up as gone must not be running there.
+    /// Checks that an agent adopts running containers (D7): a task reported as missing must not have a running
+    /// container.
     fn check_adoption(&self, commit: &Commit) -> Option<Violation> {
         let reported_missing = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {
             (Some(Object::Task(before)), Some(Object::Task(after))) => {
@@ -239,7 +240,7 @@ impl Checker {
         }
     }
 
-    /// While more than half of the nodes are cut off at once, none of them is put down for it.
+    /// Checks that no node is marked down while more than half of the nodes are partitioned at the same time.
     // Promise: brake
     fn check_mass_failure_guard(&self, commit: &Commit, faults: &ActiveFaults<'_>) -> Option<Violation> {
         let side = faults.big_cut?;
@@ -263,11 +264,11 @@ impl Checker {
 
     // --- agents ---
 
-    /// S28: an agent never acts on an older set than it has seen.
+    /// Checks that an agent never accepts an older assignment set (S28).
     // Promise: S28
     fn check_agent(&mut self, i: usize, violations: &mut Vec<Violation>) {
         let host = &self.hosts[i];
-        // Opening the file costs something: only when it is another one.
+        // Decrypting the file is expensive, so do it only when the file has changed.
         let file = host.disk.find_file(Path::new(DATA_DIR), "assignments");
         if file == self.files[i] {
             return;
@@ -285,7 +286,7 @@ impl Checker {
 
     // --- liveness ---
 
-    /// What is not yet as it should be once nothing breaks any more; empty when all is.
+    /// Returns the convergence conditions that do not hold yet.
     // Promise: L1, L2, L11
     pub(super) fn unmet_conditions(&self, down: &BTreeSet<usize>, removed: &BTreeSet<usize>) -> Vec<String> {
         let mut out = Vec::new();
@@ -319,7 +320,7 @@ impl Checker {
         let unsuited = invariants::check_node_suitability(&snapshot, end_of_time, Duration::ZERO);
         out.extend(unsuited.iter().map(ToString::to_string));
         self.check_nodes(&snapshot, down, removed, &mut out);
-        // What runs on a machine that is no node any more is nobody's business but its owner's.
+        // Containers on a removed host are no longer the swarm's responsibility.
         let not_ours: BTreeSet<usize> = down.union(removed).copied().collect();
         self.check_containers(&snapshot, &not_ours, &mut out);
         for (_, host) in self.hosts.iter().enumerate().filter(|(i, _)| !not_ours.contains(i)) {
@@ -328,7 +329,7 @@ impl Checker {
                 out.extend(self.networks.check_converged(host, id, &snapshot));
             }
         }
-        // A node that is down for good holds it up for good.
+        // A node that is permanently down blocks CA rotation indefinitely.
         if down.is_empty()
             && let Some(rotation) = snapshot.cluster().and_then(|c| c.security.root_rotation.as_ref())
         {
@@ -373,7 +374,7 @@ impl Checker {
         }
     }
 
-    /// L4 and S29 as the engines see them: exactly the containers that are wanted run, where they should.
+    /// Checks on the engines that exactly the desired containers are running, on the right hosts (L4, S29).
     // Promise: S29, L4, L5
     fn check_containers(&self, snapshot: &Snapshot, down: &BTreeSet<usize>, out: &mut Vec<String>) {
         let mut running: BTreeMap<String, u64> = BTreeMap::new();
@@ -397,7 +398,7 @@ impl Checker {
             let desired = match service.spec.mode {
                 Mode::Replicated { replicas } => replicas,
                 Mode::Global => snapshot.nodes().filter(|n| n.status.state == NodeState::Ready).count() as u64,
-                // Whatever was to be done is done by now.
+                // All jobs have finished by now.
                 Mode::ReplicatedJob { .. } | Mode::GlobalJob => 0,
             };
             if desired != found {

@@ -1,27 +1,27 @@
-//! The wall clocks of the simulated machines.
+//! The wall clocks of the simulated hosts.
 
 use seams::Clock;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// When every simulation begins: 2026-01-01T00:00:00Z.
+/// The start time of every simulation: 2026-01-01T00:00:00Z.
 pub const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 
 thread_local! {
     static ELAPSED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Moves the time of the simulation: all machines' clocks, and what the C library says.
+/// Sets the simulated time for all hosts' clocks and for the C library.
 pub fn set_elapsed(elapsed: Duration) {
     ELAPSED.set(elapsed);
     crate::trace::set_now(elapsed);
     let ns = |d: Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
-    // Far from zero, where code that subtracts from an instant would panic.
+    // Start the monotonic clock far from zero, where subtracting from an instant would panic.
     interpose::set_clocks(ns(elapsed + Duration::from_secs(86_400)), ns(EPOCH + elapsed));
 }
 
-/// One machine's clock.
+/// One host's wall clock.
 #[derive(Debug, Default)]
 pub struct SimClock {
     offset_ms: AtomicI64,
@@ -30,12 +30,12 @@ pub struct SimClock {
 // === impl SimClock ===
 
 impl SimClock {
-    /// Sets it forward or back.
+    /// Moves the clock forward or backward.
     pub fn jump(&self, by_ms: i64) {
         self.offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// Sets it right.
+    /// Resets the clock to the correct time.
     pub fn reset(&self) {
         self.offset_ms.store(0, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! A model disk: what was not synced is lost at a crash, but for a random prefix of it.
+//! A simulated disk. A crash loses all unsynced writes except a random prefix.
 
 use crate::log_content::{LogChange, LogContent};
 use crate::rng::SeededRand;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// One machine's disk. It outlives the node's crashes.
+/// One host's disk, which survives daemon crashes.
 #[derive(Clone)]
 pub struct SimDisk {
     shared: Arc<SharedDisk>,
@@ -24,7 +24,7 @@ pub struct SimDisk {
 struct SharedDisk {
     rand: SeededRand,
     state: Mutex<DiskState>,
-    /// Everything up to this call of a log is on stable storage.
+    /// The sequence number up to which log writes are durable.
     synced: watch::Sender<u64>,
 }
 
@@ -33,7 +33,7 @@ struct DiskState {
     files: BTreeMap<PathBuf, Bytes>,
     logs: BTreeMap<PathBuf, LogState>,
     slowdown: u32,
-    /// A deliberate bug: a log says that something is durable when it is not.
+    /// Injected bug: log writes are acknowledged before they are durable.
     acknowledges_before_sync: bool,
     calls: u64,
 }
@@ -42,9 +42,9 @@ struct DiskState {
 struct LogState {
     durable: LogContent,
     current: LogContent,
-    /// Calls that are in `current` and not in `durable`, in order.
+    /// The writes that are in `current` but not yet in `durable`, in order.
     unsynced: Vec<(u64, LogChange)>,
-    /// A sync that is under way ends in the runtime that began it; after a crash none is.
+    /// Whether a sync task is running. A crash ends that task together with its runtime.
     syncing: bool,
     waiting: Vec<(u64, SyncCallback)>,
 }
@@ -56,42 +56,42 @@ pub struct SimLog {
     tasks: Tasks,
 }
 
-/// What a crash cost.
+/// The effect of a power loss on unsynced log writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CrashOutcome {
-    /// Log calls that were on stable storage just so, though nobody had been told.
+    /// Writes that reached the disk although they had not been acknowledged.
     pub kept: usize,
-    /// Log calls that were lost.
+    /// Writes that were lost.
     pub lost: usize,
 }
 
 // === impl SimDisk ===
 
 impl SimDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new(rand: SeededRand) -> SimDisk {
         let state = Mutex::new(DiskState { slowdown: 1, ..DiskState::default() });
         SimDisk { shared: Arc::new(SharedDisk { rand, state, synced: watch::Sender::new(0) }) }
     }
 
-    /// From now on every sync takes so many times longer.
+    /// Multiplies the duration of every later sync by `factor`.
     pub fn set_slowdown(&self, factor: u32) {
         self.shared.state.lock().slowdown = factor.max(1);
     }
 
-    /// Turns the deliberate bug on.
+    /// Turns on the injected bug that acknowledges writes before they are durable.
     pub fn acknowledge_before_sync(&self) {
         self.shared.state.lock().acknowledges_before_sync = true;
     }
 
-    /// The file of this name somewhere below a directory, for whoever checks the disk from outside.
+    /// Returns the file with this name anywhere below a directory. Used by the checker.
     pub fn find_file(&self, below: &Path, name: &str) -> Option<Bytes> {
         let state = self.shared.state.lock();
         let matches_name = |p: &&PathBuf| p.starts_with(below) && p.file_name().is_some_and(|n| n == name);
         state.files.keys().find(matches_name).map(|p| state.files[p].clone())
     }
 
-    /// The power goes: of what was not synced a random prefix is there afterwards.
+    /// Simulates a power loss. A random prefix of the unsynced writes survives.
     pub fn crash(&self) -> CrashOutcome {
         let mut lost = CrashOutcome::default();
         let mut state = self.shared.state.lock();
@@ -109,7 +109,7 @@ impl SimDisk {
         lost
     }
 
-    /// The process is killed: what it wrote is in the machine's page cache, and reaches the disk.
+    /// Simulates a process exit. Unsynced writes are in the page cache, so they all reach the disk.
     pub fn process_exited(&self) {
         let mut state = self.shared.state.lock();
         for log in state.logs.values_mut() {
@@ -121,13 +121,13 @@ impl SimDisk {
         }
     }
 
-    /// Opens a log, empty if there is none. What it does ends with `tasks`.
+    /// Opens a log, creating it if necessary. Its syncs run on `tasks`.
     pub fn open_log(&self, dir: &Path, tasks: &Tasks) -> Arc<SimLog> {
         self.shared.state.lock().logs.entry(dir.to_owned()).or_default();
         Arc::new(SimLog { dir: dir.to_owned(), disk: self.clone(), tasks: tasks.clone() })
     }
 
-    /// How long one sync takes: 0.1 to 3 ms, now and then a stall.
+    /// Returns the duration of one sync: 0.1 to 3 ms, with an occasional stall.
     fn latency(&self) -> Duration {
         let rand = &self.shared.rand;
         let base = Duration::from_micros(rand.between(100, 3000));
@@ -143,7 +143,8 @@ impl Disk for SimDisk {
     }
 
     async fn write_atomic(&self, path: &Path, bytes: Bytes, _mode: u32) -> io::Result<()> {
-        // A crash before the rename leaves the old file, one after it the new one, acknowledged or not.
+        // A crash before the rename leaves the old file. A crash after it leaves the new one, even if the write was not
+        // acknowledged.
         tokio::time::sleep(self.latency()).await;
         self.shared.state.lock().files.insert(path.to_owned(), bytes);
         tokio::time::sleep(self.latency()).await;
@@ -183,7 +184,7 @@ impl SimLog {
         f(state.logs.entry(self.dir.clone()).or_default())
     }
 
-    /// Makes a change visible; it is durable when `synced` is called.
+    /// Makes a write visible, and calls `synced` once it is durable. Returns its sequence number.
     fn queue_write(&self, change: LogChange, synced: Option<SyncCallback>) -> u64 {
         let mut state = self.disk.shared.state.lock();
         state.calls += 1;
@@ -219,7 +220,8 @@ impl SimLog {
         synced.wait_for(|done| *done >= call).await.map(drop).map_err(io::Error::other)
     }
 
-    /// Syncs until nothing is left to sync: what comes during one sync is the next one's (group commit).
+    /// Syncs until no writes are pending. Writes that arrive during a sync are batched into the next one (group
+    /// commit).
     fn start_sync(&self) {
         let (disk, dir) = (self.disk.clone(), self.dir.clone());
         self.tasks.spawn("model disk sync", async move {

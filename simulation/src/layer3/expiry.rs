@@ -1,5 +1,5 @@
-//! A scenario with a script of its own: a node is cut off until its certificate has expired. The others renew theirs in time and
-//! go on; the one that comes back too late is let in nowhere, and the leader says that it is down.
+//! A scripted scenario in which a node is partitioned until its certificate expires. The other nodes renew theirs in
+//! time. When the partition heals, all managers reject the node, and the leader reports it as down.
 
 use super::clock::{EPOCH, set_elapsed};
 use super::host::SimHost;
@@ -16,21 +16,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Three managers, and two workers of which the last one is cut off.
+/// Three managers and two workers. The last worker is partitioned.
 const HOSTS: usize = 5;
 const MANAGERS: usize = 3;
-/// The shortest validity that there is.
+/// The shortest certificate validity that is allowed.
 const EXPIRY: Duration = Duration::from_secs(3600);
-/// All clocks are set forward by so much at a time: less than the fifth of the validity that is left when the last node renews.
+/// The size of each jump of all clocks. It is less than the final fifth of the validity period, at which the last node
+/// renews.
 const CLOCK_JUMP: Duration = Duration::from_secs(600);
-/// After each leap there is time to notice: nodes look at their certificates at least once a minute.
+/// The time between jumps. Nodes check their certificates at least once a minute.
 const JUMP_INTERVAL: Duration = Duration::from_secs(75);
-/// Nine leaps are an hour and a half.
+/// Nine jumps add up to 90 minutes.
 const JUMPS: u32 = 9;
-/// In all.
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1500);
 
-/// What the script and the cluster's user tell each other.
+/// The progress of the scenario, shared by the script and the simulated user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Bootstrap,
@@ -39,10 +39,10 @@ enum Stage {
     Done,
 }
 
-/// Runs the scenario with a seed. Call it once in a process.
+/// Runs the certificate expiry scenario. Call this at most once per process.
 ///
 /// # Errors
-/// What is not as it should be.
+/// Fails if a node ends in the wrong state or the scenario times out.
 pub fn run_expiry_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failure> {
     interpose::arm(seed);
     trace::begin(print);
@@ -98,7 +98,7 @@ pub fn run_expiry_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failur
     Ok(trace::fingerprint())
 }
 
-/// Makes the cluster, and looks at it in the end.
+/// Creates the cluster, and verifies the node states after the partition heals.
 async fn user(ips: Vec<IpAddr>, stage: Arc<Mutex<Stage>>) -> turmoil::Result {
     let spec = json!({ "CAConfig": { "NodeCertExpiry": EXPIRY.as_nanos() as u64 } });
     bootstrap_with_spec(Some(spec), ips[0], &ips[1..MANAGERS], &ips[MANAGERS..]).await?;
@@ -107,7 +107,7 @@ async fn user(ips: Vec<IpAddr>, stage: Arc<Mutex<Stage>>) -> turmoil::Result {
     while *stage.lock() < Stage::Healed {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    // Time enough for whoever might be let in by mistake.
+    // Leave time for the expired node to be admitted by mistake.
     tokio::time::sleep(Duration::from_secs(60)).await;
     let states = node_states(&ips).await?;
     event!("user", "{states:?}");
@@ -120,7 +120,7 @@ async fn user(ips: Vec<IpAddr>, stage: Arc<Mutex<Stage>>) -> turmoil::Result {
     if states.len() != HOSTS {
         return Err(format!("some nodes are gone: {states:?}").into());
     }
-    // The cluster goes on with the certificates that it renewed.
+    // The cluster still works with the renewed certificates.
     create_service(&ips, "after").await?;
     *stage.lock() = Stage::Done;
     Ok(())
@@ -138,7 +138,7 @@ async fn create_service(ips: &[IpAddr], name: &str) -> Result<(), String> {
     }
 }
 
-/// Each node's host name and state.
+/// Returns the hostname and state of each node.
 async fn node_states(ips: &[IpAddr]) -> Result<Vec<(String, String)>, String> {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     match send_request(ips[0], Method::GET, "/v1.44/nodes", None).await {

@@ -1,5 +1,5 @@
-//! What befalls the world during the storm, drawn from the seed: which kinds of fault there are at all in this run (so that
-//! each run explores a character of its own), when, whom, and for how long.
+//! Fault injection. The seed determines which fault kinds a run uses (so that runs differ in character), and the time,
+//! target and duration of each fault.
 
 use super::host::{DaemonSignal, SimHost};
 use super::net::UdpFaults;
@@ -13,48 +13,48 @@ use std::sync::Arc;
 use std::time::Duration;
 use turmoil::Sim;
 
-/// Kinds of fault.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// `kill -9`, and a start after a while. Containers go on; the page cache stays.
+    /// `kill -9` and a later restart. Containers keep running, and the page cache survives.
     Kill,
-    /// The power fails: containers die, what was not synced is lost.
+    /// A power loss: containers die and unsynced writes are lost.
     Power,
-    /// The power fails on all managers in the same moment.
+    /// A simultaneous power loss on all managers.
     PowerAll,
-    /// SIGTERM, and a start after a while.
+    /// SIGTERM and a later restart.
     Stop,
-    /// Two groups of nodes do not hear each other.
+    /// Two groups of nodes cannot reach each other.
     Partition,
-    /// One group does not hear the other, but is heard.
+    /// Messages between two groups are dropped in one direction.
     OneWay,
-    /// More than half of the nodes are cut off from a majority of the managers, for long enough to be missed.
+    /// More than half of the nodes are partitioned from a majority of the managers, for long enough to miss heartbeats.
     BigCut,
-    /// A manager is cut off from the other managers only: it goes on serving its agents from the past.
+    /// A manager is partitioned from the other managers only, so it serves stale state to its agents.
     StaleManager,
-    /// Nothing comes or goes at one node, and then all at once (a pause, as others see it).
+    /// All traffic of one node is held and then released. To other nodes, this looks like a pause.
     Hold,
-    /// One node does nothing for a while, and then all its timers fire (a pause, as it sees it itself).
+    /// One node's time jumps forward, so all its timers fire. To the node itself, this looks like a pause.
     Stall,
-    /// The network is slow.
+    /// Network latency increases.
     Latency,
-    /// Datagrams are lost, doubled, overtaken.
+    /// Datagrams are lost, duplicated and reordered.
     Datagrams,
-    /// A machine, or each of the managers, can send less than there is to say: a backlog grows.
+    /// The uplink of one host, or of all managers, is too slow for its traffic, so a backlog grows.
     SlowLink,
     /// A disk is slow.
     SlowDisk,
-    /// A clock is set forward or back, by up to an hour.
+    /// A clock jumps forward or backward by up to an hour.
     ClockJump,
-    /// A container engine's calls fail, hang, or lose their answers, each kind of call.
+    /// Calls to a container engine fail, hang or lose their responses.
     EngineCalls,
-    /// A container engine loses events, or is stopped, with or without its containers.
+    /// A container engine drops events, or stops with or without its containers.
     EngineDown,
-    /// Containers die or vanish by themselves.
+    /// Containers die, hang or disappear.
     Containers,
 }
 
-/// All kinds.
+/// All fault kinds.
 pub const FAULT_KINDS: [FaultKind; 18] = [
     FaultKind::Kill,
     FaultKind::Power,
@@ -76,16 +76,16 @@ pub const FAULT_KINDS: [FaultKind; 18] = [
     FaultKind::Containers,
 ];
 
-/// Latency of a message when nothing is wrong, at most.
+/// The maximum message latency without faults.
 pub(super) const NORMAL_LATENCY: Duration = Duration::from_millis(4);
 
-/// Directed pairs of machines that do not hear: (speaker, listener).
+/// The directed links that are down, as (sender, receiver).
 type Cut = BTreeSet<(usize, usize)>;
 
-/// The weather: what is wrong now, and what comes next.
+/// Injects faults, tracks the active ones, and repairs them.
 pub struct FaultInjector {
     hosts: Vec<Arc<SimHost>>,
-    /// The first so many are managers.
+    /// The number of managers, which come first in `hosts`.
     managers: usize,
     rand: SeededRand,
     kinds: Vec<FaultKind>,
@@ -95,12 +95,12 @@ pub struct FaultInjector {
     cut_count: u64,
     down: BTreeSet<usize>,
     held: bool,
-    /// The side that a big cut cuts off, and the cut's number.
+    /// The isolated hosts and the cut number of the active [`FaultKind::BigCut`].
     big_cut: Option<(BTreeSet<usize>, u64)>,
     counts: BTreeMap<FaultKind, u64>,
 }
 
-/// How something ends.
+/// The action that ends a fault.
 enum Repair {
     Up(usize),
     Cut(u64),
@@ -115,7 +115,8 @@ enum Repair {
 // === impl FaultInjector ===
 
 impl FaultInjector {
-    /// The weather of a seed. `kinds`: those that a deliberate bug needs to show; empty to draw.
+    /// Creates the injector for a seed. `kinds` lists the faults needed to expose an injected bug. If it is empty, the
+    /// seed selects them.
     pub fn new(seed: u64, hosts: Vec<Arc<SimHost>>, managers: usize, kinds: &[FaultKind]) -> FaultInjector {
         let rand = SeededRand::new(seed, "weather");
         let mut enabled: Vec<FaultKind> = kinds.to_vec();
@@ -139,7 +140,7 @@ impl FaultInjector {
         }
     }
 
-    /// A kind of fault that this run must not have.
+    /// Excludes a fault kind from this run.
     pub fn disable(&mut self, kind: FaultKind) {
         self.kinds.retain(|k| *k != kind);
         if self.kinds.is_empty() {
@@ -147,27 +148,27 @@ impl FaultInjector {
         }
     }
 
-    /// The kinds of fault in this run.
+    /// Returns the fault kinds that are enabled in this run.
     pub fn kinds(&self) -> &[FaultKind] {
         &self.kinds
     }
 
-    /// How often each kind came.
+    /// Returns the number of injected faults of each kind.
     pub fn counts(&self) -> &BTreeMap<FaultKind, u64> {
         &self.counts
     }
 
-    /// Machines whose node is not running because the weather stopped it.
+    /// Returns the hosts whose daemon is stopped by a fault.
     pub fn down(&self) -> &BTreeSet<usize> {
         &self.down
     }
 
-    /// The machines that a big cut, and nothing else, cuts off now.
+    /// Returns the hosts isolated by the active [`FaultKind::BigCut`], which is then the only partition.
     pub fn big_cut(&self) -> Option<&BTreeSet<usize>> {
         self.big_cut.as_ref().map(|(side, _)| side)
     }
 
-    /// Does what is due.
+    /// Repairs the faults that have expired, and injects the next one if it is due.
     pub fn tick(&mut self, sim: &mut Sim<'_>, now: Duration) {
         self.repair_due(sim, now);
         if now < self.next_fault_at {
@@ -180,7 +181,7 @@ impl FaultInjector {
         }
     }
 
-    /// Everything is repaired, but for the nodes that stay down for good.
+    /// Repairs all faults, and permanently stops the hosts in `stay_down`.
     pub fn repair_all(&mut self, sim: &mut Sim<'_>, stay_down: &BTreeSet<usize>) {
         event!("world", "calm; down for good: {:?}", self.names(stay_down));
         for (_, repair_action) in std::mem::take(&mut self.repairs) {
@@ -211,7 +212,7 @@ impl FaultInjector {
         usize::try_from(self.rand.below(self.hosts.len() as u64)).unwrap_or(0)
     }
 
-    // --- what begins ---
+    // --- injecting faults ---
 
     fn inject(&mut self, sim: &mut Sim<'_>, now: Duration, kind: FaultKind) -> bool {
         let i = self.random_host();
@@ -257,7 +258,8 @@ impl FaultInjector {
                 true
             }
             FaultKind::SlowDisk => {
-                // One machine's, or those of all managers: what is not synced on a majority can be lost.
+                // Slow down one disk or those of all managers, because only writes that a majority has not synced can
+                // be lost.
                 let targets = if self.rand.chance(500) { 0..self.managers } else { i..i + 1 };
                 for i in targets {
                     let times = self.rand.between(5, 100) as u32;
@@ -286,7 +288,7 @@ impl FaultInjector {
             if kind == FaultKind::Stop {
                 event!(self.hosts[*i].name, "is told to stop");
                 self.hosts[*i].send_signal(DaemonSignal::Stop);
-                // Long enough for the stop to be over.
+                // Long enough for the shutdown to finish.
                 self.schedule_repair(now, 16_000, 20_000, Repair::Up(*i));
             } else {
                 self.crash(sim, *i, kind == FaultKind::Power);
@@ -312,14 +314,14 @@ impl FaultInjector {
     }
 
     fn cut(&mut self, sim: &mut Sim<'_>, now: Duration, kind: FaultKind) -> bool {
-        // A big cut is alone, so that it is clear what it must and must not do.
+        // A big cut never overlaps another partition, so that its expected effects are unambiguous.
         if self.held || self.big_cut.is_some() {
             return false;
         }
         let all = self.hosts.len();
         let (side, other_side): (BTreeSet<usize>, BTreeSet<usize>) = match kind {
             FaultKind::BigCut => {
-                // A majority of the managers keeps together; everybody else is cut off from it.
+                // A majority of the managers stays connected, and all other hosts are partitioned from it.
                 let keep = self.managers / 2 + 1;
                 let first = self.rand.below(self.managers as u64) as usize;
                 let kept: BTreeSet<usize> = (0..keep).map(|n| (first + n) % self.managers).collect();
@@ -444,7 +446,7 @@ impl FaultInjector {
         true
     }
 
-    // --- what ends ---
+    // --- repairing faults ---
 
     fn repair_due(&mut self, sim: &mut Sim<'_>, now: Duration) {
         let (due, later): (Vec<_>, Vec<_>) =
@@ -461,7 +463,7 @@ impl FaultInjector {
             Repair::Up(i) => {
                 self.hosts[i].engine.faults().start_engine();
                 self.hosts[i].forget_daemon();
-                // One that was told to stop may have left a sync under way.
+                // A graceful shutdown may have left a sync in progress.
                 self.hosts[i].disk.process_exited();
                 self.down.remove(&i);
                 event!(self.hosts[i].name, "starts");

@@ -1,4 +1,4 @@
-//! One simulated machine, and the life of the node on it.
+//! A simulated host and the daemon that runs on it.
 
 use super::clock::SimClock;
 use super::disk::SimDisk;
@@ -20,58 +20,57 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Where each node serves the Docker Engine HTTP API (in the real world: a unix socket).
+/// The port on which each node serves the Docker Engine HTTP API. Production uses a Unix socket.
 pub const API_PORT: u16 = 2375;
-/// Where each node keeps its state.
 pub(super) const DATA_DIR: &str = "/var/lib/swarmlite";
-/// A service manager starts a daemon that could not start again after so long.
+/// The delay after which the service manager restarts a daemon that failed to start.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// In one of so many seeds the nodes change their data keys all the time, under whatever befalls their disks.
+/// One seed in this many rotates data keys continuously, so that rotation overlaps with disk faults.
 // Promise: rest-data-keys
 const DATA_KEY_SEEDS: u64 = 3;
-/// And so old they get there: each change makes a manager compact its log.
+/// The maximum key age in those seeds. Each rotation makes a manager compact its log.
 const DATA_KEY_MAX_AGE: Duration = Duration::from_secs(8);
-/// The name of the container on every machine that is nobody's business.
+/// The name of a container on every host that Swarmlite does not own and must not touch.
 pub(super) const FOREIGN_CONTAINER: &str = "foreign";
 
-/// A machine: what outlives its node's crashes.
+/// A simulated host: the state that survives daemon crashes.
 pub struct SimHost {
-    /// Its name, `n1` and so on.
+    /// The hostname, such as `n1`.
     pub name: String,
-    /// Its address.
+    /// The IP address.
     pub ip: IpAddr,
-    /// Its disk.
+    /// The disk.
     pub disk: SimDisk,
-    /// Its container engine.
+    /// The container engine.
     pub engine: EmbeddedEngine,
-    /// Its networks.
+    /// The kernel's network state.
     pub(super) network: Arc<HostNetwork>,
-    /// Its clock.
+    /// The wall clock.
     pub clock: Arc<SimClock>,
-    /// What befalls its datagrams.
+    /// The faults that apply to outgoing datagrams.
     pub udp: Arc<Mutex<UdpFaults>>,
-    /// What it can send.
+    /// The limit on outgoing TCP bandwidth.
     pub uplink: Arc<Uplink>,
     rand: Arc<SeededRand>,
     bugs: InjectedBugs,
-    /// `None` for production's.
+    /// `None` selects the production default.
     data_key_max_age: Option<Duration>,
     daemon: Mutex<DaemonState>,
 }
 
-/// What lives between two crashes.
+/// The state of the running daemon.
 #[derive(Default)]
 struct DaemonState {
     node: Option<Node>,
     signals: Option<mpsc::UnboundedSender<DaemonSignal>>,
 }
 
-/// What the world tells a running node.
+/// A signal from the simulator to a running daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DaemonSignal {
-    /// Stop as on SIGTERM.
+    /// Shut down gracefully, as on SIGTERM.
     Stop,
-    /// Be stopped by the scheduler for so long: all timers that were due meanwhile fire at once.
+    /// Simulate being descheduled for this long. All timers that expire in that time fire together.
     Stall(Duration),
 }
 
@@ -98,7 +97,7 @@ impl RaftLogOpener for SimRaftLogs {
 // === impl SimHost ===
 
 impl SimHost {
-    /// A machine with an empty disk.
+    /// Creates a host with an empty disk.
     pub fn new(seed: u64, name: &str, ip: IpAddr, bugs: InjectedBugs) -> Arc<SimHost> {
         let rand = |part: &str| SeededRand::new(seed, &format!("{name} {part}"));
         let options = EmbeddedOptions {
@@ -106,7 +105,7 @@ impl SimHost {
             resources: Resources { nano_cpus: 4_000_000_000, memory_bytes: 8 << 30 },
             ..EmbeddedOptions::default()
         };
-        // The engine's containers live by a clock that nobody sets.
+        // The engine has its own clock, which faults do not affect.
         let engine = EmbeddedEngine::new(options, Arc::new(SimClock::default()), Arc::new(rand("engine")));
         let network = HostNetwork::new(rand("cables").chance(500));
         engine.set_network_driver(network.clone());
@@ -126,23 +125,23 @@ impl SimHost {
         })
     }
 
-    /// The node, while it runs.
+    /// Returns the node, if the daemon is running.
     pub fn node(&self) -> Option<Node> {
         self.daemon.lock().node.clone()
     }
 
-    /// Tells the running node something; false when none runs.
+    /// Sends a signal to the daemon. Returns false if it is not running.
     pub fn send_signal(&self, signal: DaemonSignal) -> bool {
         self.daemon.lock().signals.as_ref().is_some_and(|signals| signals.send(signal).is_ok())
     }
 
-    /// Before the host's runtime is thrown away: nobody may hold a part of the node any more.
+    /// Drops all references to the node. Call this before the host's runtime is dropped.
     pub fn forget_daemon(&self) {
         *self.daemon.lock() = DaemonState::default();
         self.network.forget_daemon();
     }
 
-    /// One life of the node: from its start to a crash (then the future is dropped) or an ordered stop.
+    /// Runs the daemon until it is stopped. A crash drops this future.
     pub async fn run_daemon(self: Arc<Self>) -> turmoil::Result {
         let tasks = Tasks::new();
         let (signals, mut signal_receiver) = mpsc::unbounded_channel();
@@ -200,7 +199,7 @@ impl SimHost {
         SimNet::new(self.ip, self.rand.clone(), self.udp.clone(), self.uplink.clone(), tasks.clone())
     }
 
-    /// Every machine has a container that is not ours. It must never be touched.
+    /// Creates the container that Swarmlite must never touch, unless it exists.
     async fn create_foreign_container(&self) {
         if self.engine.containers().iter().any(|c| c.name == FOREIGN_CONTAINER) {
             return;

@@ -1,4 +1,5 @@
-//! A machine's networks: what its kernel has of them, and what its engine asks of its driver, which is the node's own data path.
+//! A host's networking: the simulated kernel state, and the engine's calls to its network driver, which is the node's
+//! production data path.
 
 use super::host::DATA_DIR;
 use agent::NodeNetworks;
@@ -19,29 +20,29 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Between two looks for containers that have ended.
+/// How often to check for containers that have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// After so long the engine gives up a start that hangs, whether somebody still waits for it or not.
+/// The engine abandons a hanging container start after this long, even if no caller is waiting.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A machine's networks.
+/// The network state of one host.
 pub(super) struct HostNetwork {
-    /// The kernel's part. It outlives the daemon, and no loss of power.
+    /// The kernel state. It survives a daemon restart, but not a power loss.
     pub(super) fabric: Arc<MemoryFabric>,
-    /// The containers that are plugged in, by id.
+    /// The containers that are attached to networks, by ID.
     attached: Mutex<BTreeMap<String, AttachedContainer>>,
     daemon: Mutex<Option<DaemonState>>,
-    /// The engine makes a container's sandbox only when the driver has answered.
+    /// Whether the engine creates a container's sandbox only after the driver has responded.
     has_late_sandboxes: bool,
 }
 
 struct AttachedContainer {
     since: Instant,
-    /// The engine's.
+    /// The engine's endpoint IDs.
     endpoints: Vec<String>,
 }
 
-/// What there is while the daemon runs.
+/// The state that exists only while the daemon runs.
 struct DaemonState {
     data_path: Arc<DataPath>,
     desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
@@ -55,7 +56,7 @@ impl HostNetwork {
         Arc::new(HostNetwork { fabric, attached, daemon, has_late_sandboxes })
     }
 
-    /// Starts the daemon's part.
+    /// Starts the daemon's data path.
     pub(super) async fn start(
         self: &Arc<Self>,
         engine: &EmbeddedEngine,
@@ -63,7 +64,7 @@ impl HostNetwork {
         networks: &mut NodeNetworks,
         tasks: &Tasks,
     ) {
-        // The engine had nobody to tell that these have ended.
+        // These containers exited while the daemon was down, so the engine could not notify the driver.
         self.exited_containers(engine).iter().for_each(|container| drop(self.remove_interfaces(container)));
         let data_path = node::start_data_path(self.fabric.clone(), DATA_DIR.as_ref(), env, networks, tasks).await;
         let data_path = data_path.expect("what the driver wrote it can read");
@@ -79,12 +80,12 @@ impl HostNetwork {
         });
     }
 
-    /// The daemon is gone.
+    /// Drops the daemon's state after it has exited.
     pub(super) fn forget_daemon(&self) {
         *self.daemon.lock() = None;
     }
 
-    /// All that was in the machine's memory is gone.
+    /// Clears all kernel state.
     pub(super) fn lose_power(&self) {
         self.fabric.overlays().clear();
         self.fabric.sandboxes().clear();
@@ -93,12 +94,12 @@ impl HostNetwork {
         self.attached.lock().clear();
     }
 
-    /// What the node was told of networks.
+    /// Returns the network configuration that the node has received.
     pub(super) fn desired_networks(&self) -> Option<Arc<DesiredNetworks>> {
         self.daemon.lock().as_ref().and_then(|daemon| daemon.desired.borrow().clone())
     }
 
-    /// Containers that are plugged in and have ended.
+    /// Returns the attached containers that have exited.
     fn exited_containers(&self, engine: &EmbeddedEngine) -> Vec<String> {
         let attached = self.attached.lock();
         if attached.is_empty() {
@@ -114,7 +115,8 @@ impl HostNetwork {
         attached.iter().filter(has_ended).map(|(id, _)| id.clone()).collect()
     }
 
-    /// What the kernel does when a container ends: its network namespace goes, and with it the plugs. Returns the engine's endpoints.
+    /// Removes an exited container's network namespace and interfaces, as the kernel does. Returns the engine's
+    /// endpoint IDs.
     fn remove_interfaces(&self, container: &str) -> Vec<String> {
         let endpoints = self.attached.lock().remove(container).map(|attached| attached.endpoints).unwrap_or_default();
         for plug in endpoints.iter().filter_map(|endpoint| VethName::from_endpoint_id(endpoint)) {
@@ -125,7 +127,7 @@ impl HostNetwork {
         endpoints
     }
 
-    /// One request of the engine's.
+    /// Sends one request from the engine to the driver.
     async fn call_driver(&self, method: &str, body: Value) -> Result<(), EngineError> {
         let data_path = self.daemon.lock().as_ref().map(|daemon| daemon.data_path.clone());
         let data_path = data_path.ok_or_else(|| EngineError::Failed("the network driver does not answer".into()))?;
@@ -135,7 +137,7 @@ impl HostNetwork {
     }
 }
 
-/// Where a container's network namespace is.
+/// Returns the path of a container's network namespace.
 pub(super) fn sandbox_path(container: &str) -> String {
     format!("/var/run/docker/netns/{}", &container[..12])
 }
@@ -191,7 +193,7 @@ impl NetworkDriver for HostNetwork {
     async fn detach(&self, container: &str) {
         for endpoint in self.remove_interfaces(container) {
             for method in ["NetworkDriver.Leave", "NetworkDriver.DeleteEndpoint"] {
-                // It has ended whatever the driver says.
+                // The container has exited regardless of the driver's response.
                 let _ignored = self.call_driver(method, json!({ "EndpointID": endpoint, "NetworkID": "" })).await;
             }
         }

@@ -1,4 +1,4 @@
-//! A user's requests to a node's API.
+//! The HTTP client with which simulated users call a node's API.
 
 use super::host::API_PORT;
 use http::{Method, Request, StatusCode};
@@ -8,27 +8,25 @@ use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// A user's patience with one request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A user's patience with a machine that does not answer at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What became of a request.
+/// The result of a request.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum ApiResponse {
-    /// An answer came.
+    /// A complete response was received.
     Received(StatusCode, Value),
-    /// Nothing was sent: there was no connection.
+    /// The request was not sent, because the connection failed.
     NotSent,
-    /// It was sent, and no (whole) answer came.
+    /// The request was sent, but no complete response was received.
     Lost,
 }
 
 // === impl ApiResponse ===
 
 impl ApiResponse {
-    /// The error message of an answer, for the trace.
+    /// Returns the error message, for the trace.
     pub(super) fn message(&self) -> &str {
         match self {
             ApiResponse::Received(_, body) => body["message"].as_str().unwrap_or_default(),
@@ -37,7 +35,7 @@ impl ApiResponse {
         }
     }
 
-    /// The same with the status, if there is one.
+    /// Returns the status code, if any, and the error message.
     pub(super) fn summary(&self) -> String {
         match self {
             ApiResponse::Received(status, _) => format!("{} {}", status.as_u16(), self.message()),
@@ -46,7 +44,7 @@ impl ApiResponse {
     }
 }
 
-/// One request on a connection of its own.
+/// Sends one request on a new connection.
 pub(super) async fn send_request(to: IpAddr, method: Method, path: &str, body: Option<&Value>) -> ApiResponse {
     tokio::time::timeout(REQUEST_TIMEOUT, try_send(to, method, path, body)).await.unwrap_or(ApiResponse::Lost)
 }
@@ -77,7 +75,7 @@ async fn try_send(to: IpAddr, method: Method, path: &str, body: Option<&Value>) 
         tokio::select! {
             biased;
             result = &mut exchange => return result.unwrap_or(ApiResponse::Lost),
-            // Its end may have brought the rest of the answer; the exchange says.
+            // The rest of the response may have arrived before the close, so let `exchange` decide the result.
             _ = &mut connection, if connected => connected = false,
         }
     }

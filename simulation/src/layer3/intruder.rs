@@ -1,6 +1,6 @@
-//! Somebody who has copied nodes' keys, old ones too, and tries them at every door (S25–S27): all calls of the authorisation
-//! table and some that are not in it, in the name of workers, of managers, of nodes that were demoted or removed since, and
-//! with claims about somebody else in the metadata.
+//! A simulated attacker that checks authorization (S25 to S27). It copies the keys of workers, managers, and nodes that
+//! are later demoted or removed. It then tries every call in the authorization table and some that are not listed, with
+//! and without forged identity metadata.
 
 use super::host::SimHost;
 use super::net::{SimNet, UdpFaults};
@@ -23,38 +23,35 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
-/// Identities kept; the oldest goes first.
+/// The number of identities to keep. The oldest is dropped first.
 const IDENTITIES_KEPT: usize = 10;
-/// For one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Calls without a row.
+/// Calls that have no row in the authorization table.
 const UNLISTED_PATHS: [&str; 4] = [
     "/swarmlite.cluster.v1.Cluster/propose",
     "/swarmlite.raft.v1.Raft/",
     "/grpc.health.v1.Health/Check",
     "/swarmkit.ca.NodeCA/IssueNodeCertificate",
 ];
-/// What SwarmKit's proxy would have believed, and other ways to claim to be somebody.
+/// Metadata keys that claim another identity, including those that SwarmKit's proxy trusts.
 const FORGED_HEADERS: [&str; 4] =
     ["tls-cert-organizational-unit", "x-forwarded-node-id", "remote_addr", "x-forwarded-client-cert"];
 
-/// The intruder.
 pub(super) struct Intruder {
     pub rand: SeededRand,
     pub ip: IpAddr,
-    /// All machines; the first so many were managers in the beginning.
+    /// All hosts. The initial managers come first.
     pub hosts: Vec<Arc<SimHost>>,
     pub run_state: Arc<Mutex<RunState>>,
     pub violations: Arc<Mutex<Vec<Violation>>>,
 }
 
-/// A stolen identity.
 struct StolenIdentity {
     identity: Arc<Identity>,
     channels: Channels,
 }
 
-/// What one try is.
+/// One attempt to make a call with a stolen identity.
 struct Probe<'a> {
     path: &'static str,
     access: AccessClass,
@@ -65,7 +62,7 @@ struct Probe<'a> {
 // === impl Intruder ===
 
 impl Intruder {
-    /// Tries doors until the run is over.
+    /// Probes random hosts until the recovery phase ends.
     pub(super) async fn run(self) -> turmoil::Result {
         let tasks = Tasks::new();
         let mut stolen: Vec<StolenIdentity> = Vec::new();
@@ -85,9 +82,9 @@ impl Intruder {
         Ok(())
     }
 
-    /// Copies the key and the certificate of some node as they are now.
+    /// Copies the current key and certificate of a random node.
     fn steal(&self, stolen: &mut Vec<StolenIdentity>, tasks: &Tasks) {
-        // The last one is the outcast, if there is one: its old keys are the most interesting.
+        // Prefer the last host: it may be removed during the run, which makes its old keys the most useful.
         let host = if self.rand.chance(400) { self.hosts.last() } else { self.rand.pick(&self.hosts) };
         let Some(host) = host else { return };
         let Some(identity) = host.node().and_then(|n| n.watch_identity()) else { return };
@@ -117,12 +114,12 @@ impl Intruder {
             .collect();
         let Some((path, access)) = self.rand.pick(&rows).copied() else { return };
         let probe_call = Probe { path, access, stolen, addr: format!("{}:2377", host.ip) };
-        // What the manager has applied before it is asked, it must act on.
+        // The manager must enforce any state that it applied before the call.
         let state = || host.node().and_then(|n| n.watch_manager()).map(|m| m.store.local());
         let Some(before) = state() else { return };
         let Some(without_claims) = probe_call.call(false).await else { return };
         let claimed = probe_call.call(true).await;
-        // Who was promoted meanwhile was let in with every right: wrong is what is wrong by both states.
+        // A node that was promoted during the call is admitted legitimately, so report only what violates both states.
         let Some(after) = state() else { return };
         let mut violations = Vec::new();
         for admitted in [Some(without_claims), claimed].into_iter().flatten() {
@@ -130,7 +127,7 @@ impl Intruder {
             let violates_both = !check_call(&after, &call).is_empty();
             violations.extend(check_call(&before, &call).into_iter().filter(|_| violates_both));
         }
-        // Only when nothing changed in between do the two answers have to be the same.
+        // The two results must agree only if the state did not change between the calls.
         if let Some(claimed) = claimed.filter(|_| after.index() == before.index()) {
             violations.extend(check_claims(&probe_call.outcome(claimed), without_claims, claimed));
         }
@@ -151,8 +148,8 @@ fn required_access(required: RequiredRole) -> AccessClass {
     }
 }
 
-/// The intruder wants to know which doors open, and must not change what it looks at: with a manager's certificate an empty
-/// `Leave` would take that manager out of the group, and an opened session would end the node's own.
+/// Returns whether a probe leaves the cluster unchanged. An empty `Leave` with a manager's certificate would remove
+/// that manager from the Raft group, and a new session would end the node's own session.
 fn is_harmless(path: &str, access: AccessClass, role: Role) -> bool {
     let disturbs = path.ends_with("/Session") || path.ends_with("/Leave") && role == Role::Manager;
     access != AccessClass::Anyone && !disturbs
@@ -161,7 +158,7 @@ fn is_harmless(path: &str, access: AccessClass, role: Role) -> bool {
 // === impl Probe ===
 
 impl Probe<'_> {
-    /// Whether the call was let in; `None` when nobody can say (no connection, no answer).
+    /// Returns whether the call was admitted, or `None` if there was no connection or no response.
     async fn call(&self, with_claims: bool) -> Option<bool> {
         let channel = self.stolen.channels.manager(&self.addr).ok()?;
         let status = tokio::time::timeout(CALL_TIMEOUT, send_empty_call(channel, self.path, with_claims)).await.ok()?;
@@ -169,7 +166,7 @@ impl Probe<'_> {
             Ok(()) => Some(true),
             Err(status) if status.code() == Code::PermissionDenied => Some(false),
             Err(status) if rpc::not_sent(&status) => None,
-            // The connection broke, or the manager stopped: it said nothing.
+            // The connection broke or the manager stopped, so there was no authorization decision.
             Err(status)
                 if matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal) =>
             {
@@ -192,7 +189,7 @@ impl Probe<'_> {
     }
 }
 
-/// An empty message, whatever the call takes.
+/// Sends an empty message, regardless of the call's request type.
 async fn send_empty_call(channel: Channel, path: &'static str, with_claims: bool) -> Result<(), tonic::Status> {
     let mut grpc = tonic::client::Grpc::new(channel);
     grpc.ready().await.map_err(|e| tonic::Status::from_error(Box::new(e)))?;

@@ -1,5 +1,6 @@
-//! Layer 3: whole nodes. Raft over gRPC with mutual TLS, sealed gossip, dispatcher, agent and API are the production code;
-//! network, disk, clocks, container engine and users are models. One run is one process.
+//! Layer 3: complete nodes. Raft over gRPC with mutual TLS, encrypted gossip, the dispatcher, the agent and the API are
+//! production code. The network, disks, clocks, container engines and users are simulated. Each run needs its own
+//! process.
 
 mod agent_state;
 mod checker;

@@ -1,4 +1,4 @@
-//! The simulated network as the net seam: TCP as turmoil has it, UDP with loss, duplicates and detours of its own.
+//! The simulated implementation of the network trait: turmoil's TCP, and UDP with loss, duplication and reordering.
 
 use crate::rng::{PerMille, SeededRand};
 use async_trait::async_trait;
@@ -13,47 +13,47 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// What happens to datagrams, beside the delay and the partitions that befall everything.
+/// Faults for datagrams, in addition to the latency and partitions that affect all traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct UdpFaults {
-    /// Lost.
+    /// The probability that a datagram is lost.
     pub loss: PerMille,
-    /// Sent twice.
+    /// The probability that a datagram is sent twice.
     pub duplicate: PerMille,
-    /// Sent up to half a second late, so that later ones overtake it.
+    /// The probability that a datagram is delayed by up to 500 ms, so that later ones overtake it.
     pub late: PerMille,
 }
 
-/// How much a machine can send over TCP, whatever the connections. Where it is less than what there is to say, a backlog grows, and
-/// everybody's bytes wait for each other.
+/// A host's outgoing TCP bandwidth, shared by all its connections. If the traffic exceeds it, a backlog grows and
+/// connections delay each other.
 #[derive(Debug, Default)]
 pub struct Uplink(Mutex<UplinkState>);
 
 #[derive(Debug, Default)]
 struct UplinkState {
-    /// `None` when it is as wide as anybody needs.
+    /// `None` means unlimited.
     bytes_per_second: Option<u32>,
     free_at: Option<Instant>,
 }
 
-/// Bytes that pass a narrow uplink in one piece.
+/// The most bytes that one write sends through a limited uplink.
 const PACKET_BYTES: usize = 1400;
 
-/// A connection whose bytes leave by the machine's uplink.
+/// A TCP connection whose writes are limited by the host's uplink.
 struct ThrottledStream {
     tcp: turmoil::net::TcpStream,
     uplink: Arc<Uplink>,
     wait: Option<Pin<Box<Sleep>>>,
 }
 
-/// One machine's network. It outlives the node's crashes; sockets do not.
+/// One host's network. Its settings survive daemon crashes, but its sockets do not.
 #[derive(Clone)]
 pub struct SimNet {
     ip: IpAddr,
     rand: Arc<SeededRand>,
     udp: Arc<Mutex<UdpFaults>>,
     uplink: Arc<Uplink>,
-    /// Of the node's present life: for datagrams that take a detour.
+    /// The current daemon's tasks, used to send delayed datagrams.
     tasks: Tasks,
 }
 
@@ -68,7 +68,7 @@ struct SimUdp {
 // === impl Uplink ===
 
 impl Uplink {
-    /// Makes it so narrow, or as wide as anybody needs.
+    /// Sets the bandwidth. `None` means unlimited.
     pub fn set(&self, bytes_per_second: Option<u32>) {
         *self.0.lock() = UplinkState { bytes_per_second, free_at: None };
     }
@@ -117,7 +117,7 @@ impl AsyncWrite for ThrottledStream {
 // === impl SimNet ===
 
 impl SimNet {
-    /// The network of a machine during one life of its node.
+    /// Creates a host's network for one run of its daemon.
     pub fn new(
         ip: IpAddr,
         rand: Arc<SeededRand>,
@@ -128,7 +128,8 @@ impl SimNet {
         SimNet { ip, rand, udp, uplink, tasks }
     }
 
-    /// turmoil binds all addresses of a host, of which it has one.
+    /// Validates a bind address and converts it to the wildcard address, which turmoil requires. Each host has only one
+    /// address.
     fn bind_addr(&self, on: SocketAddr) -> io::Result<SocketAddr> {
         let ours = on.ip().is_unspecified() || on.ip().is_loopback() || on.ip() == self.ip;
         if !ours {
@@ -273,7 +274,7 @@ mod tests {
         sim.run().expect("it ends well");
     }
 
-    /// How many datagrams of 200 arrive, and whether in order.
+    /// Sends 200 datagrams. Returns how many arrived, and whether they were in order.
     fn send_datagrams(faults: UdpFaults) -> (usize, bool) {
         let arrived: Arc<Mutex<Vec<u8>>> = Arc::default();
         let seen = arrived.clone();

@@ -1,4 +1,5 @@
-//! Whether the machines' networks are what the managers' state says: never more than that (S35, S36), and exactly that in rest (L12).
+//! Checks the hosts' network state against the managers' state. A host never knows more than it needs (S35, S36), and
+//! matches the state exactly after convergence (L12).
 
 use super::checker::task_of;
 use super::host::SimHost;
@@ -15,26 +16,26 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use store::{Object, Snapshot};
 
-/// The label of an engine's part of a network of the swarm's.
+/// The label that links an engine network to its swarm network.
 const NETWORK_LABEL: &str = "com.swarmlite.network";
 
-/// What was ever true of networks.
+/// The history of network membership, used to check the hosts.
 #[derive(Default)]
 pub(super) struct NetworkChecker {
-    /// The networks that some task on the node was ever on.
+    /// The networks that any task on the node has been attached to.
     networks_by_node: BTreeMap<NodeId, BTreeSet<NetworkId>>,
-    /// Those that every node is on.
+    /// The networks of which every node is a member.
     global_networks: BTreeSet<NetworkId>,
-    /// Tasks that have run.
+    /// The tasks that have reached the running state.
     started_tasks: BTreeSet<TaskId>,
-    /// What each machine's node knew when it was looked at last.
+    /// The network configuration of each host at its last check.
     last_received: BTreeMap<String, Arc<DesiredNetworks>>,
 }
 
 // === impl NetworkChecker ===
 
 impl NetworkChecker {
-    /// Takes note of an object as it was written, or is.
+    /// Records an object from a commit or a snapshot.
     pub(super) fn observe(&mut self, object: &Object) {
         match object {
             Object::Network(network) if is_on_every_node(network) => {
@@ -53,7 +54,8 @@ impl NetworkChecker {
         }
     }
 
-    /// S35: a node knows no network that none of its containers was ever on. S36: nobody is sent new connections before it has run.
+    /// Checks that a node knows only networks that its containers have used (S35), and sends no connections to a task
+    /// that has not run yet (S36).
     // Promise: S35, S36
     pub(super) fn check(&mut self, host: &SimHost, id: &NodeId) -> Vec<Violation> {
         let Some(received) = host.network.desired_networks() else { return Vec::new() };
@@ -74,7 +76,7 @@ impl NetworkChecker {
         unneeded.chain(early).collect()
     }
 
-    /// L12 on one machine: it knows, and has, what its tasks need and nothing that is gone.
+    /// Checks that a host's network state contains everything its tasks need and nothing that was removed (L12).
     // Promise: L12
     pub(super) fn check_converged(&self, host: &SimHost, id: &NodeId, snapshot: &Snapshot) -> Vec<String> {
         let name = &host.name;
@@ -95,7 +97,7 @@ impl NetworkChecker {
             .filter(|(_, t)| !t.attachments.is_empty())
             .collect();
 
-        // The engine's part.
+        // Engine state.
         let attachable = received.networks.values().filter(|n| n.spec.attachable).map(|n| &n.id);
         let own = tasks.iter().flat_map(|(_, t)| &t.attachments).map(|at| &at.network);
         let needed: BTreeSet<&str> = own.chain(attachable).map(NetworkId::as_str).collect();
@@ -106,7 +108,7 @@ impl NetworkChecker {
             report(format!("has the networks {created:?} in its engine, and needs {needed:?}"));
         }
 
-        // The kernel's.
+        // Kernel state.
         let (segments, ingress) = (host.network.fabric.overlays(), host.network.fabric.ingress());
         let is_overlay = |id: &&NetworkId| received.networks.get(*id).is_some_and(|n| !n.spec.ingress);
         let overlays: BTreeSet<Vni> = received.networks.values().filter(|n| !n.spec.ingress).map(|n| n.vni).collect();
@@ -144,7 +146,7 @@ impl NetworkChecker {
     }
 }
 
-/// A published port leads to the running tasks of its service, wherever they are.
+/// Checks that each published port forwards to all running tasks of its service.
 fn check_ports(snapshot: &Snapshot, mesh: &Mesh, report: &mut impl FnMut(String)) {
     let mut published = 0;
     for service in snapshot.services() {

@@ -1,4 +1,4 @@
-//! Who lays the networks: makes them, and tries to remove them while services use them.
+//! A simulated user that creates networks, and tries to remove them while services use them.
 
 use super::http::{ApiResponse, send_request};
 use super::user::{Phase, RunState};
@@ -10,14 +10,13 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Networks at once, and the subnet that each asks for. The first is so small that its addresses are soon given again; it has enough for
-/// all that users want at a time.
+/// The networks and their subnets. The first is small, so its addresses are reused soon, but it has enough for all
+/// tasks that can exist at one time.
 const NETWORKS: [(&str, Option<&str>); 3] =
     [("the-front", Some("10.99.0.0/27")), ("the-back", None), ("the-side", None)];
-/// Any container can join this one, so that it is everywhere.
+/// This network is attachable, so every node is a member.
 const ATTACHABLE: &str = "the-side";
 
-/// The fitter.
 pub(super) struct NetworkUser {
     pub rand: SeededRand,
     pub managers: Vec<IpAddr>,
@@ -27,7 +26,7 @@ pub(super) struct NetworkUser {
 // === impl NetworkUser ===
 
 impl NetworkUser {
-    /// Works until the storm is over.
+    /// Creates and removes networks until the fault phase ends.
     pub(super) async fn run(self) -> turmoil::Result {
         while self.run_state.lock().phase == Phase::Bootstrap {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -51,7 +50,7 @@ impl NetworkUser {
         let spec = json!({ "Name": name, "Driver": "overlay", "Attachable": name == ATTACHABLE, "IPAM": ipam });
         let response = self.request(Method::POST, "/v1.44/networks/create", Some(&spec)).await;
         event!("fitter", "makes {name}: {}", response.summary());
-        // Whoever is not told whether it worked looks.
+        // The response may have been lost, so check whether the network exists.
         if let ApiResponse::Received(StatusCode::OK, _) = self.request(Method::GET, &path(name), None).await {
             self.run_state.lock().networks.push(name);
         }

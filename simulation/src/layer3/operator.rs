@@ -1,5 +1,5 @@
-//! Who runs the cluster, and now and then changes who may do what in the middle of the storm: a manager is demoted, a worker
-//! that is in nobody's good books is removed while it still runs and talks, the root and the gossip key are replaced.
+//! A simulated operator that changes permissions during the fault phase. It demotes a manager, removes a worker that is
+//! still running, and rotates the root CA and the gossip key.
 
 use super::host::SimHost;
 use super::http::{ApiResponse, send_request};
@@ -13,23 +13,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two tries.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// What the operator will do in this run.
+/// The actions that the operator performs in this run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct OperatorPlan {
-    /// The machine whose node is removed.
+    /// The host whose node is removed.
     pub removed: Option<usize>,
-    /// The machine whose node is demoted.
+    /// The host whose node is demoted.
     pub demoted: Option<usize>,
-    /// The root is replaced.
+    /// Whether the root CA is rotated.
     pub rotates_root: bool,
-    /// The gossip key is replaced.
+    /// Whether the gossip key is rotated.
     pub rotates_gossip: bool,
 }
 
-/// The operator.
 pub(super) struct Operator {
     pub rand: SeededRand,
     pub plan: OperatorPlan,
@@ -41,14 +39,14 @@ pub(super) struct Operator {
 // === impl Operator ===
 
 impl Operator {
-    /// Does what is planned, each at its time, and again until it is done.
+    /// Performs the planned actions in order, retrying each until it succeeds.
     pub(super) async fn run(self) -> turmoil::Result {
         while self.run_state.lock().phase == Phase::Bootstrap {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         tokio::time::sleep(self.rand.millis(2000, 9000)).await;
         if self.plan.rotates_gossip {
-            // Asked once: whether it was done is told by the keys, and twice would be too often.
+            // No retry: if the response was lost, a second request would rotate the key twice.
             let response = self.request(Method::POST, "/swarmlite/gossip/rotate", None).await;
             event!("operator", "replaces the gossip key: {}", response.message());
         }
@@ -72,7 +70,7 @@ impl Operator {
             if let ApiResponse::Received(StatusCode::OK, swarm) = self.request(Method::GET, "/v1.44/swarm", None).await
             {
                 let count = swarm["Spec"]["CAConfig"]["ForceRotate"].as_u64().unwrap_or_default();
-                // Done, though perhaps nobody said so.
+                // The update succeeded, even if its response was lost.
                 if count > *before.get_or_insert(count) {
                     event!("operator", "the root is being replaced");
                     return;
@@ -106,7 +104,7 @@ impl Operator {
     }
 
     async fn remove(&self, name: &str) {
-        // Known by its id from here on: its name goes with it.
+        // Resolve the ID first, because the name cannot be looked up once the node is removed.
         let id = loop {
             if let Some(node) = self.inspect_node(name).await {
                 break id(&node).to_owned();
@@ -124,7 +122,7 @@ impl Operator {
         }
     }
 
-    /// The node of a machine, as some manager describes it.
+    /// Returns a host's node object, as reported by a random manager.
     async fn inspect_node(&self, name: &str) -> Option<Value> {
         match self.request(Method::GET, "/v1.44/nodes", None).await {
             ApiResponse::Received(StatusCode::OK, Value::Array(nodes)) => {

@@ -1,4 +1,4 @@
-//! One run from its seed to its verdict.
+//! Runs one seed through all its phases and returns the result.
 
 use super::checker::{ActiveFaults, Checker};
 use super::clock::{EPOCH, set_elapsed};
@@ -24,118 +24,117 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 use turmoil::Sim;
 
-/// How long the cluster may take to be made.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long users may take to finish once nothing breaks any more, and everything to be as it is wanted. The longest single
-/// wait is a hanging engine call (15 s), then come restart delays and the patience of connections that a cut left half dead.
+/// How long users may take to finish and the cluster to converge after the last fault. The longest single wait is a
+/// hanging engine call (15 s), followed by restart delays and the timeouts of connections that a partition left
+/// half-open.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long it must stay as it is wanted.
+/// How long the cluster must stay converged.
 const STABLE_PERIOD: Duration = Duration::from_secs(2);
-/// How long the last round of writes and reads may take.
+/// How long the final writes and reads may take.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two costly looks.
+/// The interval between runs of the expensive checks.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// For a watchdog in another thread.
+/// The step counter, which the watchdog thread reads.
 static STEPS: AtomicU64 = AtomicU64::new(0);
 
-/// How many steps the run in this process has made.
+/// Returns the number of simulation steps that this process has run.
 pub fn steps() -> u64 {
     STEPS.load(Ordering::Relaxed)
 }
 
-/// One more step was made.
 pub(super) fn count_step() {
     STEPS.fetch_add(1, Ordering::Relaxed);
 }
 
-/// A deliberate bug, to see whether it is caught.
+/// A deliberate bug that the simulator must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
-    /// The Raft log says that an entry is durable before it is.
+    /// The Raft log acknowledges an entry before it is durable.
     AckBeforeSync,
     /// The state machine applies a transaction whose checks fail.
     DropChecks,
-    /// An agent takes an older assignment set for a newer one, and a dispatcher sends it.
+    /// A dispatcher sends an older assignment set, and the agent accepts it.
     StaleAssignments,
-    /// A restarted agent takes no notice of its containers.
+    /// A restarted agent ignores its containers.
     AdoptNothing,
-    /// The leader never finds a node down.
+    /// The leader never marks a node as down.
     CountDownAsReady,
-    /// The leader puts any number of nodes down at once.
+    /// The leader marks any number of nodes as down at the same time.
     ForgetBrake,
-    /// Managers let a removed node in.
+    /// Managers accept a removed node.
     AcceptRemoved,
     /// Dispatchers send every node every secret.
     GrantEverything,
-    /// The updater replaces everything at once.
+    /// An update replaces all tasks at the same time.
     IgnoreParallelism,
     /// The restart supervisor leaves tasks on drained nodes.
     KeepDrained,
-    /// What a leader decides is handed to its successor when it leads no more.
+    /// A former leader forwards its decisions to the new leader.
     PlansTravel,
-    /// An address is given again as soon as it is free.
+    /// An address is reused as soon as it is free.
     ReuseAddresses,
-    /// Nodes send new connections to tasks that do not run yet.
+    /// Nodes send connections to tasks that are not running yet.
     OfferEarly,
     /// The scheduler ignores which node holds the volume of a task.
     AbandonVolumes,
 }
 
-/// How to run.
+/// The options for a run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RunOptions {
-    /// Print the trace.
+    /// Whether to print the trace.
     pub print: bool,
-    /// Turn a bug on.
+    /// The bug to inject, if any.
     pub bug: Option<Bug>,
 }
 
-/// A run that went well.
+/// The statistics of a run that passed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
-    /// The trace.
+    /// The fingerprint of the trace.
     pub fingerprint: Fingerprint,
     /// Simulated time.
     pub elapsed: Duration,
-    /// What users did.
+    /// The number of user operations.
     pub operations: usize,
-    /// Leader changes.
+    /// The number of leader changes.
     pub leader_changes: u64,
-    /// Faults of each kind.
+    /// The number of faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
 }
 
-/// A run that did not.
+/// The reason why a run failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// Something happened that must not.
+    /// A safety invariant was violated.
     #[error("at {:.3} s: {}", at.as_secs_f64(), violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Safety {
-        /// What.
+        /// The violated invariants.
         violations: Vec<Violation>,
-        /// When.
+        /// The simulated time of the failure.
         at: Duration,
     },
-    /// Something did not happen in time.
+    /// A liveness property did not hold in time.
     #[error("at {:.3} s, {} s after the last fault: {}", at.as_secs_f64(), after.as_secs(), problems.join("; "))]
     Liveness {
-        /// What is not as it should be.
+        /// The conditions that were not met.
         problems: Vec<String>,
-        /// When.
+        /// The simulated time of the failure.
         at: Duration,
-        /// How long it had.
+        /// How long the phase had lasted.
         after: Duration,
     },
-    /// What users were told does not fit together.
+    /// The users' history is not linearizable.
     #[error(transparent)]
     History(#[from] crate::history::NotLinearizable),
-    /// The simulation itself.
+    /// The simulation itself failed.
     #[error("the simulation failed: {0}")]
     Simulator(String),
 }
 
-/// What a seed makes of the cluster.
+/// The parameters of a run, derived from its seed.
 struct Scenario {
     managers: usize,
     workers: usize,
@@ -148,7 +147,7 @@ struct Scenario {
 // === impl Bug ===
 
 impl Bug {
-    /// All of them.
+    /// All injected bugs.
     pub const ALL: [Bug; 14] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
@@ -166,7 +165,7 @@ impl Bug {
         Bug::AbandonVolumes,
     ];
 
-    /// Its name on the command line.
+    /// Returns the bug's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Bug::AckBeforeSync => "ack-before-sync",
@@ -186,7 +185,7 @@ impl Bug {
         }
     }
 
-    /// The layer whose users and machines give it an occasion: whole nodes, unless it is the control loops' alone.
+    /// Returns the layer that exposes the bug: 2 for bugs in the control loops, and 3 for all others.
     pub fn layer(self) -> u8 {
         match self {
             Bug::IgnoreParallelism | Bug::KeepDrained | Bug::PlansTravel | Bug::ReuseAddresses => 2,
@@ -195,7 +194,7 @@ impl Bug {
         }
     }
 
-    /// The weather in which the bug shows. The usual one has it too, but not in every run.
+    /// Returns the faults that expose the bug. The default selection includes them too, but not in every run.
     fn exposing_faults(self) -> &'static [FaultKind] {
         match self {
             Bug::AckBeforeSync => &[FaultKind::SlowDisk, FaultKind::SlowDisk, FaultKind::PowerAll],
@@ -215,11 +214,11 @@ impl Bug {
         }
     }
 
-    /// What it turns on in a node.
+    /// Returns the switches that turn the bug on in a node.
     pub(crate) fn switches(self) -> InjectedBugs {
         let mut bugs = InjectedBugs::default();
         match self {
-            // In the model disk, and in layer 2's own way to the log.
+            // These bugs are implemented in the simulated disk and in layer 2's store client.
             Bug::AckBeforeSync | Bug::PlansTravel => {}
             Bug::DropChecks => bugs.store.drop_checks = BugSwitch::ON,
             Bug::StaleAssignments => {
@@ -250,12 +249,12 @@ impl Scenario {
         let workers = rand.between(if managers == 1 { 2 } else { 1 }, 2) as usize;
         let mut stay_down = BTreeSet::new();
         if rand.chance(400) {
-            // A worker, or a manager that the others can do without.
+            // Pick a worker, or a manager if the other two still form a quorum.
             let first = if managers == 3 { 0 } else { 1 };
             stay_down.insert(rand.between(first, (managers + workers - 1) as u64) as usize);
         }
         let (users, duration) = (rand.between(2, 3) as usize, rand.millis(15_000, 35_000));
-        // Two of three managers must be left, and one of them may stay down.
+        // Two of the three managers must remain, so demote one only if none stays down.
         let spare = managers == 3 && stay_down.iter().all(|i| *i >= managers);
         let demoted = (spare && rand.chance(300)).then(|| rand.between(0, 2) as usize);
         let remove_node = rand.chance(500) || bug == Some(Bug::AcceptRemoved);
@@ -268,7 +267,7 @@ impl Scenario {
         Scenario { managers, workers, users, fault_duration: duration, stay_down, plan }
     }
 
-    /// How many machines there are, the outcast included.
+    /// Returns the number of hosts, including the one that is removed.
     fn host_count(&self) -> usize {
         self.managers + self.workers + usize::from(self.plan.removed.is_some())
     }
@@ -276,25 +275,24 @@ impl Scenario {
 
 // === the run ===
 
-/// Everything of a run but the network.
+/// All state of a run except turmoil's network.
 struct SimRun {
     hosts: Vec<Arc<SimHost>>,
     scenario: Scenario,
     run_state: Arc<Mutex<RunState>>,
     injector: FaultInjector,
     checker: Checker,
-    /// When the present phase began.
     phase_started: Duration,
     settled_since: Option<Duration>,
     last_full_check: Duration,
-    /// What the intruder found open.
+    /// The violations that the attacker has found.
     intruder_violations: Arc<Mutex<Vec<Violation>>>,
 }
 
-/// Runs a seed. Call it once in a process.
+/// Runs one seed. Call this at most once per process.
 ///
 /// # Errors
-/// [`Failure`] says what is wrong; the trace has the way there.
+/// Returns the violated property. The trace shows the events that led to it.
 pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
     interpose::arm(seed);
     trace::begin(options.print);
@@ -382,7 +380,7 @@ impl SimRun {
         let kinds = options.bug.map_or(&[][..], Bug::exposing_faults);
         let mut injector = FaultInjector::new(seed, hosts.clone(), scenario.managers, kinds);
         if scenario.plan.removed.is_some() || scenario.plan.demoted.is_some() {
-            // Who counts the machines that a cut cuts off must know that each of them is a node, and that managers are managers.
+            // A big cut counts hosts, which is valid only if no node is removed or demoted.
             injector.disable(FaultKind::BigCut);
         }
         event!(
@@ -494,7 +492,7 @@ impl SimRun {
     }
 }
 
-/// Makes the cluster; at the end, writes and reads once more.
+/// Creates the cluster, and checks at the end of the run that it accepts a write.
 // Promise: L3
 async fn set_up(ips: Vec<IpAddr>, managers: usize, run_state: Arc<Mutex<RunState>>) -> turmoil::Result {
     bootstrap(ips[0], &ips[1..managers], &ips[managers..]).await?;
@@ -508,7 +506,7 @@ async fn set_up(ips: Vec<IpAddr>, managers: usize, run_state: Arc<Mutex<RunState
         "TaskTemplate": { "ContainerSpec": { "Image": "web:1" } },
         "Mode": { "Replicated": { "Replicas": 1 } },
     });
-    // Some manager may be down for good; another one answers.
+    // One manager may be down permanently, so try the others.
     for ip in ips[..managers].iter().cycle().take(3 * managers) {
         let response = send_request(*ip, ::http::Method::POST, "/v1.44/services/create", Some(&spec)).await;
         event!("setup", "a fresh write at {ip}: {}", response.message());

@@ -1,4 +1,4 @@
-//! Who keeps the secrets: makes them, gives them new data while services use them, and tries to remove them.
+//! A simulated user that creates secrets, changes their data while services use them, and tries to remove them.
 
 use super::http::{ApiResponse, send_request};
 use super::user::{KnownSecret, Phase, RunState};
@@ -13,13 +13,11 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Secrets at once.
 const SECRET_NAMES: [&str; 3] = ["key", "cert", "token"];
-/// What an update of a secret's data does to the services that use it: a label says.
+/// The label that controls how new secret data affects the services that use it.
 const UPDATE_LABEL: &str = "swarmlite.update";
 const UPDATE_POLICIES: [&str; 3] = ["roll", "signal", "keep"];
 
-/// The keeper.
 pub(super) struct SecretUser {
     pub rand: SeededRand,
     pub managers: Vec<IpAddr>,
@@ -29,7 +27,7 @@ pub(super) struct SecretUser {
 // === impl SecretUser ===
 
 impl SecretUser {
-    /// Works until the storm is over.
+    /// Creates, updates and removes secrets until the fault phase ends.
     pub(super) async fn run(self) -> turmoil::Result {
         while self.run_state.lock().phase == Phase::Bootstrap {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -54,7 +52,7 @@ impl SecretUser {
         let spec = json!({ "Name": name, "Labels": { UPDATE_LABEL: policy }, "Data": self.data(name, count) });
         let response = self.request(Method::POST, "/v1.44/secrets/create", Some(&spec)).await;
         event!("keeper", "makes {name} ({policy}): {}", response.summary());
-        // Whoever is not told whether it worked looks.
+        // The response may have been lost, so check whether the secret exists.
         if let ApiResponse::Received(StatusCode::OK, found) = self.request(Method::GET, &path(name), None).await
             && let Some(id) = found["ID"].as_str()
         {
@@ -84,7 +82,7 @@ impl SecretUser {
         }
     }
 
-    /// No two versions of anything have the same data, so that what lies on a node says what it is. Some have a lot of it.
+    /// Returns unique data, so that the checker can identify any file on a node by its content. Some values are large.
     fn data(&self, name: &str, count: u64) -> String {
         let padding = if self.rand.chance(150) { self.rand.between(50_000, 400_000) as usize } else { 0 };
         STANDARD.encode(format!("what nobody may know of {name}, {count}{}", " ".repeat(padding)))

@@ -1,5 +1,5 @@
-//! What users do: they make the cluster, and then create, change, scale and remove services through the API of any manager,
-//! and write down what they were told.
+//! Simulated users. They create the cluster, then create, update, scale and remove services through the API of any
+//! manager, and record the responses in the history.
 
 use super::http::{ApiResponse, send_request};
 use crate::event;
@@ -15,78 +15,72 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Users look for the same few names, so that they meet. Each has a sign that no id has: a short name without one is now and then
-/// the beginning of another service's id, by which the API finds a service, too, as Docker does.
+/// Users share a few service names, so that their operations conflict. Each name contains a hyphen, which IDs never do.
+/// Otherwise a name could be a prefix of another service's ID, which the API also matches, like Docker's.
 const SERVICE_NAMES: [&str; 4] = ["the-web", "the-api", "the-db", "the-job"];
-/// Images with the embedded engine's manners: some are slow to pull, some do not stop when asked.
+/// Images with special behavior in the embedded engine: some are slow to pull, and some ignore the stop signal.
 const IMAGES: [&str; 5] = ["web:1", "web:2", "web:3", "slow:800", "stubborn"];
-/// Its failed updates are rolled back, and with them the mark that the last user left: what users are told of it is not judged.
+/// This service rolls back failed updates, which also reverts its write ID. It is therefore excluded from the
+/// linearizability check.
 const ROLLED_BACK: &str = "the-db";
-/// Those of jobs: they end well after a while, or fail now and then.
+/// Images for jobs, which exit successfully after a delay.
 const JOB_IMAGES: [&str; 2] = ["exit:0:700", "exit:0:2500"];
-/// The ports that services publish; the swarm chooses one for 0.
+/// The ports that services publish. For 0, the swarm chooses a port.
 const PORTS: [u16; 3] = [0, 8080, 8081];
-/// Replicas of a service at most.
 const REPLICAS_MAX: u64 = 4;
 
-/// What all users share with the world.
+/// The state shared by the simulated users and the driver of the run.
 #[derive(Default)]
 pub(super) struct RunState {
-    /// What was done and told.
+    /// The recorded operations.
     pub history: History,
-    /// How far the run is.
     pub phase: Phase,
-    /// Users that have nothing under way.
+    /// The number of users that have no request in flight after the fault phase.
     pub finished_users: usize,
-    /// The operator has nothing under way either.
+    /// Whether the operator has finished its plan.
     pub operator_is_done: bool,
-    /// Machines whose nodes were removed.
+    /// The hosts whose nodes were removed.
     pub removed: BTreeSet<usize>,
-    /// Secrets that there are, as far as their keeper knows.
+    /// The secrets that are known to exist.
     pub secrets: Vec<KnownSecret>,
-    /// Networks that there are, as far as their fitter knows, by name.
+    /// The names of the networks that are known to exist.
     pub networks: Vec<&'static str>,
     last_write_id: WriteId,
 }
 
-/// A secret that users may give to their services.
+/// A secret that users may add to their services.
 #[derive(Debug, Clone)]
 pub(super) struct KnownSecret {
-    /// Its name.
     pub name: &'static str,
-    /// Its id.
     pub id: String,
 }
 
-/// How far a run is.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Phase {
-    /// The cluster is being made.
+    /// The cluster is being created.
     #[default]
     Bootstrap,
-    /// Users work, things break.
+    /// Users send requests while faults are injected.
     Faults,
-    /// Nothing breaks any more; users finish what they do and wait.
+    /// Faults have stopped. Users finish their requests and wait for convergence.
     Recovery,
-    /// They write and read once more.
+    /// Users perform their final writes and reads.
     FinalChecks,
-    /// All is done.
+    /// The run is complete.
     Done,
 }
 
-/// One user.
+/// A simulated user.
 pub(super) struct User {
-    /// Its name.
     pub name: String,
-    /// The addresses of the nodes that were managers when the cluster was made.
+    /// The addresses of the initial managers.
     pub managers: Vec<IpAddr>,
-    /// Its luck.
     pub rand: SeededRand,
-    /// The desk.
     pub run_state: Arc<Mutex<RunState>>,
 }
 
-/// What a user saw when it read a service.
+/// The result of reading a service.
 struct ServiceSnapshot {
     write_id: WriteId,
     version: u64,
@@ -96,7 +90,7 @@ struct ServiceSnapshot {
 // === impl User ===
 
 impl User {
-    /// Works until the run is over.
+    /// Performs random operations during the fault phase, and reads every service at the end.
     pub(super) async fn run(self) -> turmoil::Result {
         while self.run_state.lock().phase == Phase::Bootstrap {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -114,7 +108,7 @@ impl User {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         for name in SERVICE_NAMES {
-            // Some manager may be down for good; another one answers.
+            // One manager may be down permanently, so retry with others.
             while !matches!(self.inspect(name).await, ApiResponse::Received(StatusCode::OK | StatusCode::NOT_FOUND, _))
             {
             }
@@ -122,7 +116,7 @@ impl User {
         Ok(())
     }
 
-    /// Most of the time a short thought; now and then everybody does something in the same moment.
+    /// Returns the delay before the next operation. Some delays end on a full second, so that users act simultaneously.
     fn think_time(&self) -> Duration {
         let now = trace::now().as_millis() as u64;
         match self.rand.below(3) {
@@ -155,7 +149,7 @@ impl User {
         run_state.last_write_id
     }
 
-    /// A service keeps its mode; each name has its own.
+    /// Returns a mode for the service. The kind of mode depends only on the name, because a service cannot change it.
     fn mode(&self, name: &str) -> Value {
         match name {
             "the-api" => json!({ "Global": {} }),
@@ -168,18 +162,18 @@ impl User {
     }
 
     fn image(&self, name: &str) -> &'static str {
-        // A job ends, or it is over with the storm.
+        // A job needs an image that exits.
         let images = if name == "the-job" { &JOB_IMAGES[..] } else { &IMAGES[..] };
         self.rand.pick(images).expect("there are some")
     }
 
-    /// The networks that a service is to be on.
+    /// Picks random networks for a service.
     fn networks(&self) -> Value {
         let known = self.run_state.lock().networks.clone();
         known.into_iter().filter(|_| self.rand.chance(400)).map(|name| json!({ "Target": name })).collect()
     }
 
-    /// The ports that a service is to publish, and how it is reached.
+    /// Picks a random endpoint spec for a service.
     fn ports(&self) -> Value {
         let published = self.rand.pick(&PORTS).filter(|_| self.rand.chance(400));
         let port =
@@ -280,7 +274,7 @@ impl User {
         }
     }
 
-    /// Does it, and writes down what came of it.
+    /// Sends a request and records its outcome in the history.
     async fn request_and_record(
         &self,
         name: &str,
@@ -313,8 +307,8 @@ fn write_id_of(service: &Value) -> Option<WriteId> {
     service["Spec"]["Labels"]["mark"].as_str()?.parse().ok()
 }
 
-/// What an answer means; `None` when it was certainly not done. That is trusted: should it be done all the same, its mark
-/// comes from nowhere, and no order explains it.
+/// Converts a response to an outcome. Returns `None` if the request definitely had no effect. If it took effect anyway,
+/// its write ID has no origin in the history, and the linearizability check fails.
 fn classify(invocation: Invocation, response: &ApiResponse) -> Option<Outcome> {
     let (status, body) = match response {
         ApiResponse::Received(status, body) => (*status, body),
@@ -327,7 +321,7 @@ fn classify(invocation: Invocation, response: &ApiResponse) -> Option<Outcome> {
             Some(write_id_of(body).map_or(Outcome::Unknown, Outcome::Saw))
         }
         s if s.is_success() => Some(Outcome::Done),
-        // Of a secret or a network that was removed meanwhile.
+        // A referenced secret or network was removed concurrently.
         s if s.is_client_error() && (message.contains("secret") || message.contains("network")) => None,
         StatusCode::CONFLICT => Some(Outcome::Refused),
         StatusCode::NOT_FOUND => Some(Outcome::Absent),
@@ -339,20 +333,20 @@ fn classify(invocation: Invocation, response: &ApiResponse) -> Option<Outcome> {
     }
 }
 
-// --- making the cluster ---
+// --- bootstrap ---
 
-/// Makes a cluster: `first` founds it, the others join, and all are ready.
+/// Initializes a swarm on `first`, joins the other nodes, and waits until all are ready.
 ///
 /// # Errors
-/// What went wrong, when it cannot be made though nothing is broken.
+/// Fails if a request is rejected or times out.
 pub(super) async fn bootstrap(first: IpAddr, managers: &[IpAddr], workers: &[IpAddr]) -> Result<(), String> {
     bootstrap_with_spec(None, first, managers, workers).await
 }
 
-/// As [`found`], with a spec of the cluster.
+/// Like [`bootstrap`], but with a cluster spec.
 ///
 /// # Errors
-/// As [`found`].
+/// See [`bootstrap`].
 pub(super) async fn bootstrap_with_spec(
     spec: Option<Value>,
     first: IpAddr,
@@ -389,7 +383,7 @@ pub(super) async fn bootstrap_with_spec(
     Err("the nodes were not ready within a minute".into())
 }
 
-/// Asks until a node answers; an error when the answer is one.
+/// Retries a request until the node responds. Fails if the response is an error.
 async fn request_with_retry(to: IpAddr, method: Method, path: &str, body: Option<&Value>) -> Result<Value, String> {
     for _ in 0..300 {
         match send_request(to, method.clone(), path, body).await {
