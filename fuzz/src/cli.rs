@@ -1,4 +1,4 @@
-//! The command line.
+//! The fuzzer's command line.
 
 use crate::run::{self, INPUTS_PER_ROUND, RunLimit};
 use crate::targets::{self, Target};
@@ -9,35 +9,35 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// How long each target is tried unless said otherwise.
+/// The default duration per target.
 const DEFAULT_SECONDS: u64 = 20;
 
-/// Tries the parsers with bent inputs.
+/// Fuzz the parsers with mutated inputs.
 #[derive(Debug, Parser)]
 #[command(name = "swarmlite-fuzz")]
 struct Args {
-    /// These targets only.
+    /// Run only these targets.
     #[arg(long = "target", value_name = "NAME", value_parser = parse_target)]
     targets: Vec<&'static Target>,
-    /// Try each for so many seconds.
+    /// Run each target for this many seconds.
     #[arg(long, conflicts_with = "iterations")]
     seconds: Option<u64>,
-    /// Try each with so many inputs.
+    /// Run each target with this many inputs.
     #[arg(long)]
     iterations: Option<u64>,
-    /// The seed that all inputs follow from.
+    /// Seed from which all inputs are derived.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Processes at once; the number of processors unless given.
+    /// Number of targets to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Try one input again, with those before it in its round, in this process.
+    /// Replay one iteration in this process, together with the earlier inputs of its round.
     #[arg(long, value_name = "ITERATION", requires = "targets")]
     replay: Option<u64>,
-    /// Try one input from a file, in this process.
+    /// Run one input from a file in this process.
     #[arg(long, value_name = "FILE", requires = "targets", conflicts_with = "replay")]
     file: Option<PathBuf>,
-    /// Say which targets there are.
+    /// List the targets.
     #[arg(long)]
     list: bool,
     #[arg(long, hide = true)]
@@ -57,7 +57,7 @@ fn parse_target(name: &str) -> Result<&'static Target, String> {
     targets::find(name).ok_or_else(|| format!("no such target; there are {}", names()))
 }
 
-/// Does what the command line says.
+/// Parses the command line and runs the fuzzer.
 pub fn main() -> ExitCode {
     let args = Args::parse();
     if args.list {
@@ -123,7 +123,7 @@ fn replay(target: &'static Target, seed: u64, iteration: u64) -> ExitCode {
     report(outcome.and_then(|result| result.map(drop).map_err(|(i, reason)| format!("iteration {i}: {reason}"))))
 }
 
-/// Each target in a process of its own, some at once.
+/// Runs the targets in parallel, each in its own process.
 fn run_targets(chosen: &[&'static Target], args: &Args) -> ExitCode {
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let next = AtomicUsize::new(0);

@@ -1,18 +1,18 @@
-//! Fuzz targets beside the parsers: whatever comes in from outside is read here, bent in a thousand ways.
+//! Fuzz targets for every parser of untrusted input.
 //!
-//! **Owns** a small mutation fuzzer ([`mutate`], [`run`]) and the targets ([`targets::all`]): for each door a corpus of
-//! honest inputs, a dictionary of words that matter there, and what must hold of any input at all (no panic, no more than
-//! a second, no more than a gigabyte, no stack overflow, and what the target says beyond that).
+//! This crate contains a small mutation fuzzer ([`mutate`], [`run`]) and its targets ([`targets::all`]). Each target
+//! has a corpus of valid inputs, a dictionary of significant tokens, and properties that must hold for any input. In
+//! addition, no input may cause a panic or a stack overflow, or exceed the time limit or 1 GiB of memory.
 //!
-//! **Must never** be the reason why a crate opens its insides: targets use public surfaces, and where there is none a
-//! `fuzzing` module of a few lines, hidden from the documentation.
+//! Product crates must not expose their internals for fuzzing. Targets use public interfaces or, where none exists, a
+//! `fuzzing` module of a few lines that is hidden from the documentation.
 //!
-//! Why our own, and no libFuzzer: that needs a nightly compiler and a sanitizer runtime. This runs with the toolchain that
-//! builds the product, without an extra tool, and an input is a function of (target, seed, iteration): a failure is replayed
-//! from three numbers. The price is that it does not see coverage; the corpora and dictionaries make up for part of that.
+//! libFuzzer is not used because it requires a nightly compiler and a sanitizer runtime. This fuzzer needs only the
+//! product's toolchain, and each input is a function of (target, seed, iteration), which is enough to replay a failure.
+//! It is not coverage-guided; the corpora and dictionaries partly compensate for that.
 
 #![forbid(unsafe_code)]
-// The fuzzer measures and watches real processes; nothing here runs inside the product.
+// The fuzzer times and supervises real processes, and none of it runs inside the product.
 #![allow(clippy::disallowed_methods)]
 
 pub mod cli;

@@ -1,8 +1,8 @@
-//! From an honest input to a bent one.
+//! Mutates valid inputs.
 
 use crate::rng::FuzzRng;
 
-/// What numbers are replaced with: the edges of every width.
+/// Replacements for binary numbers: the boundary values of each integer width.
 const BOUNDARY_VALUES: [u64; 16] = [
     0,
     1,
@@ -21,7 +21,7 @@ const BOUNDARY_VALUES: [u64; 16] = [
     0x8000_0000_0000_0000,
     u64::MAX,
 ];
-/// What numbers in text are replaced with.
+/// Replacements for numbers in text.
 const TEXT_NUMBERS: [&str; 14] = [
     "0",
     "-1",
@@ -38,21 +38,21 @@ const TEXT_NUMBERS: [&str; 14] = [
     "18446744073709551615",
     "18446744073709551616",
 ];
-/// How often a piece is repeated at most: deeper than any parser's patience.
+/// How often a fragment is repeated. The largest counts exceed every parser's nesting limit.
 const REPEAT_COUNTS: [usize; 6] = [2, 16, 100, 129, 1000, 20_000];
 
-/// What a target gives the fuzzer to work with.
+/// The data from which a target's inputs are generated.
 #[derive(Debug, Clone, Copy)]
 pub struct SeedData<'a> {
-    /// Honest inputs.
+    /// Valid inputs.
     pub corpus: &'a [Vec<u8>],
-    /// Words that matter.
+    /// Tokens that are significant to the parser.
     pub dictionary: &'a [&'a [u8]],
-    /// Longer inputs are cut.
+    /// Longer inputs are truncated.
     pub bytes_max: usize,
 }
 
-/// The input of a roll of the dice. Now and then it is an honest one, so that what must work is seen to work.
+/// Generates one input. Occasionally returns an unmodified corpus entry, so that the success path is exercised too.
 pub fn input(rng: &mut FuzzRng, seeds: SeedData<'_>) -> Vec<u8> {
     let mut bytes = rng.pick(seeds.corpus).cloned().unwrap_or_default();
     if rng.once_in(50) {
@@ -61,7 +61,7 @@ pub fn input(rng: &mut FuzzRng, seeds: SeedData<'_>) -> Vec<u8> {
     let mut more = 1;
     while more > 0 {
         mutate_once(rng, seeds, &mut bytes);
-        // Usually one to three changes: much more is noise, which every parser refuses at its first byte.
+        // Usually apply one to three mutations. With many more, parsers reject the input at its first byte.
         more = usize::from(!rng.once_in(3));
     }
     bytes.truncate(seeds.bytes_max);
@@ -111,7 +111,7 @@ fn overwrite(bytes: &mut Vec<u8>, at: usize, piece: &[u8]) {
     bytes.splice(at..end, piece.iter().copied());
 }
 
-/// A number of some width and byte order is replaced by one from an edge: lengths that lie.
+/// Overwrites bytes with a boundary value of random width and byte order, which produces false length fields.
 fn write_boundary_value(rng: &mut FuzzRng, bytes: &mut Vec<u8>, at: usize) {
     let value = rng.pick(&BOUNDARY_VALUES).copied().unwrap_or_default();
     let width = [1, 2, 4, 8][rng.below(4)];
@@ -122,7 +122,7 @@ fn write_boundary_value(rng: &mut FuzzRng, bytes: &mut Vec<u8>, at: usize) {
     overwrite(bytes, at, &piece);
 }
 
-/// A number in text is replaced.
+/// Replaces a decimal number in text.
 fn replace_number(rng: &mut FuzzRng, bytes: &mut Vec<u8>, from: usize) {
     let Some(start) = bytes[from..].iter().position(u8::is_ascii_digit).map(|n| from + n) else { return };
     let end = bytes[start..].iter().position(|b| !b.is_ascii_digit()).map_or(bytes.len(), |n| start + n);
@@ -130,7 +130,7 @@ fn replace_number(rng: &mut FuzzRng, bytes: &mut Vec<u8>, from: usize) {
     bytes.splice(start..end, replacement.bytes());
 }
 
-/// The head of this and the tail of another.
+/// Joins the start of this input with the end of a corpus entry.
 fn splice(rng: &mut FuzzRng, seeds: SeedData<'_>, bytes: &mut Vec<u8>) {
     let Some(other) = rng.pick(seeds.corpus) else { return };
     let (cut, from) = (rng.below(bytes.len() + 1), rng.below(other.len() + 1));
@@ -138,7 +138,7 @@ fn splice(rng: &mut FuzzRng, seeds: SeedData<'_>, bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(&other[from..]);
 }
 
-/// A word or a piece many times over: depth bombs, long lists, long names.
+/// Inserts a token or fragment many times, which produces deep nesting, long lists and long names.
 fn repeat(rng: &mut FuzzRng, seeds: SeedData<'_>, bytes: &mut Vec<u8>, at: usize) {
     let token = rng.pick(seeds.dictionary).map(|w| w.to_vec()).filter(|_| !rng.once_in(3));
     let piece = token.unwrap_or_else(|| bytes[random_range(rng, bytes.len())].to_vec());

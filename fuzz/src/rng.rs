@@ -1,13 +1,13 @@
-//! Randomness that follows from a seed: SplitMix64, which needs no state beyond one word.
+//! A seeded SplitMix64 generator, whose state is a single `u64`.
 
-/// A seeded generator.
+/// A deterministic random number generator.
 #[derive(Debug, Clone)]
 pub struct FuzzRng(u64);
 
 // === impl FuzzRng ===
 
 impl FuzzRng {
-    /// The dice for one input of one target.
+    /// Creates the generator for one input of one target.
     pub fn new(target: &str, seed: u64, iteration: u64) -> FuzzRng {
         let name =
             target.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
@@ -16,7 +16,7 @@ impl FuzzRng {
         rng
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -25,17 +25,17 @@ impl FuzzRng {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`; 0 when the bound is.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
         if bound == 0 { 0 } else { usize::try_from(self.next_u64() % bound as u64).unwrap_or(0) }
     }
 
-    /// One of several; `None` when there are none.
+    /// Returns a random item, or `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         items.get(self.below(items.len()))
     }
 
-    /// True once in `of` times.
+    /// Returns true with probability `1 / n`.
     pub fn once_in(&mut self, n: usize) -> bool {
         self.below(n) == 0
     }

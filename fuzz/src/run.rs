@@ -1,4 +1,4 @@
-//! Runs a target: in a process of its own that may die, watched by one that must not.
+//! Runs a target in a child process, which may crash, under a supervising process.
 
 use crate::mutate::{self, SeedData};
 use crate::rng::FuzzRng;
@@ -13,44 +13,42 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// A target begins anew after so many inputs, so that a failure is replayed from a short history.
+/// A target is reset after this many inputs, so that replaying a failure needs only a short history.
 pub const INPUTS_PER_ROUND: u64 = 64;
-/// One input may take so long.
 const INPUT_TIME_MAX: Duration = Duration::from_secs(2);
-/// A slow input is tried so often before it is called slow: the machine may have been busy.
+/// How often a slow input is timed again before it is reported, in case the host was busy.
 const SLOW_INPUT_RETRIES: usize = 3;
-/// An input that takes so long never ends.
+/// An input that takes this long is considered to hang.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
-/// Address space of a process that takes inputs: a length that lies must not be believed.
+/// The child's address space limit, which exposes allocations that trust a false length field.
 const MEMORY_MAX: u64 = 1 << 30;
-/// The stack that tokio gives its threads, on which the product parses.
+/// The stack size of tokio's threads, on which the product runs its parsers.
 const STACK_BYTES: usize = 2 << 20;
-/// Panics inside these libraries are caught on purpose by who calls them.
+/// Libraries whose panics the product catches deliberately.
 const IGNORED_PANIC_SOURCES: [&str; 1] = ["/chitchat-"];
-/// Between two looks at a child.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// When a run is over.
+/// The condition that ends a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunLimit {
-    /// After so many inputs.
+    /// Stop after this many inputs.
     Iterations(u64),
-    /// After so many seconds.
+    /// Stop after this many seconds.
     Seconds(u64),
 }
 
-/// An input that broke something.
+/// An input that caused a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// Of which target.
+    /// The name of the target.
     pub target: &'static str,
-    /// Of which seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// Which one.
+    /// The iteration that generated the input.
     pub iteration: u64,
-    /// What it broke.
+    /// A description of the failure.
     pub reason: String,
-    /// Where the input was written.
+    /// The file to which the input was saved.
     pub file: Option<PathBuf>,
 }
 
@@ -70,15 +68,15 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The input of an iteration: a function of target, seed and number.
+/// Generates the input for an iteration, as a function of the target, the seed and the iteration number.
 pub fn input(target: &Target, corpus: &[Vec<u8>], seed: u64, iteration: u64) -> Vec<u8> {
     let seeds = SeedData { corpus, dictionary: target.dictionary, bytes_max: target.bytes_max };
     mutate::input(&mut FuzzRng::new(target.name, seed, iteration), seeds)
 }
 
-// === the process that takes inputs ===
+// === the child process ===
 
-/// What the first panic said, in whatever task.
+/// The message of the first panic in any task.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
 fn install_panic_hook() {
@@ -97,7 +95,7 @@ fn take_panic() -> Option<String> {
     PANIC.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take()
 }
 
-/// One input; what it broke, if it did.
+/// Runs one input, and converts a panic to an error.
 fn run_one(run_input: &mut InputRunner, input: &[u8]) -> Result<(), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| run_input(input)));
     if let Some(panic) = take_panic() {
@@ -106,7 +104,8 @@ fn run_one(run_input: &mut InputRunner, input: &[u8]) -> Result<(), String> {
     outcome.unwrap_or_else(|_| Err("a panic".into()))
 }
 
-/// Takes inputs until the run is over, noting in `progress` which one is under way. The first failure is the answer.
+/// Runs inputs until `limit` is reached, and writes the current iteration to `progress`. Returns the number of inputs,
+/// or the first failure.
 pub fn run_inputs(
     target: &'static Target,
     seed: u64,
@@ -131,7 +130,7 @@ pub fn run_inputs(
             run_input = (target.start)();
         }
         if let Some(file) = progress {
-            // Read by the watching process when this one dies. A page of the cache: no disk is waited for.
+            // The supervisor reads this if the child dies. The write only reaches the page cache, so it is fast.
             let _best_effort = file.write_at(&iteration.to_le_bytes(), 0);
         }
         let bytes = input(target, &corpus, seed, iteration);
@@ -154,14 +153,14 @@ fn time_input(target: &Target, bytes: &[u8]) -> Duration {
     started.elapsed()
 }
 
-/// One input from a file.
+/// Runs one input from a file.
 pub fn run_file(target: &'static Target, file: &Path) -> Result<(), String> {
     let bytes = std::fs::read(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
     install_panic_hook();
     run_one(&mut (target.start)(), &bytes)
 }
 
-/// Does something on a stack as small as production's, with memory bounded.
+/// Runs `work` with the production stack size and a memory limit.
 pub fn with_resource_limits<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
     let limit = rustix::process::Rlimit { current: Some(MEMORY_MAX), maximum: Some(MEMORY_MAX) };
     rustix::process::setrlimit(rustix::process::Resource::As, limit)
@@ -171,16 +170,16 @@ pub fn with_resource_limits<T: Send + 'static>(work: impl FnOnce() -> T + Send +
     thread.join().map_err(|_| "the fuzzer itself panicked".to_owned())
 }
 
-// === the process that watches ===
+// === the supervising process ===
 
-/// Where inputs that broke something are put.
+/// Returns the directory for logs and failing inputs.
 fn output_dir() -> PathBuf {
     let target = std::env::var_os("CARGO_TARGET_DIR")
         .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"), PathBuf::from);
     target.join("fuzz")
 }
 
-/// Runs a target in a process of its own. Gives the number of inputs.
+/// Runs a target in a child process. Returns the number of inputs that it ran.
 pub fn supervise(target: &'static Target, seed: u64, limit: RunLimit) -> Result<u64, Failure> {
     let failed = |iteration, reason: String| Failure { target: target.name, seed, iteration, reason, file: None };
     let dir = output_dir();

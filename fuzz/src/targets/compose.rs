@@ -1,4 +1,4 @@
-//! Compose files: whatever they hold, they mean something or are refused, and what is printed of them means the same.
+//! Compose files: any input is either loaded or rejected, and a loaded file survives a round trip through YAML.
 
 use super::{InputRunner, Target, ensure, texts};
 use stack::{FileSource, ProjectDirectory, Source, convert, load, to_yaml};
@@ -46,7 +46,7 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// Files and variables that answer a little.
+/// A stub that provides some files and one variable.
 struct StubFiles;
 
 impl FileSource for StubFiles {

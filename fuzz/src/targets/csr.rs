@@ -25,7 +25,8 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// PEM as it comes, and DER, which the target wraps. Files, and not made here: an input is a function of its number.
+/// Returns PEM files and their DER contents, which the target wraps in PEM. They are checked in and not generated, so
+/// that inputs are reproducible.
 fn corpus() -> Vec<Vec<u8>> {
     let files = [
         include_bytes!("../../corpus/request.pem").to_vec(),

@@ -1,4 +1,4 @@
-//! Docker's frames of log and attach streams.
+//! Docker's framing of log and attach streams.
 
 use super::{InputRunner, Target, ensure};
 use docker_api::stdcopy::{Decoder, Stream, encode};
@@ -26,7 +26,7 @@ pub(super) const TARGET: Target = Target {
 
 fn start() -> InputRunner {
     Box::new(|input| {
-        // However the bytes are cut, the same frames come out.
+        // The decoded frames must not depend on how the input is split.
         let whole = decode([input].into_iter());
         let chunked = decode(input.chunks(7));
         ensure(whole == chunked, || format!("cut in pieces: {} frames, whole: {}", chunked.0.len(), whole.0.len()))

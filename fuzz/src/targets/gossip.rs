@@ -1,4 +1,4 @@
-//! Datagrams of gossip.
+//! Gossip datagrams.
 
 use super::{InputRunner, Target, ensure};
 use ::gossip::fuzzing::{FuzzReceiver, ReceiveOutcome};
@@ -56,11 +56,12 @@ fn new_receiver() -> FuzzReceiver {
     FuzzReceiver::new(config, Instant::now())
 }
 
-/// The first byte says how the rest comes: 0 as a datagram; else sealed well, as a part of a message.
+/// The first byte selects the mode. For 0, the rest is a raw datagram. Otherwise it is a message fragment, which the
+/// target encrypts correctly.
 fn corpus() -> Vec<Vec<u8>> {
     let whole = new_receiver().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("it is short");
     let mut inputs = vec![[&[0][..], &whole].concat()];
-    // A chitchat message that says nothing: its bad-cluster answer; and beginnings of the others.
+    // Chitchat's empty bad-cluster message, and prefixes of its other messages.
     for payload in
         [&[3][..], &[0, 0, 0], &[1, 0, 0, 0, 0], &[2, 0, 0], &[0, 1, 0, 25], b"\x00\x00\x09cluster-1\x00\x00"]
     {
@@ -78,7 +79,7 @@ fn start() -> InputRunner {
         let from: SocketAddr = ([10, 0, 0, 2], 7000 + u16::from(*mode)).into();
         if *mode == 0 {
             let received = receiver.receive(rest, from, NOW_MS);
-            // Who has no key cannot make one message of it but the honest one, once.
+            // Without the key, only the unmodified datagram can be accepted, and only once.
             return ensure(received != ReceiveOutcome::Fragment, || "a bent datagram was taken for a part".into());
         }
         let Some(([index, count], payload)) = rest.split_first_chunk::<2>() else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Where secrets and configs are put: targets, names, modes.
+//! The target paths, names and file modes of secrets and configs.
 
 use super::{InputRunner, Target, ensure, texts};
 use model::{DependencyName, FileMode, TargetPath};
@@ -58,7 +58,7 @@ fn start() -> InputRunner {
     })
 }
 
-/// An absolute path that stays below `base`, whoever reads it.
+/// Checks that an absolute path cannot escape `base`.
 fn check_confined(path: &str, base: &str) -> Result<(), String> {
     let climbs = Path::new(path).components().any(|c| matches!(c, Component::ParentDir | Component::CurDir));
     let inside = Path::new(path).starts_with(base) && Path::new(path) != Path::new(base);

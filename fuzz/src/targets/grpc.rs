@@ -1,4 +1,4 @@
-//! Messages between nodes: gRPC's framing, protobuf, and the MessagePack inside, on the real services.
+//! Messages between nodes, sent to the real services: gRPC framing, protobuf, and the embedded MessagePack.
 
 use super::{InputRunner, Target, ensure};
 use crate::targets::grpc::manager::{Manager, description, id, task};
@@ -12,17 +12,17 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-// The world of the dispatcher's own tests, taken as it is, so that the two never part.
+// Reuses the dispatcher's test fixtures directly, so that the two cannot diverge.
 #[allow(clippy::all, missing_docs, unreachable_pub, dead_code)]
 #[path = "../../../crates/dispatcher/tests/common/mod.rs"]
 mod manager;
 
-/// In virtual time. Streams are open as long as their client is.
+/// In virtual time. A stream stays open for as long as its client does.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// In virtual time, too: it passes when nothing is left to do.
+/// In virtual time, so it expires as soon as all tasks are idle.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1);
 
-/// What an input may be, by its first byte: a call of the dispatcher, or a message that is read and written again.
+/// The dispatcher calls that an input's first byte selects. Most other values select a message for a round-trip check.
 const CALLS: [&str; 3] = [
     "/swarmlite.dispatcher.v1.Dispatcher/Session",
     "/swarmlite.dispatcher.v1.Dispatcher/Assignments",
@@ -30,7 +30,7 @@ const CALLS: [&str; 3] = [
 ];
 /// The first byte of a report to the leader.
 const REPORT: u8 = 3;
-/// The first byte of a call whose body is taken as it is, frame and all.
+/// The first byte of a call whose body already includes the gRPC frame header.
 const RAW: u8 = 4;
 
 pub(super) const TARGET: Target = Target {
@@ -167,7 +167,7 @@ fn start() -> InputRunner {
             }
             other => check_message(other, bytes)?,
         }
-        // Whatever node 1 says, the task of node 2 is not touched.
+        // No input from node 1 may change a task of node 2.
         let state = manager.store.local();
         let foreign = state.task(&id(20)).map(|t| t.status.state);
         ensure(foreign == Some(TaskState::Assigned) || *kind == REPORT, || {
@@ -176,12 +176,12 @@ fn start() -> InputRunner {
     })
 }
 
-/// A call in the name of node 1.
+/// Makes a call as node 1.
 async fn call(routes: &Routes, path: &str, body: Vec<u8>) -> Result<(), String> {
     let mut request = http::Request::post(path)
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        // What somebody says of himself counts for nothing.
+        // The server must ignore an identity that the client claims in a header.
         .header("x-forwarded-node", "0000000000000000000000002")
         .body(Body::new(http_body_util::Full::new(bytes::Bytes::from(body))))
         .map_err(|e| e.to_string())?;
@@ -190,7 +190,7 @@ async fn call(routes: &Routes, path: &str, body: Vec<u8>) -> Result<(), String> 
         let response = routes.clone().oneshot(request).await.map_err(|e| format!("{path}: {e}"))?;
         ensure(response.status() == 200, || format!("{path}: {}", response.status()))?;
         let mut body = response.into_body();
-        // What comes before everything waits is read, which lets the service's own tasks run; a stream that stays open is left.
+        // Read until the service is idle, which lets its tasks run. Then drop the stream if it is still open.
         for _ in 0..4 {
             match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await {
                 Ok(Some(Ok(_frame))) => {}
@@ -204,7 +204,7 @@ async fn call(routes: &Routes, path: &str, body: Vec<u8>) -> Result<(), String> 
         .unwrap_or_else(|_| Err(format!("{path}: no answer in {CALL_TIMEOUT:?}")))
 }
 
-/// What can be read as a message is the same when it is written and read again.
+/// Checks that a message that decodes is unchanged by a round trip.
 fn check_message(kind: u8, bytes: &[u8]) -> Result<(), String> {
     match kind % 8 {
         0 => check_round_trip::<ca_pb::IssueNodeCertificateRequest>(bytes),

@@ -1,4 +1,4 @@
-//! Raw bytes on an API connection: request lines, heads, bodies, queries, filters.
+//! Raw bytes on an API connection: request lines, headers, bodies, queries and filters.
 
 use super::{InputRunner, Target, ensure, texts};
 use crate::targets::json::support::{World, manager};
@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Runtime;
 
-/// In virtual time; the API's own limits are far below, and streams without end are cut here.
+/// In virtual time. The API's own timeouts are much shorter, so this only ends infinite streams.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// What the world's cluster keeps secret (crates/api/tests/support).
+/// A secret of the test cluster (see `crates/api/tests/support`).
 const SECRET: &[u8] = b"SECRET-KEY";
 
 pub(super) const TARGET: Target = Target {
@@ -85,14 +85,14 @@ fn start() -> InputRunner {
     let corpus = (TARGET.corpus)();
     Box::new(move |input| {
         let reply = runtime.block_on(exchange(&world, input));
-        // An honest request has an answer, or the target tests nothing.
+        // A valid request must get a response, or the target tests nothing.
         ensure(!reply.is_empty() || !corpus.iter().any(|valid| valid == input), || "no answer".into())?;
         ensure(reply.is_empty() || reply.starts_with(b"HTTP/1."), || format!("the reply is {}", reply.escape_ascii()))?;
         ensure(!contains(&reply, SECRET), || "the reply holds a secret".into())
     })
 }
 
-/// A manager with one service, in a runtime whose time jumps ahead while nothing happens.
+/// Starts a manager with one service, on a runtime whose clock advances automatically when idle.
 pub(super) fn start_manager() -> (Runtime, World) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     let runtime = runtime.expect("a runtime can be built");
@@ -104,11 +104,11 @@ pub(super) fn start_manager() -> (Runtime, World) {
     (runtime, world)
 }
 
-/// Sends bytes, and reads whatever comes until the other end closes.
+/// Sends bytes, and reads until the server closes the connection.
 pub(super) async fn exchange(world: &World, input: &[u8]) -> Vec<u8> {
     let (mut from, mut to) = tokio::io::split(world.connect());
     let mut reply = Vec::new();
-    // It stays open for writing: a client that closes its half has gone, as far as HTTP/1 servers are concerned.
+    // Keep the write half open, because HTTP/1 servers treat a half-close as a disconnect.
     let write = async { drop(to.write_all(input).await) };
     let read = async {
         let mut buffer = vec![0; 16 * 1024];

@@ -1,15 +1,15 @@
-//! JSON bodies, well framed: specs of services, nodes and the swarm, secrets and configs.
+//! JSON bodies in valid HTTP requests: the specs of services, nodes, the swarm, secrets and configs.
 
 use super::http::{contains, exchange, start_manager};
 use super::{InputRunner, Target, ensure};
 use serde_json::Value;
 
-// The world of the API's own tests, taken as it is, so that the two never part.
+// Reuses the API's test fixtures directly, so that the two cannot diverge.
 #[allow(clippy::all, missing_docs, unreachable_pub, dead_code)]
 #[path = "../../../crates/api/tests/support/mod.rs"]
 pub(super) mod support;
 
-/// Where bodies are sent. The first byte of an input chooses.
+/// The endpoints that an input's first byte selects.
 const ENDPOINTS: [&str; 12] = [
     "/v1.44/services/create",
     "/v1.44/services/web/update?version=4",
@@ -25,7 +25,7 @@ const ENDPOINTS: [&str; 12] = [
     "/swarmlite/gossip/rotate",
 ];
 const SPEC: &[u8] = include_bytes!("../../../crates/api/tests/data/service_create_all_flags.json");
-/// The data of every secret in the corpus, and what it looks like in base64.
+/// The base64 data of every secret in the corpus.
 const MARKER: &[u8] = b"c3dvcmRmaXNo";
 
 pub(super) const TARGET: Target = Target {
@@ -84,7 +84,7 @@ fn start() -> InputRunner {
                 format!("{path}: {status} without a message: {response_body}")
             })?,
         }
-        // A stale version and a constraint that is none are 500 with Docker, and nothing else is.
+        // Status 500 is allowed only where Docker returns it: for a stale version and for an invalid constraint.
         let message = response_body["message"].as_str().unwrap_or_default();
         let constraint =
             message.ends_with("' is invalid") || message.ends_with("constraint expected one operator from ==, !=");
@@ -95,7 +95,7 @@ fn start() -> InputRunner {
     })
 }
 
-/// Whether the marker is in the body as data and nowhere else: names and labels may be repeated.
+/// Returns whether the marker occurs only as secret data. A response may legitimately echo names and labels.
 fn is_secret(body: &[u8]) -> bool {
     let once = body.windows(MARKER.len()).filter(|w| *w == MARKER).count() == 1;
     let data =
@@ -107,7 +107,7 @@ fn parse_response(reply: &[u8]) -> Option<(u16, Value)> {
     let text = String::from_utf8_lossy(reply);
     let (head, body) = text.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;
-    // Chunked bodies begin with their length; the message is found all the same.
+    // Skip to the JSON, because a chunked body starts with the chunk size.
     let json = body.find('{').map(|at| &body[at..]).unwrap_or("null");
     let mut values = serde_json::Deserializer::from_str(json).into_iter::<Value>();
     Some((status, values.next().and_then(Result::ok).unwrap_or(Value::Null)))

@@ -1,4 +1,4 @@
-//! The targets.
+//! The fuzz targets.
 
 mod compose;
 mod csr;
@@ -14,27 +14,27 @@ mod store;
 mod templates;
 mod tokens;
 
-/// One door and what must hold there.
+/// A parser under test, with its seed data and checks.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// For the command line.
+    /// The name on the command line.
     pub name: &'static str,
-    /// Which parser it is, for people.
+    /// A description for `--list`.
     pub about: &'static str,
-    /// Honest inputs.
+    /// Returns the valid inputs.
     pub corpus: fn() -> Vec<Vec<u8>>,
-    /// Words that matter there.
+    /// Tokens that are significant to the parser.
     pub dictionary: &'static [&'static [u8]],
-    /// Longer inputs are not tried.
+    /// The maximum input size.
     pub bytes_max: usize,
-    /// Begins anew: what takes one input after another, and says what is wrong with what became of it.
+    /// Creates a runner with fresh state.
     pub start: fn() -> InputRunner,
 }
 
-/// Takes inputs.
+/// Runs one input, and returns an error if a property does not hold.
 pub type InputRunner = Box<dyn FnMut(&[u8]) -> Result<(), String>>;
 
-/// All targets.
+/// Returns all targets.
 pub fn all() -> &'static [Target] {
     &[
         tokens::TARGET,
@@ -53,17 +53,17 @@ pub fn all() -> &'static [Target] {
     ]
 }
 
-/// The target of a name.
+/// Returns the target with this name.
 pub fn find(name: &str) -> Option<&'static Target> {
     all().iter().find(|target| target.name == name)
 }
 
-/// The texts of a corpus.
+/// Builds a corpus from strings.
 fn texts(entries: &[&str]) -> Vec<Vec<u8>> {
     entries.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// An error when a condition does not hold.
+/// Returns an error with `message` if `condition` is false.
 fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<(), String> {
     if condition { Ok(()) } else { Err(message()) }
 }
@@ -72,7 +72,7 @@ fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<(), Strin
 mod tests {
     use super::*;
 
-    /// Whatever is honest must pass, and a few hundred bent inputs of each target as well, in every test run.
+    /// Runs the corpus and 300 mutated inputs of each target as part of the unit tests.
     // Promise: noise-fuzz
     #[test]
     fn corpus_and_mutated_inputs_pass() {

@@ -1,4 +1,4 @@
-//! Texts that become names, ids, times, filters.
+//! Parsers of names, IDs, durations, times and filters.
 
 use super::{InputRunner, Target, ensure, texts};
 use docker_api::{Filters, GoDuration, GoTime};

@@ -1,4 +1,4 @@
-//! What lies on the disk: sealed pieces, key files, the texts of keys.
+//! On-disk encryption: ciphertexts, key files and the text form of keys.
 
 use super::{InputRunner, Target, ensure};
 use crate::rng::FuzzRng;
@@ -39,7 +39,7 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// Always the same keys and nonces, so that the corpus is, too.
+/// Produces fixed keys and nonces, so that the corpus is reproducible.
 struct FixedRand(Mutex<FuzzRng>);
 
 impl FixedRand {
@@ -63,7 +63,7 @@ fn path() -> PathBuf {
     "/keys".into()
 }
 
-/// What a key store writes, in the clear or locked.
+/// Returns the key file that a key store writes, locked or unlocked.
 fn key_file(lock: Option<KeyFileLock>) -> Vec<u8> {
     let files = Arc::new(MemoryDisk::default());
     let created = futures::executor::block_on(KeyStore::create(
@@ -82,7 +82,7 @@ fn unlock_key() -> Key {
     Key::parse(KeyFormat::Unlock, UNLOCK_KEY_TEXT).expect("it is a key")
 }
 
-/// The first byte says what the rest is: a sealed piece, a key file, a text.
+/// The first byte selects the kind of input: a ciphertext, a key file, or a key in text form.
 fn corpus() -> Vec<Vec<u8>> {
     let tagged = |kind: u8, bytes: &[u8]| [&[kind][..], bytes].concat();
     let (_, ciphertext) = keyring().seal(CONTEXT, PLAINTEXT);

@@ -1,4 +1,4 @@
-//! What the Raft log and snapshots carry.
+//! The contents of Raft log entries and snapshots.
 
 use super::{InputRunner, Target, ensure};
 use ::store::{Conflict, Store, Transaction};
@@ -37,7 +37,7 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// The first byte says what the rest is.
+/// The first byte selects the type to decode.
 fn corpus() -> Vec<Vec<u8>> {
     let tagged = |mode: u8, bytes: &[u8]| [&[mode][..], bytes].concat();
     let status = rmp_serde::to_vec_named(&TaskStatus::default()).expect("plain data encodes");
@@ -73,7 +73,7 @@ fn start() -> InputRunner {
                     "a state does not survive".into()
                 })?;
                 if rejected {
-                    // But for the index, nothing has changed.
+                    // Only the index may have changed.
                     let fresh = Store::new();
                     fresh.restore(&before).map_err(|e| e.to_string())?;
                     fresh.advance(index);

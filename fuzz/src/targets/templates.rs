@@ -1,4 +1,4 @@
-//! Templates in secrets, configs and containers, as users write them.
+//! User-written templates in secrets, configs and containers.
 
 use super::{InputRunner, Target, ensure, texts};
 use model::{Template, limits::SEPARATOR_BYTES_MAX};
@@ -55,8 +55,8 @@ fn start() -> InputRunner {
         });
         let Ok(rendered) = rendered;
         ensure(values <= template.values().count(), || "a value is asked for more than once".into())?;
-        // A string is shorter than its action, what is trimmed is gone, and separators are bounded. The shortest action that
-        // says `true` or `false` is longer than that.
+        // The output cannot grow except by separators, which are bounded: a string is shorter than its action, trimming
+        // only removes text, and any action that prints `true` or `false` is longer than that word.
         ensure(rendered.len() <= input.len() + SEPARATOR_BYTES_MAX, || {
             format!("{} bytes became {}", input.len(), rendered.len())
         })?;
