@@ -1,6 +1,6 @@
-//! The program in the image with which networks are measured: one static binary, made on the spot and offline. `load serve`, and what
-//! asks it: `load flood ADDRESS STREAMS SECONDS`, `load connect ADDRESS TIMES`, `load echo ADDRESS:PORT CLIENTS SECONDS`,
-//! `load names NAME SECONDS`, `load reach NAME`. Each prints numbers with spaces between them.
+//! The load generator for network benchmarks, compiled offline into a static binary. `load serve` is the server. The
+//! clients are `load flood ADDRESS STREAMS SECONDS`, `load connect ADDRESS TIMES`, `load echo ADDRESS:PORT CLIENTS
+//! SECONDS`, `load names NAME SECONDS` and `load reach NAME`. Each prints space-separated numbers.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Takes all that comes.
+/// The port that discards all data.
 const SINK: u16 = 5001;
-/// Answers each request of a KiB with as much.
+/// The port that echoes 1 KiB requests.
 const ECHO: u16 = 5002;
 const REQUEST_BYTES: usize = 1024;
 
@@ -25,7 +25,7 @@ extern "C" fn leave(_: i32) {
 }
 
 fn main() {
-    // The first process of a container has no default handlers.
+    // PID 1 of a container has no default signal handlers.
     signal(15, leave as extern "C" fn(i32) as usize);
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -70,7 +70,7 @@ fn each(listener: &TcpListener, work: impl Fn(TcpStream) + Copy + Send + 'static
     }
 }
 
-/// Prints bytes a second, and seconds of CPU that the whole machine worked for each 10^9 bits.
+/// Prints the throughput in bytes per second, and the host's total CPU seconds per gigabit.
 fn flood(address: &str, streams: u64, seconds: u64) -> io::Result<()> {
     let (sent, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let mut threads = Vec::new();
@@ -87,7 +87,7 @@ fn flood(address: &str, streams: u64, seconds: u64) -> io::Result<()> {
             }
         }));
     }
-    // Past the slow start.
+    // Skip TCP slow start.
     thread::sleep(Duration::from_millis(300));
     let (before, busy, began) = (sent.load(Ordering::Relaxed), busy_seconds(), Instant::now());
     thread::sleep(Duration::from_secs(seconds));
@@ -98,7 +98,8 @@ fn flood(address: &str, streams: u64, seconds: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// What all processors have worked so far: all but idle and waiting, in hundredths of a second.
+/// Returns the total busy time of all CPUs, which excludes idle and I/O wait. `/proc/stat` counts in hundredths of a
+/// second.
 fn busy_seconds() -> f64 {
     let text = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     let ticks = text.lines().next().unwrap_or_default().split_whitespace().skip(1).enumerate();
@@ -106,7 +107,7 @@ fn busy_seconds() -> f64 {
     busy.filter_map(|(_, ticks)| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }
 
-/// Prints the median time of a connection's set-up, in seconds.
+/// Prints the median connection setup time, in seconds.
 fn connect(address: &str, times: u64) -> io::Result<()> {
     let mut took = Vec::new();
     for _ in 0..times {
@@ -120,7 +121,7 @@ fn connect(address: &str, times: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Prints requests a second over connections that stay open.
+/// Prints the requests per second on persistent connections.
 fn echo(address: &str, clients: u64, seconds: u64) -> io::Result<()> {
     let (answered, began) = (Arc::new(AtomicU64::new(0)), Instant::now());
     let until = began + Duration::from_secs(seconds);
@@ -146,7 +147,7 @@ fn echo(address: &str, clients: u64, seconds: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Prints names resolved a second, and the slowest of a thousand, in seconds.
+/// Prints the DNS lookups per second, and the 99.9th percentile latency in seconds.
 fn names(name: &str, seconds: u64) -> io::Result<()> {
     let (mut took, began) = (Vec::new(), Instant::now());
     let socket = resolver()?;
@@ -161,7 +162,7 @@ fn names(name: &str, seconds: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Prints when somebody of that name could be reached first, in nanoseconds since 1970.
+/// Prints the Unix time, in nanoseconds, at which a connection to `name` first succeeds.
 fn reach(name: &str) -> io::Result<()> {
     let socket = resolver()?;
     let began = Instant::now();
@@ -187,7 +188,7 @@ fn resolver() -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// The last four bytes of an answer that has one address.
+/// Resolves a name that has exactly one address, which is in the last four bytes of the response.
 fn resolve(socket: &UdpSocket, name: &str) -> io::Result<Ipv4Addr> {
     let mut question = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {

@@ -1,7 +1,7 @@
-//! The program in the test image: one static binary, made on the spot and offline. A web server, unless told otherwise:
-//! `web [serve [PORT]]`, `web ask NAME [PORT [TIMES]]`, `web poll NAME`, `web find NAME`, `web sleep`, `web say TEXT…`, `web fail CODE`,
-//! `web cat`, `web lines N`, `web look PATH…`, `web look-and-sleep PATH…`. With flags it is a web server, too. As `/bin/sh -c 'web …'` it is all the shell that
-//! health checks need.
+//! The program in the test image, compiled offline into a static binary. By default, or when given flags, it is a web
+//! server. Usage: `web [serve [PORT]]`, `web ask NAME [PORT [TIMES]]`, `web poll NAME`, `web find NAME`, `web sleep`,
+//! `web say TEXT…`, `web fail CODE`, `web cat`, `web lines N`, `web look PATH…`, `web look-and-sleep PATH…`. It also
+//! handles `/bin/sh -c 'web …'`, which is enough for health checks.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -21,7 +21,7 @@ extern "C" fn leave(_: i32) {
 }
 
 fn main() {
-    // The first process of a container has no default handlers: without these, stopping it would take the whole grace.
+    // PID 1 of a container has no default signal handlers. Without these, every stop would take the full grace period.
     for number in [SIGINT, SIGTERM] {
         signal(number, leave as extern "C" fn(i32) as usize);
     }
@@ -34,10 +34,10 @@ fn main() {
     let rest = args.get(1..).unwrap_or_default();
     match args.first().map(String::as_str) {
         None | Some("serve") => serve(rest.first().map_or("80", String::as_str)),
-        // In the place of some other server.
+        // Stand in for another server image, and ignore its flags.
         Some(flag) if flag.starts_with('-') => serve("80"),
         Some("ask") => ask(rest),
-        // Until the first failure.
+        // Send requests until one fails.
         Some("poll") => loop {
             ask(rest);
             std::thread::sleep(Duration::from_millis(50));
@@ -80,10 +80,10 @@ fn cat() {
     let _ = std::io::stdout().write_all(&bytes);
 }
 
-/// Longest content that is printed; of more, only how much it is.
+/// For larger files, only the size is printed.
 const PRINTED_MAX: usize = 1000;
 
-/// Prints a line for each file: path, owner, mode, file system, content. What cannot be read ends it.
+/// Prints one line per file: path, owner, mode, file system and content. Exits if a file cannot be read.
 fn look(paths: &[String]) {
     for path in paths {
         let read = std::fs::metadata(path).and_then(|meta| Ok((meta, std::fs::read_to_string(path)?)));
@@ -101,7 +101,7 @@ fn look(paths: &[String]) {
     }
 }
 
-/// The file system that a path is on: that of the mount with the longest way in common, the last of several.
+/// Returns the file system type of a path, from the last mount with the longest matching prefix.
 fn file_system(path: &str) -> String {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mut found = (0, String::new());
@@ -130,7 +130,7 @@ fn serve(port: &str) {
     }
 }
 
-/// Prints what the host of that name answers, so many times.
+/// Sends requests to a host by name, and prints the responses.
 fn ask(args: &[String]) {
     let number = |place: usize, default| args.get(place).and_then(|text| text.parse().ok()).unwrap_or(default);
     let (name, port, times) = (args.first().map_or("localhost", String::as_str), number(1, 80), number(2, 1));
@@ -145,7 +145,7 @@ fn ask(args: &[String]) {
     }
 }
 
-/// Prints the address that a name leads to.
+/// Prints the address that a name resolves to.
 fn find(name: &str) {
     match resolve(name) {
         Ok(address) => println!("{address}"),
@@ -164,14 +164,15 @@ fn fetch(address: SocketAddr) -> io::Result<String> {
     Ok(answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default())
 }
 
-/// The first address of a name. The C library of a static program cannot be asked: it wants files that are not here.
+/// Returns the first address of a name. A static binary cannot use the C library's resolver, which needs files that
+/// this image lacks.
 fn resolve(name: &str) -> io::Result<Ipv4Addr> {
     if let Ok(address) = name.parse() {
         return Ok(address);
     }
     let servers = std::fs::read_to_string("/etc/resolv.conf")?;
     let server = servers.lines().find_map(|line| line.strip_prefix("nameserver ")).ok_or(io::ErrorKind::NotFound)?;
-    // One question, for an address, with recursion.
+    // One A query, with recursion desired.
     let mut question = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
         question.push(label.len() as u8);
@@ -186,7 +187,7 @@ fn resolve(name: &str) -> io::Result<Ipv4Addr> {
     let mut attempt = || socket.send(&question).and_then(|_| socket.recv(&mut answer));
     let length = attempt().or_else(|_| attempt());
     let length = length.map_err(|error| io::Error::new(error.kind(), format!("DNS lookup: {error}")))?;
-    // The records follow the question, each after its name; an address has four bytes.
+    // The records follow the question, and each starts with a name. An A record has four bytes of data.
     let mut rest = after_name(answer[..length].get(question.len()..).unwrap_or_default());
     while let [_, kind, _, _, _, _, _, _, high, low, data @ ..] = rest {
         let length = usize::from(*high) << 8 | usize::from(*low);
@@ -198,7 +199,7 @@ fn resolve(name: &str) -> io::Result<Ipv4Addr> {
     Err(io::Error::other("no such host"))
 }
 
-/// What follows a name, which is written out, or a reference of two bytes to an earlier one.
+/// Skips a DNS name, which is a sequence of labels or a two-byte compression pointer.
 fn after_name(mut rest: &[u8]) -> &[u8] {
     loop {
         match rest {

@@ -1,4 +1,4 @@
-//! What must hold when the faults are over.
+//! The conditions that must hold after the faults have ended.
 
 use crate::cluster::{READY_TIMEOUT, log_step};
 use crate::engine::Container;
@@ -8,12 +8,12 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long services have to be back at their replicas.
+/// How long services may take to return to their desired replica count.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until the cluster is as it should be, and checks that nothing was lost or harmed on the way:
-/// all nodes ready, one leader, every manager with the same state, no acknowledged write lost, every service at its replicas,
-/// every container explained by a task and every task by a container, and all that is not ours untouched.
+/// Waits until the cluster has converged, and checks that nothing was lost or damaged. All nodes are ready, there is
+/// one leader, and all managers have the same state. No acknowledged write is lost, every service has its replicas,
+/// tasks and containers match, and unrelated containers are untouched.
 // Promise: raft-writes
 pub async fn verify_cluster(cluster: &Cluster, history: &History) -> Outcome<()> {
     cluster.wait_all_ready().await?;
@@ -58,7 +58,7 @@ async fn check_same_state(cluster: &Cluster) -> Outcome<()> {
     Ok(())
 }
 
-/// Every service has as many running tasks as replicas, and tasks and containers explain each other.
+/// Checks that every service has its desired number of running tasks, and that tasks and containers match.
 async fn check_converged(cluster: &Cluster) -> Outcome<()> {
     let api = cluster.nodes[0].poll_api();
     let services = by_id(&api.get("/services").await?);
@@ -115,7 +115,7 @@ fn by_id(list: &Value) -> BTreeMap<String, Value> {
     list.as_array().into_iter().flatten().map(|object| (id(object), object.clone())).collect()
 }
 
-/// The containers that run now, by task, with when they were started.
+/// Maps each task that has a running container to the container's start time.
 pub async fn running_containers(cluster: &Cluster) -> Outcome<BTreeMap<String, String>> {
     let engine = cluster.engine.as_ref().ok_or("an embedded cluster has no containers")?;
     let mut running = BTreeMap::new();
@@ -127,10 +127,10 @@ pub async fn running_containers(cluster: &Cluster) -> Outcome<BTreeMap<String, S
     Ok(running)
 }
 
-/// Running tasks: each with its node, and since when.
+/// Maps task IDs to their node ID and status timestamp.
 pub type RunningTasks = BTreeMap<String, (String, String)>;
 
-/// Waits until so many tasks of a service run on such nodes, and returns them.
+/// Waits until a service has `count` running tasks on nodes that match `node_filter`, and returns them.
 pub async fn wait_running_tasks(
     api: &ApiClient,
     service: &str,
@@ -154,7 +154,7 @@ pub async fn wait_running_tasks(
     .await
 }
 
-/// Waits until a service has so many running tasks.
+/// Waits until a service has exactly `replicas` active tasks, all running.
 pub async fn wait_replicas(
     cluster: &Cluster,
     via: usize,

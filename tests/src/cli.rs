@@ -1,4 +1,4 @@
-//! Command lines against a node's socket: the unmodified `docker`, and `swarmlite`.
+//! Runs the unmodified `docker` CLI or the `swarmlite` CLI against a node's socket.
 
 use crate::node::{Node, binary};
 use crate::{Outcome, wait};
@@ -7,72 +7,72 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-/// No command takes longer, progress displays included.
+/// The timeout for one command, including waiting for progress.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A command line.
+/// A command-line client.
 #[derive(Debug, Clone)]
 pub struct Cli {
     program: PathBuf,
-    /// Where `docker` looks for its configuration: nowhere near the user's.
+    /// The `DOCKER_CONFIG` directory, which is separate from the user's.
     config: PathBuf,
-    /// More of its environment.
+    /// Additional environment variables.
     env: Vec<(String, String)>,
 }
 
-/// What a command did.
+/// The result of a command.
 #[derive(Debug, Clone)]
 pub struct CommandOutput {
-    /// The command, for messages.
+    /// The command line, for error messages.
     pub command: String,
-    /// Its exit code; -1 when a signal ended it.
+    /// The exit code, or -1 if a signal ended the command.
     pub code: i32,
-    /// Its standard output.
+    /// The standard output.
     pub stdout: String,
-    /// Its standard error.
+    /// The standard error.
     pub stderr: String,
 }
 
 // === impl Cli ===
 
 impl Cli {
-    /// The unmodified `docker` on the path.
+    /// Returns the unmodified `docker` CLI from `PATH`.
     pub fn docker() -> Self {
         Self::at(PathBuf::from("docker"))
     }
 
-    /// The product's own.
+    /// Returns the `swarmlite` CLI under test.
     pub fn swarmlite() -> Self {
         Self::at(binary())
     }
 
-    /// A program with the same command line.
+    /// Returns a Docker-compatible CLI at a path.
     pub fn at(program: PathBuf) -> Self {
         Self { program, config: std::env::temp_dir().join("swarmlite-test-docker-config"), env: Vec::new() }
     }
 
-    /// The same with one more variable in its environment.
+    /// Adds an environment variable.
     pub fn with_env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.into(), value.into()));
         self
     }
 
-    /// What it is called.
+    /// Returns the program's file name.
     pub fn name(&self) -> String {
         self.program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
-    /// Runs a command on a node; its outcome is the caller's to judge.
+    /// Runs a command against a node. A nonzero exit code is not an error.
     pub async fn run(&self, node: &Node, args: &[&str]) -> Outcome<CommandOutput> {
         self.run_with(node, args, "").await
     }
 
-    /// The same with something on standard input.
+    /// Like [`Cli::run`], with data on standard input.
     pub async fn run_with(&self, node: &Node, args: &[&str], stdin: &str) -> Outcome<CommandOutput> {
         self.run_at(&node.host(), args, stdin).await
     }
 
-    /// The same at any address.
+    /// Like [`Cli::run_with`], against any API address.
     pub async fn run_at(&self, host: &str, args: &[&str], stdin: &str) -> Outcome<CommandOutput> {
         use tokio::io::AsyncWriteExt;
         let mut all: Vec<OsString> = vec!["-H".into(), host.into()];
@@ -84,7 +84,7 @@ impl Cli {
         let command_line = format!("{} {}", self.name(), args.join(" "));
         let mut child = command.spawn().map_err(|error| format!("cannot start {command_line}: {error}"))?;
         if let Some(mut pipe) = child.stdin.take() {
-            // A command that does not read its input closes it.
+            // Ignore the error: a command that does not read its input may close the pipe.
             let _ = pipe.write_all(stdin.as_bytes()).await;
         }
         let output = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await;
@@ -99,13 +99,13 @@ impl Cli {
         })
     }
 
-    /// Runs a command that must succeed; returns its standard output.
+    /// Runs a command that must succeed, and returns its standard output.
     pub async fn ok(&self, node: &Node, args: &[&str]) -> Outcome<String> {
         let output = self.run(node, args).await?;
         if output.code == 0 { Ok(output.stdout) } else { Err(output.report("it should succeed")) }
     }
 
-    /// Runs a command that must fail with this code, saying this.
+    /// Runs a command that must exit with `code` and print `expected_error` to standard error.
     pub async fn fails(&self, node: &Node, args: &[&str], code: i32, expected_error: &str) -> Outcome<()> {
         let output = self.run(node, args).await?;
         if output.code != code {
@@ -141,7 +141,7 @@ impl Cli {
 // === impl CommandOutput ===
 
 impl CommandOutput {
-    /// A message about it.
+    /// Formats an error message with the command, the unmet expectation and the output.
     pub fn report(&self, expectation: &str) -> String {
         format!(
             "`{}`: {expectation}; its code is {}, and it says:\n{}{}",

@@ -1,4 +1,4 @@
-//! A cluster of real processes with one shared Docker Engine.
+//! A test cluster of real daemon processes.
 
 use crate::engine::{Bystander, Engine};
 use crate::external_client::{self, ExternalClient};
@@ -13,39 +13,39 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-/// How long a cluster has until all its nodes are ready, or to agree on a leader again.
+/// How long a cluster may take until all nodes are ready, or until the managers agree on a leader.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a cluster is made of.
+/// The configuration of a test cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// Number of managers.
     pub managers: usize,
     /// Number of workers.
     pub workers: usize,
-    /// Each node has a machine of its own, with an engine: what containers say to each other goes from one to another.
+    /// Whether each node gets an isolated host with its own engine, so that container traffic crosses between hosts.
     pub private_engines: bool,
-    /// How they reach each other.
+    /// How the nodes are connected.
     pub network: NetworkKind,
-    /// Put the data directory of this node on a file system of its own, of so many bytes.
+    /// A node index and a size in bytes. That node's data directory is placed on a file system of this size.
     pub small_disk: Option<(usize, u64)>,
-    /// Whether its nodes run containers on the engine, or pretend to.
+    /// Whether the nodes use the embedded engine instead of Docker.
     pub embedded: bool,
-    /// The engine of its nodes; none takes the one that [`Engine::find`] finds.
+    /// The shared engine's address. Defaults to the result of [`Engine::find`].
     pub docker_host: Option<String>,
-    /// The product; none takes the one of [`node::binary`].
+    /// The binary under test. Defaults to [`node::binary`].
     pub binary: Option<PathBuf>,
 }
 
-/// The cluster. Its processes, containers, namespaces and files are gone when it is dropped.
+/// A test cluster. Dropping it removes its processes, namespaces and files.
 pub struct Cluster {
-    /// Managers first.
+    /// The nodes, with managers first.
     pub nodes: Vec<Node>,
-    /// The shared engine; none in an embedded cluster.
+    /// The shared engine. `None` with the embedded engine or private engines.
     pub engine: Option<Engine>,
-    /// The engines of the nodes that have one each.
+    /// Each node's engine, if the nodes have private engines.
     pub private_engines: Vec<PrivateEngine>,
-    /// Containers that are none of ours.
+    /// Unrelated containers that Swarmlite must not touch.
     pub bystanders: Vec<Bystander>,
     network: Network,
     options: ClusterOptions,
@@ -70,7 +70,7 @@ impl Default for ClusterOptions {
 // === impl Cluster ===
 
 impl Cluster {
-    /// Starts processes that are no swarm yet.
+    /// Starts the daemons without creating a swarm.
     pub async fn start_daemons(options: ClusterOptions) -> Outcome<Self> {
         let engine = match &options.docker_host {
             _ if options.embedded || options.private_engines => None,
@@ -79,7 +79,7 @@ impl Cluster {
         };
         let dir = tempfile::Builder::new().prefix("sl-").tempdir().map_err(|error| error.to_string())?;
         let count = options.managers + options.workers;
-        // One more, who is no node.
+        // The extra address is for an external client.
         let network = Network::new(options.network, count + usize::from(options.private_engines))?;
         let (nodes, engines, bystanders) = (Vec::new(), Vec::new(), Vec::new());
         let mut cluster =
@@ -118,7 +118,7 @@ impl Cluster {
             let tag = cluster.nodes[0].id.clone();
             cluster.bystanders = engine.start_bystanders(&tag).await?;
         }
-        // Not on standard output: the bench prints figures for programs there.
+        // Use standard error, because the benchmark prints JSON to standard output.
         eprintln!(
             "    a cluster of {} managers and {} workers is ready after {:.1} s",
             cluster.options.managers,
@@ -139,7 +139,7 @@ impl Cluster {
         self.wait_all_ready().await
     }
 
-    /// The join tokens, for managers and workers.
+    /// Returns the manager and worker join tokens.
     pub async fn tokens(&self) -> Outcome<(String, String)> {
         let swarm = self.nodes[0].api().get("/swarm").await?;
         let token = |role: &str| {
@@ -148,7 +148,7 @@ impl Cluster {
         Ok((token("Manager")?, token("Worker")?))
     }
 
-    /// Starts a node's process (again); it is not waited for.
+    /// Starts or restarts a node's daemon without waiting for it.
     pub fn spawn(&mut self, index: usize) -> Outcome<()> {
         let (command, args) = match self.private_engines.get(index) {
             Some(private_engine) => {
@@ -159,7 +159,7 @@ impl Cluster {
         self.nodes[index].start(command, &args)
     }
 
-    /// Has nodes that are started from now on run another program.
+    /// Sets the binary for nodes that are started from now on.
     pub fn use_binary(&mut self, binary: PathBuf) {
         self.options.binary = Some(binary);
     }
@@ -170,13 +170,13 @@ impl Cluster {
 
     fn engine_args(&self) -> Vec<String> {
         match &self.engine {
-            // An engine has one driver of the swarm's networks, and here it would have several.
+            // Disable the network driver: an engine supports only one, and this engine is shared by several nodes.
             Some(engine) => vec!["--network-socket=".into(), "--docker-host".into(), engine.host.clone()],
             None => vec!["--engine".to_string(), "embedded".into()],
         }
     }
 
-    /// Starts a daemon that is in no swarm, on an address of its own; it ends when it is dropped.
+    /// Starts an extra daemon on its own address, outside the swarm. Dropping the node stops it.
     pub async fn start_standalone_node(&self) -> Outcome<Node> {
         if self.options.network != NetworkKind::Loopback {
             return Err("a namespace for it would have to be made first: use Kind::Loopback".into());
@@ -187,79 +187,79 @@ impl Cluster {
         Ok(node)
     }
 
-    /// A node that is not started, with the address of a host and directories of its own.
+    /// Creates a node with a host's address and its own directory, without starting it.
     pub fn new_node(&self, host: usize, name: &str) -> Outcome<Node> {
         Node::new(host, host < self.options.managers, self.network.address(host), self.dir().join(name))
     }
 
-    /// Starts the daemon of such a node; it is not waited for.
+    /// Starts the daemon of a node from [`Cluster::new_node`] without waiting for it.
     pub fn spawn_node(&self, node: &mut Node) -> Outcome<()> {
         node.start(self.network.command(node.index, &self.binary()), &self.engine_args())
     }
 
-    /// Starts a node's process again, and waits until its API answers.
+    /// Restarts a node's daemon, and waits until its API responds.
     pub async fn restart(&mut self, index: usize) -> Outcome<()> {
         self.spawn(index)?;
         self.nodes[index].wait_responsive().await
     }
 
-    /// Cuts the power of a node's machine.
+    /// Cuts the power of a node's host.
     pub fn cut_power(&mut self, index: usize) {
         self.private_engines[index].kill();
     }
 
-    /// Starts the machine of a node whose power was cut, and its daemon.
+    /// Starts a host after a power cut, and then its daemon.
     pub async fn power_up(&mut self, index: usize) -> Outcome<()> {
         self.private_engines[index].up(&self.network).await?;
         self.restart(index).await
     }
 
-    /// Somebody outside, who asks the addresses in turn without a pause.
+    /// Starts an external client that continuously sends requests to the addresses in turn.
     pub fn start_client(&self, addresses: Vec<SocketAddr>) -> Outcome<ExternalClient> {
         ExternalClient::start(self.network.namespace_path(self.nodes.len()), addresses)
     }
 
-    /// What the nodes are on, and who is outside.
+    /// Returns the network of the nodes and the external client.
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// The address of who is outside.
+    /// Returns the external client's address.
     pub fn external_address(&self) -> String {
         self.network.address(self.nodes.len())
     }
 
-    /// What an address answers to somebody outside.
+    /// Sends one request from the external client, and returns the response body.
     pub async fn fetch(&self, address: SocketAddr, path: &str) -> Outcome<String> {
         external_client::fetch(self.network.namespace_path(self.nodes.len()), address, path).await
     }
 
-    /// Pulls a node's cable.
+    /// Disconnects a node from the network.
     pub fn disconnect(&self, index: usize) -> Outcome<()> {
         self.network.disconnect(index)
     }
 
-    /// Lets a node send but not receive.
+    /// Drops a node's inbound traffic, while it can still send.
     pub fn block_inbound(&self, index: usize) -> Outcome<()> {
         self.network.block_inbound(index)
     }
 
-    /// Mends its network.
+    /// Restores a node's connectivity.
     pub fn heal(&self, index: usize) -> Outcome<()> {
         self.network.heal(index)
     }
 
-    /// The managers.
+    /// Returns the managers.
     pub fn managers(&self) -> &[Node] {
         &self.nodes[..self.options.managers]
     }
 
-    /// The APIs of the managers: any of them serves.
+    /// Returns an API client for each manager.
     pub fn apis(&self) -> Vec<ApiClient> {
         self.managers().iter().map(Node::api).collect()
     }
 
-    /// The ids of all nodes.
+    /// Returns the IDs of all nodes.
     pub fn ids(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.id.clone()).collect()
     }
@@ -283,7 +283,7 @@ impl Cluster {
         .await
     }
 
-    /// Waits until the given managers name one and the same leader, and returns its place.
+    /// Waits until the given managers agree on a leader among them, and returns its index.
     pub async fn leader_among(&self, managers: &[usize]) -> Outcome<usize> {
         wait::until("one leader", READY_TIMEOUT, || async {
             let mut agreed: Option<String> = None;
@@ -299,7 +299,7 @@ impl Cluster {
             let leader = agreed.unwrap_or_default();
             let leader_index =
                 self.nodes.iter().position(|node| node.id == leader).ok_or("the leader is no node of ours")?;
-            // A leader that others still name, but that is out of reach, is none.
+            // The managers may still report an old leader that is unreachable.
             if managers.contains(&leader_index) {
                 Ok(leader_index)
             } else {
@@ -309,13 +309,13 @@ impl Cluster {
         .await
     }
 
-    /// The same of all managers.
+    /// Waits until all managers agree on a leader, and returns its index.
     pub async fn leader(&self) -> Outcome<usize> {
         let all: Vec<usize> = (0..self.options.managers).collect();
         self.leader_among(&all).await
     }
 
-    /// Creates a replicated service of the test image, through the given manager; returns its id.
+    /// Creates a replicated service through the manager at index `via`, and returns its ID.
     pub async fn create_service(&self, via: usize, name: &str, image: &str, replicas: u64) -> Outcome<String> {
         let spec = service_spec(name, image, replicas);
         let created = self.nodes[via].api().post("/services/create", &spec).await?;
@@ -327,7 +327,7 @@ impl Cluster {
         self.nodes[index].signal(signal)
     }
 
-    /// What the daemons said last, for a report; the files stay when the environment asks for it.
+    /// Returns the end of each daemon's log. Keeps the cluster's files if `SWARMLITE_TEST_KEEP` is set.
     pub fn failure_report(&mut self) -> String {
         let mut text = String::new();
         for node in &self.nodes {
@@ -345,8 +345,8 @@ impl Cluster {
         self.dir.as_ref().map(|dir| dir.path().to_path_buf()).unwrap_or_default()
     }
 
-    /// Tells a story on this cluster and takes it down, however the story ends. The error of one that went wrong says what the
-    /// cluster looked like then.
+    /// Runs a scenario and then tears the cluster down, even if the scenario fails. The error includes the daemons'
+    /// logs.
     pub async fn run_scenario(mut self, scenario: impl AsyncFnOnce(&mut Cluster) -> Outcome<()>) -> Outcome<()> {
         let outcome = scenario(&mut self).await;
         let outcome = outcome.map_err(|error| format!("{error}\n{}", self.failure_report()));
@@ -354,7 +354,7 @@ impl Cluster {
         outcome.and(cleaned)
     }
 
-    /// Stops everything and removes all containers of this cluster. Dropping kills the processes as well, but leaves their
+    /// Stops all daemons and removes their containers. Dropping the cluster also kills the daemons, but leaves the
     /// containers.
     pub async fn tear_down(mut self) -> Outcome<()> {
         let ids = self.ids();
@@ -397,7 +397,7 @@ fn leader_id(node: &Value) -> Option<String> {
     (node["ManagerStatus"]["Leader"] == true).then(|| node["ID"].as_str().unwrap_or_default().to_string())
 }
 
-/// The specification of a replicated service, as `docker service create` sends it.
+/// Returns the spec of a replicated service, as `docker service create` sends it.
 pub fn service_spec(name: &str, image: &str, replicas: u64) -> Value {
     json!({
         "Name": name,
@@ -408,7 +408,7 @@ pub fn service_spec(name: &str, image: &str, replicas: u64) -> Value {
     })
 }
 
-/// Changes a service's specification through any of the managers; retries while others change it too.
+/// Updates a service's spec, and retries after version conflicts.
 pub async fn update_service(api: &ApiClient, name: &str, change: impl Fn(&mut Value)) -> Result<(), ApiError> {
     for _ in 0..20 {
         let service = api.get(&format!("/services/{name}")).await?;
@@ -422,7 +422,7 @@ pub async fn update_service(api: &ApiClient, name: &str, change: impl Fn(&mut Va
     Err(ApiError::Broken(format!("service {name} is changed by others all the time")))
 }
 
-/// Gives a service another image, and waits until all its tasks have it.
+/// Updates a service's image, and waits until the update completes.
 pub async fn update_image(api: &ApiClient, name: &str, image: &str, limit: Duration) -> Outcome<()> {
     update_service(api, name, |spec| spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.into()).await?;
     wait::until("the update is over", limit, || async {
@@ -433,7 +433,7 @@ pub async fn update_image(api: &ApiClient, name: &str, image: &str, limit: Durat
     .await
 }
 
-/// A line of a test's story.
+/// Prints a progress line of a test.
 pub fn log_step(line: &str) {
     println!("    {line}");
 }

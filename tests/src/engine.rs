@@ -1,42 +1,42 @@
-//! The Docker Engine that all nodes of a test cluster share, seen from outside.
+//! A client for the Docker Engine that all nodes of a test cluster share.
 
 use crate::http::{ApiClient, percent_encode};
 use crate::{Outcome, image};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Names the engine to use; `cargo xtask` sets it.
+/// The environment variable that selects the engine. `cargo xtask` sets it.
 pub const ENV_DOCKER_HOST: &str = "SWARMLITE_TEST_DOCKER_HOST";
-/// Where an engine is looked for otherwise: the machine's own, then the one of `cargo xtask docker up`.
+/// The sockets to try otherwise: the host's engine, then the one from `cargo xtask docker up`.
 const DEFAULT_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"];
-/// The label by which a container is its node's.
+/// The label that holds a container's node ID.
 pub const NODE_LABEL: &str = "com.docker.swarm.node.id";
-/// The label by which a container is its task's.
+/// The label that holds a container's task ID.
 pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// A Docker Engine.
 #[derive(Debug, Clone)]
 pub struct Engine {
-    /// Its API.
+    /// The API client.
     pub api: ApiClient,
-    /// Its address, as the daemon's flag takes it.
+    /// The address, in the form of the daemon's `--docker-host` flag.
     pub host: String,
 }
 
 /// A container as `GET /containers/json` lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
-    /// Its id.
+    /// The container ID.
     pub id: String,
-    /// Its name, without the leading slash.
+    /// The name, without the leading slash.
     pub name: String,
-    /// `running`, `exited`, `created` …
+    /// The state, such as `running`, `exited` or `created`.
     pub state: String,
-    /// Its labels.
+    /// The labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// A container that is none of ours, and that must come through a test untouched.
+/// An unrelated container that must survive a test untouched.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bystander {
     id: String,
@@ -46,7 +46,7 @@ pub struct Bystander {
 // === impl Engine ===
 
 impl Engine {
-    /// The engine for tests; an error when none answers.
+    /// Finds the engine for tests. Fails if none responds.
     pub async fn find() -> Outcome<Self> {
         let configured = std::env::var(ENV_DOCKER_HOST).or_else(|_| std::env::var("DOCKER_HOST")).ok();
         let candidates =
@@ -62,7 +62,7 @@ impl Engine {
         ))
     }
 
-    /// The engine at this address, `unix://…`; an error when it does not answer.
+    /// Connects to the engine at a `unix://` address. Fails if it does not respond.
     pub async fn at(host: &str) -> Outcome<Self> {
         let socket = host.strip_prefix("unix://").ok_or_else(|| format!("{host} is no unix:// address"))?;
         let api = ApiClient::new(socket);
@@ -70,32 +70,32 @@ impl Engine {
         Ok(Self { api, host: host.to_string() })
     }
 
-    /// Makes sure that the test images are there.
+    /// Imports the test images if they are missing.
     pub async fn with_images(self) -> Outcome<Self> {
         image::ensure(&self.api).await?;
         Ok(self)
     }
 
-    /// All containers, running or not, that carry this label (`KEY` or `KEY=VALUE`).
+    /// Lists all containers, running or not, that have a label (`KEY` or `KEY=VALUE`).
     pub async fn containers(&self, label: &str) -> Outcome<Vec<Container>> {
         let filters = percent_encode(&json!({ "label": [label] }).to_string());
         let list = self.api.get(&format!("/containers/json?all=true&filters={filters}")).await?;
         Ok(list.as_array().into_iter().flatten().map(Container::from_json).collect())
     }
 
-    /// All containers of these nodes.
+    /// Lists all containers of these nodes.
     pub async fn containers_of(&self, nodes: &[String]) -> Outcome<Vec<Container>> {
         let mut all = self.containers(NODE_LABEL).await?;
         all.retain(|container| container.labels.get(NODE_LABEL).is_some_and(|node| nodes.contains(node)));
         Ok(all)
     }
 
-    /// Kills the running containers of a node, as when its machine is gone; returns how many.
+    /// Kills a node's running containers, like a host failure. Returns their number.
     pub async fn kill_containers_of(&self, node: &str) -> Outcome<usize> {
         let mut running = self.containers_of(&[node.to_string()]).await?;
         running.retain(|container| container.state == "running");
         for container in &running {
-            // It may have ended by itself meanwhile.
+            // The container may have exited already.
             let _ = self.api.post(&format!("/containers/{}/kill", container.id), &Value::Null).await;
         }
         Ok(running.len())
@@ -112,7 +112,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Starts containers that are none of ours: a plain one that is named like a task's, and one of another swarm's node.
+    /// Starts two unrelated containers: a standalone one that is named like a task's container, and one that belongs to
+    /// another swarm.
     pub async fn start_bystanders(&self, tag: &str) -> Outcome<Vec<Bystander>> {
         let other_swarm = json!({ NODE_LABEL: "another-swarms-node-00000", TASK_LABEL: "another-swarms-task-00000", "com.docker.swarm.service.name": "web" });
         let mut bystanders = Vec::new();
@@ -140,7 +141,7 @@ impl Engine {
         })
     }
 
-    /// That they run, and were not restarted.
+    /// Checks that the bystanders are still running and were not restarted.
     pub async fn check_untouched(&self, bystanders: &[Bystander]) -> Outcome<()> {
         for bystander in bystanders {
             let now = self.inspect_bystander(&bystander.id).await?;
@@ -151,7 +152,7 @@ impl Engine {
         Ok(())
     }
 
-    /// When a container was started.
+    /// Returns a container's start time.
     pub async fn started_at(&self, id: &str) -> Outcome<String> {
         let inspected = self.api.get(&format!("/containers/{id}/json")).await?;
         Ok(inspected["State"]["StartedAt"].as_str().unwrap_or_default().to_string())
@@ -172,7 +173,7 @@ impl Container {
         }
     }
 
-    /// The task that it is for.
+    /// Returns the ID of the container's task.
     pub fn task(&self) -> &str {
         self.labels.get(TASK_LABEL).map_or("", String::as_str)
     }
@@ -181,7 +182,7 @@ impl Container {
 // === impl Bystander ===
 
 impl Bystander {
-    /// Its id.
+    /// Returns the container ID.
     pub fn id(&self) -> &str {
         &self.id
     }

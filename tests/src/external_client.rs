@@ -1,4 +1,4 @@
-//! Somebody outside of a swarm: asks for a page, or for one after the other without a pause, and counts what is not answered.
+//! An HTTP client outside the swarm. It sends single requests or a continuous stream of them, and counts the failures.
 
 use crate::Outcome;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -13,44 +13,42 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// For one answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two questions.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
-/// Failures that are told one by one.
+/// The number of failure messages to keep.
 const FAILURES_KEPT: usize = 20;
 
-/// Asks until it is told to stop.
+/// Sends requests continuously until it is stopped.
 pub struct ExternalClient {
     started: Instant,
     stop: Arc<AtomicBool>,
     thread: JoinHandle<RequestStats>,
 }
 
-/// What a visitor has seen.
+/// The results of an external client's requests.
 #[derive(Debug, Clone, Default)]
 pub struct RequestStats {
-    /// How often each answer came.
+    /// The number of times that each response body was received.
     pub responses: BTreeMap<String, usize>,
-    /// The first failures, in words.
+    /// The messages of the first failures.
     pub failures: Vec<String>,
-    /// When the questions were asked that were not answered, and when that was clear, since the beginning.
+    /// For each failed request, the times at which it was sent and failed, relative to the client's start.
     pub failed_at: Vec<(Duration, Duration)>,
-    /// How many there were.
+    /// The number of failed requests.
     pub failed: usize,
-    /// The longest time until an answer, and when that was asked for: a packet that is lost costs a second.
+    /// The highest latency, and the time at which that request was sent. A lost packet adds a second.
     pub slowest: (Duration, Duration),
 }
 
 // === impl ExternalClient ===
 
 impl ExternalClient {
-    /// Asks these addresses in turn, from the network namespace at a path.
+    /// Starts sending requests to the addresses in turn, from a network namespace.
     pub fn start(namespace: PathBuf, addresses: Vec<SocketAddr>) -> Outcome<Self> {
         Self::start_with_host(namespace, addresses, None)
     }
 
-    /// The same for the pages of the host with this name.
+    /// Like [`ExternalClient::start`], with a custom `Host` header.
     pub fn start_with_host(namespace: PathBuf, addresses: Vec<SocketAddr>, host: Option<String>) -> Outcome<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let (started, stopped) = (Instant::now(), stop.clone());
@@ -84,12 +82,12 @@ impl ExternalClient {
         Ok(Self { started, stop, thread: thread.map_err(|error| error.to_string())? })
     }
 
-    /// Since when it asks.
+    /// Returns the time since the client started.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// Stops, and tells what was seen.
+    /// Stops the client and returns its results.
     pub async fn stop(self) -> Outcome<RequestStats> {
         self.stop.store(true, Ordering::Relaxed);
         let joined = tokio::task::spawn_blocking(|| self.thread.join()).await.map_err(|error| error.to_string())?;
@@ -108,12 +106,12 @@ impl RequestStats {
         }
     }
 
-    /// All answers.
+    /// Returns the number of successful requests.
     pub fn succeeded(&self) -> usize {
         self.responses.values().sum()
     }
 
-    /// An error unless every question was answered, and there were some.
+    /// Checks that at least one request was sent and that none failed.
     pub fn check_no_failures(&self, during: &str) -> Outcome<()> {
         if self.failed == 0 && self.succeeded() > 0 {
             return Ok(());
@@ -123,12 +121,12 @@ impl RequestStats {
     }
 }
 
-/// One question from a network namespace.
+/// Sends one request from a network namespace, and returns the body.
 pub async fn fetch(namespace: PathBuf, address: SocketAddr, path: &str) -> Outcome<String> {
     fetch_with_host(namespace, address, None, path).await
 }
 
-/// The same for a page of the host with this name.
+/// Like [`fetch`], with a custom `Host` header.
 pub async fn fetch_with_host(
     namespace: PathBuf,
     address: SocketAddr,
@@ -136,7 +134,7 @@ pub async fn fetch_with_host(
     path: &str,
 ) -> Outcome<String> {
     let (host, path) = (host.map(String::from), path.to_owned());
-    // A thread of its own: it stays where it went.
+    // Use a new thread, because it stays in the namespace afterward.
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let spawned = std::thread::Builder::new().name("fetch".into()).spawn(move || {
         let response = enter_namespace(&namespace).and_then(|()| http_get(address, host.as_deref(), &path));
@@ -152,7 +150,7 @@ fn enter_namespace(namespace: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The body of an answer that came whole.
+/// Sends a `GET` request, and returns the body of a 200 response.
 fn http_get(address: SocketAddr, host: Option<&str>, path: &str) -> io::Result<String> {
     let host = host.map_or_else(|| address.to_string(), String::from);
     let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;

@@ -1,4 +1,4 @@
-//! A stream of writes that remembers what was acknowledged, so that it can be checked that none of it is lost.
+//! Generates a stream of writes and records which were acknowledged, to check afterward that none was lost.
 
 use crate::cluster::service_spec;
 use crate::{ApiClient, ApiError, Outcome, image};
@@ -10,51 +10,51 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Pause of a writer between two writes: a stream, not a flood.
+/// The delay between a writer's requests, which keeps the load moderate.
 const WRITE_INTERVAL: Duration = Duration::from_millis(15);
-/// A writer's patience: it goes on to another manager when one is frozen.
+/// After this timeout, a writer moves on from a paused manager to the next one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// The label that a register is kept in.
+/// The service label that holds a register's value.
 const REGISTER_LABEL: &str = "register";
 
-/// Writers at work.
+/// A handle to the running writers.
 pub struct Writers {
     stop: Arc<AtomicBool>,
     handles: Vec<JoinHandle<WriterLog>>,
 }
 
-/// What is known of the writes of one writer, and what must therefore hold.
+/// The outcomes of one writer's requests.
 #[derive(Debug, Default)]
 struct WriterLog {
-    /// Services that this writer created, each with its fate.
+    /// The services that this writer created, and their expected state.
     services: BTreeMap<String, ExpectedState>,
-    /// The register's name, its last acknowledged value, and the highest that was tried.
+    /// The register's name, its last acknowledged value, and the highest attempted value.
     register: Option<(String, u64, u64)>,
-    /// When a write was acknowledged.
+    /// The time of each acknowledgment.
     acks: Vec<Instant>,
-    /// Writes whose outcome is unknown.
+    /// The number of writes with an unknown outcome.
     unknown: usize,
-    /// Promises that were broken while it wrote.
+    /// The consistency violations that the writer observed.
     violations: Vec<String>,
 }
 
-/// What must be true of a service that a writer created.
+/// The expected state of a service that a writer created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExpectedState {
-    /// It was acknowledged: it must be there.
+    /// Its creation was acknowledged, so it must exist.
     Present,
-    /// Its removal was acknowledged: it must not be there.
+    /// Its removal was acknowledged, so it must not exist.
     Absent,
-    /// Either.
+    /// It may or may not exist.
     Unknown,
 }
 
-/// What all writers together saw.
+/// The combined logs of all writers.
 pub struct History {
     logs: Vec<WriterLog>,
 }
 
-/// Starts so many writers that go round the given managers.
+/// Starts writers that send their requests to the managers in turn.
 pub fn start_writers(managers: Vec<ApiClient>, writers: usize) -> Writers {
     let managers: Vec<ApiClient> = managers.into_iter().map(|api| api.with_timeout(REQUEST_TIMEOUT)).collect();
     let stop = Arc::new(AtomicBool::new(false));
@@ -79,7 +79,7 @@ struct Writer {
 // === impl Writers ===
 
 impl Writers {
-    /// Lets them finish what they are at, and returns what they saw.
+    /// Waits for the requests in flight, and returns the history.
     pub async fn stop(self) -> Outcome<History> {
         self.stop.store(true, Ordering::Relaxed);
         let mut logs = Vec::new();
@@ -141,7 +141,7 @@ impl Writer {
         self.log.services.insert(name, expected);
     }
 
-    /// Adds one to the register, which nobody else writes: what is read is never older than what was acknowledged.
+    /// Increments this writer's register, and checks that the read is not older than the last acknowledged write.
     async fn increment_register(&mut self, api: &ApiClient) {
         let Some((name, acknowledged, attempted)) = self.log.register.clone() else {
             return self.create_register(api).await;
@@ -174,7 +174,7 @@ impl Writer {
         }
     }
 
-    /// Whether a write happened; none when that is not known.
+    /// Records a write's outcome. Returns whether it took effect, or `None` if that is unknown.
     fn record_outcome<T>(&mut self, outcome: Result<T, ApiError>) -> Option<bool> {
         match outcome {
             Ok(_) => {
@@ -193,17 +193,17 @@ impl Writer {
 // === impl History ===
 
 impl History {
-    /// How many writes were acknowledged.
+    /// Returns the number of acknowledged writes.
     pub fn acknowledged(&self) -> usize {
         self.logs.iter().map(|log| log.acks.len()).sum()
     }
 
-    /// How many had an unknown outcome.
+    /// Returns the number of writes with an unknown outcome.
     pub fn unknown(&self) -> usize {
         self.logs.iter().map(|log| log.unknown).sum()
     }
 
-    /// The longest time in which nobody's write was acknowledged, after `since`.
+    /// Returns the longest gap between acknowledgments after `since`.
     pub fn longest_pause(&self, since: Instant) -> Duration {
         let mut acks: Vec<Instant> =
             self.logs.iter().flat_map(|log| log.acks.iter().copied()).filter(|ack| *ack >= since).collect();
@@ -212,12 +212,12 @@ impl History {
         acks.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
     }
 
-    /// From `since` to the next acknowledgement.
+    /// Returns the time from `since` until the next acknowledgment.
     pub fn first_ack_after(&self, since: Instant) -> Option<Duration> {
         self.logs.iter().flat_map(|log| &log.acks).filter(|ack| **ack > since).min().map(|ack| *ack - since)
     }
 
-    /// Checks that the cluster, asked through this manager, has everything that was acknowledged.
+    /// Checks through one manager that every acknowledged write is present.
     pub async fn check(&self, api: &ApiClient) -> Outcome<()> {
         let services = api.get("/services").await?;
         let present: BTreeMap<&str, &Value> = services

@@ -1,4 +1,4 @@
-//! A client of an HTTP API on a Unix socket: a node's, or the Docker Engine's.
+//! An HTTP client for an API on a Unix socket: a node's or the Docker Engine's.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -10,37 +10,37 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::UnixStream;
 
-/// Longer than the daemon's own longest wait, so that it is the one who says what happened.
+/// Longer than any timeout in the daemon, so that tests see the daemon's own error message.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// For a web server on this machine.
+/// The timeout for a local web server.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An API on a Unix socket.
+/// A client for an API on a Unix socket.
 #[derive(Debug, Clone)]
 pub struct ApiClient {
     socket: PathBuf,
     timeout: Duration,
 }
 
-/// A connection that is used for several requests.
+/// A connection that can be reused for several requests.
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     timeout: Duration,
 }
 
-/// A request that was not answered with success.
+/// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApiError {
-    /// Nobody listens: nothing was sent.
+    /// The connection failed, so nothing was sent.
     Unreachable(String),
-    /// The connection broke, or nothing came in time, after something was sent.
+    /// The connection broke or timed out after the request was sent.
     Broken(String),
-    /// The answer is an error.
+    /// The server responded with an error.
     Rejected {
         /// HTTP status.
         status: u16,
-        /// The server's words.
+        /// The server's error message.
         message: String,
     },
 }
@@ -48,23 +48,23 @@ pub enum ApiError {
 // === impl ApiClient ===
 
 impl ApiClient {
-    /// The API at this socket.
+    /// Creates a client for a socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
         Self { socket: socket.into(), timeout: REQUEST_TIMEOUT }
     }
 
-    /// Its address, as `docker -H` takes it.
+    /// Returns the address for `docker -H`.
     pub fn address(&self) -> String {
         format!("unix://{}", self.socket.display())
     }
 
-    /// The same with another patience for each request.
+    /// Sets the timeout for each request.
     pub fn with_timeout(mut self, limit: Duration) -> Self {
         self.timeout = limit;
         self
     }
 
-    /// Its socket.
+    /// Returns the socket's path.
     pub fn socket(&self) -> &Path {
         &self.socket
     }
@@ -77,27 +77,27 @@ impl ApiClient {
         let stream = connecting.map_err(|elapsed| unreachable(&elapsed))?.map_err(|error| unreachable(&error))?;
         let (sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(&error))?;
-        // It ends with its sender; what breaks it is told to whoever waits for an answer.
+        // The task ends when the sender is dropped. Connection errors are reported to the pending request.
         tokio::spawn(connection);
         Ok(Connection { sender, timeout: self.timeout })
     }
 
-    /// One request on a connection of its own; the answer as it came.
+    /// Sends one request on a new connection, and returns the raw response body.
     pub async fn raw(&self, method: &str, path: &str, body: impl Into<Bytes>) -> Result<Bytes, ApiError> {
         self.connect().await?.raw(method, path, body).await
     }
 
-    /// `GET`; null when the answer is empty.
+    /// Sends a `GET` request. An empty response is returned as null.
     pub async fn get(&self, path: &str) -> Result<Value, ApiError> {
         self.raw("GET", path, "").await.map(|bytes| json(&bytes))
     }
 
-    /// `POST` of JSON.
+    /// Sends a `POST` request with a JSON body.
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value, ApiError> {
         self.raw("POST", path, body.to_string()).await.map(|bytes| json(&bytes))
     }
 
-    /// `DELETE`.
+    /// Sends a `DELETE` request.
     pub async fn delete(&self, path: &str) -> Result<(), ApiError> {
         self.raw("DELETE", path, "").await.map(drop)
     }
@@ -106,7 +106,7 @@ impl ApiClient {
 // === impl Connection ===
 
 impl Connection {
-    /// One request; the answer as it came.
+    /// Sends one request, and returns the raw response body.
     pub async fn raw(&mut self, method: &str, path: &str, body: impl Into<Bytes>) -> Result<Bytes, ApiError> {
         let broken = |error: &dyn fmt::Display| ApiError::Broken(format!("{method} {path}: {error}"));
         let request = ::http::Request::builder()
@@ -142,7 +142,7 @@ impl Connection {
 // === impl ApiError ===
 
 impl ApiError {
-    /// Whether the change that was asked for may have happened, or may still.
+    /// Returns whether the request may have taken effect, or may still do so.
     pub fn is_unknown(&self) -> bool {
         match self {
             Self::Unreachable(_) => false,
@@ -151,7 +151,7 @@ impl ApiError {
         }
     }
 
-    /// Whether the server says that the object is not there.
+    /// Returns whether the status is 404.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Rejected { status: 404, .. })
     }
@@ -172,7 +172,7 @@ impl From<ApiError> for String {
     }
 }
 
-/// `GET /` over TCP, from a server that is none of ours; returns the body.
+/// Sends `GET /` to a web server over TCP, and returns the body.
 pub async fn fetch(address: &str) -> Result<String, String> {
     let failed = |error: &dyn fmt::Display| format!("http://{address}/: {error}");
     let exchange = async {
@@ -194,7 +194,7 @@ pub async fn fetch(address: &str) -> Result<String, String> {
     }
 }
 
-/// Reads an answer; text that is no JSON is a string.
+/// Parses a response body. Text that is not JSON is returned as a string.
 pub fn json(bytes: &[u8]) -> Value {
     if bytes.is_empty() {
         return Value::Null;
@@ -202,7 +202,7 @@ pub fn json(bytes: &[u8]) -> Value {
     serde_json::from_slice(bytes).unwrap_or_else(|_| Value::from(String::from_utf8_lossy(bytes).trim()))
 }
 
-/// A query's value: everything but letters, digits and `-_.` is percent-encoded.
+/// Percent-encodes a query value, except for letters, digits and `-_.`.
 pub fn percent_encode(text: &str) -> String {
     let unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     text.bytes()

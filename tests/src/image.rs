@@ -1,24 +1,23 @@
-//! The test images, made on the spot and offline: one static binary, compiled from `tests/image/web.rs`.
+//! Builds the test images offline. Each contains one static binary, such as the one compiled from `tests/image/web.rs`.
 
 use crate::Outcome;
 use crate::http::{ApiClient, percent_encode};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The web server, saying `web 1`. Its "registry" is this machine, where nobody listens: asking it fails at once, and
-/// offline too, so that the image that is there already is used.
+/// A web server that responds with `web 1`. Its registry is `localhost`, where nothing listens, so a pull fails
+/// immediately, even offline, and the local image is used.
 pub const WEB_1: &str = "localhost/swarmlite-web:1";
-/// The same, saying `web 2`.
+/// The same web server, responding with `web 2`.
 pub const WEB_2: &str = "localhost/swarmlite-web:2";
-/// What networks are measured with (`tests/image/load.rs`).
+/// The load generator for network benchmarks (`tests/image/load.rs`).
 pub const LOAD: &str = "localhost/swarmlite-load:1";
 
-/// The program, and with it what the images are made from.
 const WEB_SOURCE: &str = include_str!("../image/web.rs");
-/// The label that says which program an image has: one that was made before the program changed is made again.
+/// The label with the hash of the source. An image is rebuilt if its hash is out of date.
 const SOURCE_HASH_LABEL: &str = "com.swarmlite.test.program";
 
-/// Makes the images unless they are there.
+/// Builds and imports the web images unless they are up to date.
 pub async fn ensure(engine: &ApiClient) -> Outcome<()> {
     if is_current(engine, WEB_1).await && is_current(engine, WEB_2).await {
         return Ok(());
@@ -39,13 +38,13 @@ pub async fn ensure(engine: &ApiClient) -> Outcome<()> {
     Ok(())
 }
 
-/// Makes the image with which networks are measured. `program` is what [`compile_load_program`] has made.
+/// Imports the load generator's image. `program` is the result of [`compile_load_program`].
 pub async fn import_load(engine: &ApiClient, program: &Path) -> Outcome<()> {
     let directory = program.parent().ok_or("a program has a directory")?;
     import(engine, LOAD, &["ENTRYPOINT [\"/load\"]".to_string()], tar(directory)?).await
 }
 
-/// Makes an image of somebody else's program, as `/program`, with the libraries of this machine that it needs.
+/// Imports an image with a third-party program as `/program`, and the host's libraries that it needs.
 pub async fn import_program(engine: &ApiClient, image: &str, program: &Path) -> Outcome<()> {
     let scratch = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let listed = Command::new("ldd").arg(program).output().map_err(|error| format!("cannot run ldd: {error}"))?;
@@ -59,7 +58,7 @@ pub async fn import_program(engine: &ApiClient, image: &str, program: &Path) -> 
     import(engine, image, &["ENTRYPOINT [\"/program\"]".to_string()], tar(scratch.path())?).await
 }
 
-/// Compiles the program that measures networks, into a directory where nothing else is.
+/// Compiles the load generator into `directory`, which must be empty.
 pub fn compile_load_program(directory: &Path) -> Outcome<PathBuf> {
     let program = directory.join("load");
     compile("load.rs", &program).map(|()| program)
@@ -79,7 +78,7 @@ async fn is_current(engine: &ApiClient, image: &str) -> bool {
     found.is_ok_and(|image| image["Config"]["Labels"][SOURCE_HASH_LABEL] == source_hash().as_str())
 }
 
-/// A short name of the program's text (FNV-1a).
+/// Returns the FNV-1a hash of the web server's source.
 fn source_hash() -> String {
     let hash = WEB_SOURCE
         .bytes()
@@ -87,7 +86,7 @@ fn source_hash() -> String {
     format!("{hash:016x}")
 }
 
-/// A file system with nothing but the program (also as its shell), as a tar archive.
+/// Returns a tar archive of a file system that contains only the web server, which is also its shell.
 fn layer() -> Outcome<Vec<u8>> {
     let scratch = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     compile("web.rs", &scratch.path().join("web"))?;

@@ -1,12 +1,13 @@
-//! Tests on real processes and a real Docker Engine: the harness that chaos tests, conformance tests, bench and demo share.
+//! The harness for end-to-end tests with real processes and a real Docker Engine. The chaos tests, conformance tests,
+//! benchmarks and demo share it.
 //!
-//! **Owns** clusters of `swarmlite daemon` processes ([`Cluster`]), the faults they suffer (kill, pause, cut, full disk), a
-//! history of writes that knows what was acknowledged ([`history`]), and what must hold afterwards ([`checks`]).
+//! It provides clusters of `swarmlite daemon` processes ([`Cluster`]), fault injection (kill, pause, partition, full
+//! disk), a history of acknowledged writes ([`history`]), and the checks to run afterward ([`checks`]).
 //!
-//! **Must never** link the product: it sees what a user sees, a binary and an API.
+//! This crate must never link the product. Like a user, it has access only to the binary and the API.
 
 #![forbid(unsafe_code)]
-// This is the real machine: real processes, real time, real sockets. The simulation has its own world.
+// End-to-end tests use real processes, time and sockets.
 #![allow(clippy::disallowed_methods)]
 
 pub mod checks;
@@ -29,5 +30,5 @@ pub use engine::Engine;
 pub use http::{ApiClient, ApiError};
 pub use node::Node;
 
-/// What went wrong, in words; a test shows it and ends.
+/// The result of a test step. The error is the message that the failed test prints.
 pub type Outcome<T> = Result<T, String>;

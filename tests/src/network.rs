@@ -1,5 +1,5 @@
-//! How the nodes of a cluster reach each other: over loopback addresses, or each from a network namespace of its own with
-//! a cable that can be pulled.
+//! The network between the nodes of a test cluster: loopback addresses, or one network namespace per node with a link
+//! that can be disconnected.
 
 use crate::Outcome;
 use std::collections::BTreeSet;
@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-/// Which kind.
+/// How the nodes are connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkKind {
-    /// 127.0.x.y: no privileges needed, no faults possible.
+    /// Loopback addresses. Needs no privileges, but does not support faults.
     Loopback,
-    /// Namespaces joined by a switch: needs root, and links can be cut.
+    /// Namespaces connected by a bridge. Needs root, and supports partitions.
     Namespaces,
 }
 
@@ -21,7 +21,7 @@ pub enum NetworkKind {
 #[derive(Debug)]
 pub struct Network {
     kind: NetworkKind,
-    /// Tells clusters at the same time apart: in the names of namespaces, and in the addresses' third byte.
+    /// Distinguishes concurrent clusters. It appears in namespace names and in the third byte of addresses.
     number: u8,
     hosts: usize,
 }
@@ -29,7 +29,7 @@ pub struct Network {
 // === impl Network ===
 
 impl Network {
-    /// Makes a network for so many hosts.
+    /// Creates a network for `hosts` hosts.
     pub fn new(kind: NetworkKind, hosts: usize) -> Outcome<Self> {
         let network = Self { kind, number: allocate_number()?, hosts };
         if kind == NetworkKind::Namespaces {
@@ -42,7 +42,7 @@ impl Network {
 
     fn build(&self) -> Outcome<()> {
         let switch = self.switch();
-        // The switch has a namespace of its own: in the machine's, Docker's firewall would drop what it forwards.
+        // The bridge needs its own namespace. In the host's, Docker's firewall would drop the forwarded traffic.
         ip(&["netns", "add", &switch])?;
         ip(&["-n", &switch, "link", "add", "br0", "type", "bridge"])?;
         ip(&["-n", &switch, "link", "set", "br0", "up"])?;
@@ -58,7 +58,7 @@ impl Network {
         Ok(())
     }
 
-    /// The address of a host.
+    /// Returns a host's IP address.
     pub fn address(&self, host: usize) -> String {
         match self.kind {
             NetworkKind::Loopback => format!("127.1.{}.{}", self.number, host + 1),
@@ -66,7 +66,7 @@ impl Network {
         }
     }
 
-    /// A command that runs on a host.
+    /// Returns a command that runs in a host's network namespace.
     pub fn command(&self, host: usize, program: &std::path::Path) -> Command {
         match self.kind {
             NetworkKind::Loopback => Command::new(program),
@@ -78,13 +78,13 @@ impl Network {
         }
     }
 
-    /// Pulls a host's cable.
+    /// Takes a host's link down.
     pub fn disconnect(&self, host: usize) -> Outcome<()> {
         self.require_namespaces()?;
         ip(&["-n", &self.switch(), "link", "set", &port(host), "down"])
     }
 
-    /// Lets a host send but not receive.
+    /// Drops a host's inbound traffic, while it can still send.
     pub fn block_inbound(&self, host: usize) -> Outcome<()> {
         self.require_namespaces()?;
         self.firewall(host, "-A")
@@ -93,7 +93,7 @@ impl Network {
     /// Undoes [`Network::disconnect`] and [`Network::block_inbound`].
     pub fn heal(&self, host: usize) -> Outcome<()> {
         self.require_namespaces()?;
-        // Not there unless the host was deafened.
+        // The rule exists only if inbound traffic was blocked.
         let _ = self.firewall(host, "-D");
         ip(&["-n", &self.switch(), "link", "set", &port(host), "up"])
     }
@@ -111,7 +111,7 @@ impl Network {
         }
     }
 
-    /// Where a host's network namespace has its name.
+    /// Returns the path of a host's network namespace.
     pub fn namespace_path(&self, host: usize) -> PathBuf {
         Path::new("/run/netns").join(self.namespace(host))
     }
@@ -137,10 +137,10 @@ impl Drop for Network {
     }
 }
 
-/// Numbers of this program's clusters: they may start at the same time.
+/// The network numbers that this process uses. Its clusters may start concurrently.
 static NUMBERS_IN_USE: Mutex<BTreeSet<u8>> = Mutex::new(BTreeSet::new());
 
-/// Takes the first number whose namespaces and loopback addresses nobody uses.
+/// Reserves the first number whose namespaces and loopback addresses are unused.
 fn allocate_number() -> Outcome<u8> {
     let mut numbers = NUMBERS_IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
     let taken = |number: &u8| {

@@ -1,4 +1,4 @@
-//! One node: a `swarmlite daemon` process, its socket, its directory.
+//! One node of a test cluster: a `swarmlite daemon` process with its socket and directory.
 
 use crate::http::ApiClient;
 use crate::{Outcome, wait};
@@ -11,37 +11,37 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Where nodes listen for each other.
+/// The port for traffic between nodes.
 pub const CONTROL_PORT: u16 = 2377;
-/// Names the binary under test; `cargo xtask` sets it.
+/// The environment variable with the path of the binary under test. `cargo xtask` sets it.
 pub const ENV_BINARY: &str = "SWARMLITE_TEST_BINARY";
-/// Where nodes keep the files of their tasks, each in a directory that is called by its id.
+/// The directory for the files of tasks, with one subdirectory per node ID.
 pub const RUN_DIR: &str = "/run/swarmlite";
-/// How long a daemon has until its API answers.
+/// How long a daemon may take until its API responds.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a daemon has to stop in good order.
+/// How long a graceful shutdown may take.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node has to become an active member.
+/// How long a node may take to become an active member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// For questions whose answer is no use later.
+/// A short timeout for polling requests, where a late response is useless.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node of a test cluster.
 #[derive(Debug)]
 pub struct Node {
-    /// Its place in the cluster.
+    /// The node's index in the cluster.
     pub index: usize,
-    /// Brought up as a manager.
+    /// Whether the node joined as a manager.
     pub manager: bool,
-    /// Its address.
+    /// The IP address.
     pub address: String,
-    /// Its id in the swarm, once it is a member.
+    /// The node ID, once the node is a member of a swarm.
     pub id: String,
     dir: PathBuf,
     child: Option<Child>,
 }
 
-/// The binary under test.
+/// Returns the path of the binary under test.
 pub fn binary() -> PathBuf {
     std::env::var_os(ENV_BINARY)
         .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/debug/swarmlite"), PathBuf::from)
@@ -50,44 +50,44 @@ pub fn binary() -> PathBuf {
 // === impl Node ===
 
 impl Node {
-    /// A node that is not started yet.
+    /// Creates a node without starting it.
     pub fn new(index: usize, manager: bool, address: String, dir: PathBuf) -> Outcome<Self> {
         std::fs::create_dir_all(dir.join("data"))
             .map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         Ok(Self { index, manager, address, id: String::new(), dir, child: None })
     }
 
-    /// `manager1`, `worker2`: for messages.
+    /// Returns a name for messages, such as `manager1` or `worker2`.
     pub fn name(&self) -> String {
         format!("{}{}", if self.manager { "manager" } else { "worker" }, self.index + 1)
     }
 
-    /// Its API.
+    /// Returns an API client.
     pub fn api(&self) -> ApiClient {
         ApiClient::new(self.socket())
     }
 
-    /// Its API, for a quick look.
+    /// Returns an API client with a short timeout, for polling.
     pub fn poll_api(&self) -> ApiClient {
         self.api().with_timeout(POLL_TIMEOUT)
     }
 
-    /// Its API's socket.
+    /// Returns the path of the API socket.
     pub fn socket(&self) -> PathBuf {
         self.dir.join("s.sock")
     }
 
-    /// Its API's address, as `docker -H` takes it.
+    /// Returns the API address for `docker -H`.
     pub fn host(&self) -> String {
         format!("unix://{}", self.socket().display())
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    /// Everything it said so far.
+    /// Returns the daemon's complete log.
     pub fn log(&self) -> String {
         std::fs::read(self.log_path()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
@@ -96,17 +96,17 @@ impl Node {
         self.dir.join("daemon.log")
     }
 
-    /// One of its ports, as others reach it.
+    /// Returns the node's IP address with a port.
     pub fn socket_addr(&self, port: u16) -> SocketAddr {
         SocketAddr::new(self.address.parse().expect("an address"), port)
     }
 
-    /// Its control address.
+    /// Returns the address of the control port.
     pub fn control_addr(&self) -> String {
         format!("{}:{CONTROL_PORT}", self.address)
     }
 
-    /// Starts its daemon: `command` runs the binary where the node is.
+    /// Starts the daemon. `command` runs the binary in the node's namespaces.
     pub fn start(&mut self, mut command: Command, engine_args: &[String]) -> Outcome<()> {
         let open =
             || File::options().create(true).append(true).open(self.log_path()).map_err(|error| error.to_string());
@@ -134,7 +134,7 @@ impl Node {
         Ok(())
     }
 
-    /// Waits until its API answers; fails at once when the process ended.
+    /// Waits until the API responds. Fails immediately if the process exits.
     pub async fn wait_responsive(&mut self) -> Outcome<()> {
         let (api, name) = (self.poll_api(), self.name());
         let deadline = tokio::time::Instant::now() + START_TIMEOUT;
@@ -150,7 +150,7 @@ impl Node {
         }
     }
 
-    /// Makes it the first manager of a swarm.
+    /// Initializes a swarm with this node as its first manager.
     pub async fn init(&mut self) -> Outcome<()> {
         let request = json!({ "ListenAddr": self.control_addr(), "AdvertiseAddr": self.control_addr() });
         self.api()
@@ -160,7 +160,7 @@ impl Node {
         self.wait_active().await
     }
 
-    /// Makes it join.
+    /// Joins a swarm.
     pub async fn join(&mut self, remote: &str, token: &str) -> Outcome<()> {
         let request = json!({ "ListenAddr": self.control_addr(), "AdvertiseAddr": self.control_addr(), "RemoteAddrs": [remote], "JoinToken": token });
         self.api()
@@ -170,7 +170,7 @@ impl Node {
         self.wait_active().await
     }
 
-    /// Waits until it is an active member, and learns its id.
+    /// Waits until the node is an active member, and records its ID.
     pub async fn wait_active(&mut self) -> Outcome<()> {
         let (api, name) = (self.poll_api(), self.name());
         self.id = wait::until(&format!("{name} is a member"), JOIN_TIMEOUT, || async {
@@ -184,7 +184,7 @@ impl Node {
         Ok(())
     }
 
-    /// The nodes as it sees them.
+    /// Lists the nodes through this node's API.
     pub async fn nodes(&self) -> Outcome<Vec<Value>> {
         match self.poll_api().get("/nodes").await? {
             Value::Array(nodes) => Ok(nodes),
@@ -192,10 +192,10 @@ impl Node {
         }
     }
 
-    /// Its process, while it has not been waited for.
+    /// Returns the daemon's process ID, unless it has been reaped.
     pub fn pid(&self) -> Option<u32> {
         let started = self.child.as_ref().map(Child::id)?;
-        // Who enters a machine stays outside, and waits for the process that is there.
+        // `nsenter` stays outside the PID namespace and waits for its child, which is the daemon.
         let is_nsenter = std::fs::read_to_string(format!("/proc/{started}/comm")).is_ok_and(|n| n.trim() == "nsenter");
         let children = std::fs::read_to_string(format!("/proc/{started}/task/{started}/children")).unwrap_or_default();
         Some(
@@ -208,24 +208,24 @@ impl Node {
         )
     }
 
-    /// Whether its process lives.
+    /// Returns whether the process is running.
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Sends its process a signal.
+    /// Sends a signal to the daemon.
     pub fn signal(&self, signal: Signal) -> Outcome<()> {
         let pid = self.pid().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).ok_or("it does not run")?;
         kill_process(pid, signal).map_err(|error| format!("cannot signal {}: {error}", self.name()))
     }
 
-    /// Kills it at once.
+    /// Kills the daemon with SIGKILL.
     pub fn kill(&mut self) -> Outcome<()> {
         self.signal(Signal::KILL)?;
         self.child.take().map_or(Ok(()), |mut child| child.wait().map(drop).map_err(|error| error.to_string()))
     }
 
-    /// Stops it in good order.
+    /// Stops the daemon gracefully.
     pub async fn terminate(&mut self) -> Outcome<()> {
         self.signal(Signal::TERM)?;
         let name = self.name();
@@ -245,7 +245,7 @@ impl Node {
         }
     }
 
-    /// The last lines of its log, indented.
+    /// Returns the last lines of the log, indented.
     pub fn log_tail(&self, lines: usize) -> String {
         let log = self.log();
         let all: Vec<&str> = log.lines().collect();
@@ -258,7 +258,7 @@ impl Drop for Node {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill().and_then(|()| child.wait());
         }
-        // What a node that is killed leaves behind of its tasks' files: a file system in memory.
+        // Remove the tmpfs for task files, which a killed daemon leaves behind.
         let files = Path::new(RUN_DIR).join(&self.id);
         if !self.id.is_empty() && files.is_dir() {
             let _ = Command::new("umount").arg("--lazy").arg(&files).stderr(Stdio::null()).status();

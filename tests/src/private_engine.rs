@@ -1,5 +1,5 @@
-//! Docker Engines of our own, each in namespaces of its own: a machine as far as it can tell. Killing the first process of
-//! its PID namespace ends it with all its containers, as when the power is cut.
+//! Private Docker Engines, each in its own namespaces so that it behaves like a separate host. Killing the first
+//! process of its PID namespace ends the engine and all its containers, like a power cut.
 
 use crate::network::Network;
 use crate::{ApiClient, Outcome, image, wait};
@@ -9,32 +9,31 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// For an engine to come up.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Each engine's containers are under a control group of their own, which has to be removed afterwards.
+/// Each engine's containers are in a separate cgroup, which must be removed afterward.
 const CGROUP_PREFIX: &str = "slt-engine";
-/// Directories that each machine has for itself, and what is in them from the beginning, as with any Docker.
+/// The directories that are private to each host, and the subdirectories that any Docker host has.
 const PRIVATE_DIRS: &str = "/run /var/lib/docker";
 const INITIAL_DIRS: &str = "/run/docker /run/netns /run/lock /var/lib/docker/volumes";
-/// Where everybody looks for an engine, also those who mount it in their containers.
+/// The default socket path, which containers that mount the engine's socket expect.
 const DEFAULT_SOCKET: &str = "unix:///run/docker.sock";
 
-/// An engine. It is gone when it is dropped, with its containers.
+/// An isolated Docker Engine. Dropping it kills the engine and its containers.
 pub struct PrivateEngine {
-    /// Its host in the network.
+    /// The engine's host index in the network.
     host: usize,
     dir: PathBuf,
     cgroup: String,
-    /// More of its arguments.
+    /// Additional arguments for `dockerd`.
     args: Vec<String>,
-    /// `unshare`, which takes the whole PID namespace with it when it dies.
+    /// The `unshare` process. Killing it ends the whole PID namespace.
     child: Option<Child>,
 }
 
 // === impl PrivateEngine ===
 
 impl PrivateEngine {
-    /// One that does not run yet.
+    /// Creates an engine without starting it.
     pub fn new(host: usize, dir: PathBuf) -> Self {
         Self {
             host,
@@ -45,18 +44,18 @@ impl PrivateEngine {
         }
     }
 
-    /// The same with more arguments for `dockerd`.
+    /// Adds arguments for `dockerd`.
     pub fn with_args(mut self, args: &[&str]) -> Self {
         self.args.extend(args.iter().map(ToString::to_string));
         self
     }
 
-    /// Its API.
+    /// Returns an API client.
     pub fn api(&self) -> ApiClient {
         ApiClient::new(self.socket())
     }
 
-    /// Its address, as `docker -H` takes it.
+    /// Returns the address for `docker -H`.
     pub fn address(&self) -> String {
         format!("unix://{}", self.socket().display())
     }
@@ -65,14 +64,14 @@ impl PrivateEngine {
         self.dir.join("docker.sock")
     }
 
-    /// Starts it (again), and waits until it answers and has the test images.
+    /// Starts or restarts the engine, waits until it responds, and imports the test images.
     pub async fn up(&mut self, network: &Network) -> Outcome<()> {
         self.start(network)?;
         self.wait_ready().await?;
         image::ensure(&self.api()).await
     }
 
-    /// A command that runs on its machine.
+    /// Returns a command that runs in the engine's namespaces.
     pub fn command(&self, program: &Path) -> Outcome<Command> {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.dockerd_pid()?.to_string()]);
@@ -82,7 +81,7 @@ impl PrivateEngine {
 
     fn start(&mut self, network: &Network) -> Outcome<()> {
         fs::create_dir_all(&self.dir).map_err(|error| error.to_string())?;
-        // What a machine that lost power left behind in its run directory.
+        // Remove the runtime files that a power cut left behind.
         let _ = fs::remove_dir_all(self.dir.join("exec"));
         let _ = fs::remove_file(self.dir.join("docker.pid"));
         let _ = fs::remove_file(self.socket());
@@ -90,11 +89,11 @@ impl PrivateEngine {
         let log = log.map_err(|error| error.to_string())?;
         let errors = log.try_clone().map_err(|error| error.to_string())?;
         let mut command = network.command(self.host, Path::new("unshare"));
-        // Namespaces of mounts, host name, IPC and processes; docker-init is the first process and takes in orphans.
+        // New mount, UTS, IPC and PID namespaces. docker-init is the first process and reaps orphans.
         command
             .args(["-m", "-u", "-i", "-p", "--fork", "--kill-child=SIGKILL", "--mount-proc"])
             .args(["--propagation", "private", "--", "sh", "-c"])
-            // Where drivers are looked for, and where network namespaces have their names, is each machine's own.
+            // The directories for driver sockets and named network namespaces must be private to each host.
             .arg(format!(
                 "hostname h{}; mkdir -p {PRIVATE_DIRS} && for dir in {PRIVATE_DIRS}; do mount -t tmpfs machine $dir; done; \
                  mkdir -p {INITIAL_DIRS}; exec docker-init -- \"$@\"",
@@ -125,20 +124,20 @@ impl PrivateEngine {
         })
     }
 
-    /// Cuts its power.
+    /// Kills the engine and its containers, like a power cut.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill().and_then(|()| child.wait());
         }
     }
 
-    /// Tells it to stop; it is not waited for.
+    /// Sends SIGTERM without waiting for the engine to exit.
     pub fn request_stop(&self) -> Outcome<()> {
         let pid = i32::try_from(self.dockerd_pid()?).ok().and_then(Pid::from_raw).ok_or("no process")?;
         kill_process(pid, Signal::TERM).map_err(|error| error.to_string())
     }
 
-    /// Waits until it has ended.
+    /// Waits until the engine has exited.
     pub async fn wait_stopped(&mut self) -> Outcome<()> {
         wait::until_sync("the engine is gone", START_TIMEOUT, || {
             let running = self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
@@ -147,7 +146,7 @@ impl PrivateEngine {
         .await
     }
 
-    /// Its process in this machine's numbers: below `unshare`, below `docker-init`.
+    /// Returns the PID of `dockerd` in this process's namespace. It is a descendant of `unshare` and `docker-init`.
     pub fn dockerd_pid(&self) -> Outcome<u32> {
         let mut pid = self.child.as_ref().map(Child::id).ok_or("it does not run")?;
         for _ in 0..4 {
@@ -166,7 +165,7 @@ impl PrivateEngine {
 impl Drop for PrivateEngine {
     fn drop(&mut self) {
         self.kill();
-        // The kernel lets go of the mounts of a namespace a moment after its last process.
+        // The kernel releases a namespace's mounts shortly after its last process exits.
         let _ = Command::new("umount").arg("--recursive").arg(&self.dir).stderr(Stdio::null()).status();
         let roots = fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten().map(|entry| entry.path());
         for root in roots.chain([PathBuf::from("/sys/fs/cgroup")]) {
@@ -175,7 +174,7 @@ impl Drop for PrivateEngine {
     }
 }
 
-/// Control groups are removed one by one, the innermost first.
+/// Removes a cgroup and its descendants, innermost first.
 fn remove_cgroup(path: &Path) {
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

@@ -1,13 +1,12 @@
-//! Waiting on conditions, never on time.
+//! Waits for conditions by polling, so that tests need no fixed sleeps.
 
 use crate::Outcome;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a condition is looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Asks until the answer is there; says what was missing when it does not come within `limit`.
+/// Calls `check` until it succeeds. After `limit`, fails with `condition` and the last error.
 pub async fn until<T, F>(condition: &str, limit: Duration, mut check: impl FnMut() -> F) -> Outcome<T>
 where
     F: Future<Output = Outcome<T>>,
@@ -25,7 +24,7 @@ where
     }
 }
 
-/// The same for something that needs no waiting itself.
+/// Like [`until`], for a synchronous check.
 pub async fn until_sync<T>(condition: &str, limit: Duration, mut check: impl FnMut() -> Outcome<T>) -> Outcome<T> {
     until(condition, limit, || std::future::ready(check())).await
 }

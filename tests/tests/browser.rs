@@ -1,6 +1,6 @@
-//! The dashboard, as somebody uses it: a real browser, and what it shows.
+//! Tests of the dashboard in a real browser.
 
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 #[path = "browser/browser.rs"]
 mod browser;

@@ -1,7 +1,7 @@
-//! Chaos: three managers and two workers as real processes, a real Docker Engine, and a fault under a stream of writes.
-//! Every test ends with the same question, [`checks::verify_cluster`].
+//! Chaos tests: three managers and two workers as real processes with a real Docker Engine, and a fault during a stream
+//! of writes. Every test ends with [`checks::verify_cluster`].
 
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 #[path = "chaos/networks.rs"]
 mod networks;
@@ -24,28 +24,27 @@ use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
 use tokio::time::Instant;
 
-/// Writers at a time.
+/// The number of concurrent writers.
 const WRITERS: usize = 4;
-/// Replicas of the service that must come through.
+/// The replicas of the service that must survive.
 const REPLICAS: usize = 6;
-/// For replicas to run, on a machine that other tests use as well.
+/// How long replicas may take to start on a host that also runs other tests.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// What nobody should have to wait longer for, whatever dies: a build without optimisation on a busy machine.
+/// The longest allowed pause in writes after any failure, for a debug build on a busy host.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
-/// For a condition that follows from another one at once.
+/// The timeout for conditions that should hold almost immediately.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A cluster with a service that runs, and writers at work.
+/// A cluster with a running service and active writers.
 struct ChaosRun {
     cluster: Cluster,
     writers: Option<Writers>,
-    /// Since when things go wrong.
     faults_started: Instant,
-    /// The longest time in which no write is acknowledged.
+    /// The longest allowed gap between acknowledged writes, if the test limits it.
     pause_max: Option<Duration>,
 }
 
-/// Sets the scene, lets the story happen, ends the writing, checks everything, and cleans up.
+/// Starts the cluster, runs the scenario, stops the writers, verifies the cluster and cleans up.
 async fn run_chaos(options: ClusterOptions, scenario: impl AsyncFnOnce(&mut ChaosRun) -> Outcome<()>) -> Outcome<()> {
     let mut run = ChaosRun::start(options).await?;
     let outcome = match scenario(&mut run).await {
@@ -69,7 +68,7 @@ impl ChaosRun {
         Ok(run)
     }
 
-    /// Lets the writers write: it is they who need the time.
+    /// Sleeps so that the writers can make progress.
     async fn let_writers_run(&self, time: Duration) {
         tokio::time::sleep(time).await;
     }
@@ -91,7 +90,7 @@ impl ChaosRun {
     }
 }
 
-/// That the same containers run as before, not restarted.
+/// Checks that no container was replaced or restarted.
 fn check_same_containers(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Outcome<()> {
     if before == after {
         Ok(())
@@ -274,7 +273,7 @@ async fn engine_crash_replaces_its_containers() -> Outcome<()> {
     run_chaos(options, async |run| {
         log_step("cut the power of the Docker Engine of all nodes, and of its containers");
         engine.kill();
-        // They are gone with it, those too that are none of ours.
+        // The unrelated containers die with the engine too.
         run.cluster.bystanders.clear();
         run.let_writers_run(Duration::from_secs(2)).await;
         engine.up(&network).await?;

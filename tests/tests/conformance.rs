@@ -1,6 +1,6 @@
-//! The unmodified `docker` command line, and `swarmlite` with the same words, against the sockets of real daemons.
+//! Conformance tests: the unmodified `docker` CLI, and `swarmlite` with the same arguments, against real daemons.
 
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 #[path = "conformance/clients/mod.rs"]
 mod clients;
@@ -33,15 +33,15 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image};
 
-/// Both command lines go on watching a service for its monitor time once it has converged. By default that is five seconds,
-/// in which nothing more is learnt here.
+/// Both CLIs keep watching a converged service for its monitor period. The default of five seconds would only slow the
+/// tests down.
 const SHORT_MONITOR: &str = "--update-monitor=500ms";
 
 fn three_daemons() -> ClusterOptions {
     ClusterOptions { managers: 3, workers: 0, network: NetworkKind::Loopback, ..ClusterOptions::default() }
 }
 
-/// Runs a story with both command lines, each on daemons of its own.
+/// Defines two tests per scenario, one for each CLI, each with its own daemons.
 macro_rules! with_both {
     ($($name:ident: $story:ident on $options:expr;)*) => { $(
         mod $name {
@@ -77,7 +77,7 @@ async fn tell(
     options: ClusterOptions,
     scenario: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>,
 ) -> Outcome<()> {
-    // Membership starts from nothing; the others from a swarm.
+    // The membership scenario starts without a swarm.
     let fresh = options.managers == 3 && !options.private_engines;
     let cluster = if fresh { Cluster::start_daemons(options).await? } else { Cluster::start(options).await? };
     cluster.run_scenario(async |cluster| scenario(&cli, cluster).await).await
@@ -267,14 +267,15 @@ async fn services_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     .await
 }
 
-/// The names of the containers of a service's tasks. Other clusters on the same engine may have a service of that name.
+/// Returns the container names of a service's tasks. Other clusters on the same engine may have a service with the same
+/// name.
 async fn container_names(manager: &Node, service: &str) -> Outcome<Vec<String>> {
     let listed = ["service", "ps", "--no-trunc", "--filter", "desired-state=running", "--format", "{{.Name}}.{{.ID}}"];
     let names = Cli::docker().ok(manager, &[&listed[..], &[service]].concat()).await?;
     Ok(names.lines().map(String::from).collect())
 }
 
-/// What goes through to the engine, with connections that are taken over. Only `docker` has these verbs.
+/// Checks commands that are proxied to the engine, including hijacked connections. Only `docker` has these commands.
 async fn check_engine_proxy(manager: &Node, worker: &Node) -> Outcome<()> {
     let (docker, ours) = (Cli::docker(), container_names(manager, "web").await?);
     for node in [manager, worker] {
@@ -347,13 +348,13 @@ async fn rollout_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     check_contains(&cli.run(one, &["service", "logs", "bad"]).await?.stderr, "failing as asked")
 }
 
-/// A port that nobody listens on.
+/// Returns an unused TCP port.
 fn free_port() -> Outcome<u16> {
     let listener = std::net::TcpListener::bind("0.0.0.0:0").map_err(|error| error.to_string())?;
     Ok(listener.local_addr().map_err(|error| error.to_string())?.port())
 }
 
-/// Waits until the web server on a port of this machine says what is expected.
+/// Waits until the web server on a local port responds with `expected`.
 async fn wait_response(port: u16, expected: &str) -> Outcome<()> {
     swarmlite_tests::wait::until("the port answers", std::time::Duration::from_secs(30), || async {
         let output = swarmlite_tests::http::fetch(&format!("127.0.0.1:{port}")).await?;

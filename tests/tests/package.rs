@@ -1,9 +1,10 @@
-//! The Debian package on a machine that has never seen the project: installed, upgraded, removed and purged.
+//! Installs, upgrades, removes and purges the Debian package on a clean host.
 //!
-//! The machine is a Debian of its own (debootstrap) with systemd and Docker's engine, booted in a container. Needs root. Two packages
-//! of the same program, the second with a newer revision, come in `SWARMLITE_TEST_PACKAGES`, with a colon between them.
+//! The host is a fresh Debian (debootstrap) with systemd and Docker Engine, booted in a container. The test needs root.
+//! `SWARMLITE_TEST_PACKAGES` holds the colon-separated paths of two packages of the same binary, the second with a
+//! newer revision.
 
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -14,16 +15,16 @@ use swarmlite_tests::cluster::log_step;
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 const ENV_PACKAGES: &str = "SWARMLITE_TEST_PACKAGES";
-/// What the machine has before the package comes, besides the essential packages.
+/// The packages to install in addition to the essential ones.
 const EXTRA_PACKAGES: &str = "--include=systemd-sysv,dbus,iproute2";
 const ADDRESS: &str = "10.98.77.1";
 const IMAGE: &str = "localhost/package-test:1";
-/// In the shell of somebody who uses `docker` for the swarm.
+/// Points `docker` at the swarm, as a user's shell would.
 const SET_DOCKER_HOST: &str = "export DOCKER_HOST=unix:///run/swarmlite.sock";
-/// Longest wait for anything on the machine; a busy one takes a good part of it.
+/// The timeout for any step. A busy host needs much of it.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A booted Debian; shut down and removed when dropped.
+/// A booted Debian system, which is shut down and removed on drop.
 struct DebianHost {
     root: PathBuf,
     container: Child,
@@ -31,7 +32,8 @@ struct DebianHost {
 }
 
 impl DebianHost {
-    /// Makes a Debian and boots it. What the package will want is downloaded before: the machine has no way out.
+    /// Creates a Debian system and boots it. The package's dependencies are downloaded first, because the system has no
+    /// internet access.
     fn boot(root: PathBuf) -> Outcome<DebianHost> {
         log_step("debootstrap: a Debian that has never seen the project");
         let at = root.to_str().ok_or("a path that is no text")?;
@@ -41,7 +43,7 @@ impl DebianHost {
         {
             run(Command::new("chroot").args([at, "sh", "-c", line]).env("DEBIAN_FRONTEND", "noninteractive"))?;
         }
-        // An address that others could reach, and cgroups that its engine may write to, whenever it is switched on.
+        // On every boot, configure a routable address and make the cgroups writable for the engine.
         let prepare = format!(
             "[Unit]\nDefaultDependencies=no\nBefore=sysinit.target\n[Service]\nType=oneshot\n\
              ExecStart=/bin/sh -c 'ip link set host0 up; ip addr add {ADDRESS}/24 dev host0; \
@@ -56,7 +58,7 @@ impl DebianHost {
         Ok(host)
     }
 
-    /// Switches it off and on.
+    /// Powers the system off and boots it again.
     fn reboot(&mut self) -> Outcome<()> {
         self.sh("systemctl poweroff")?;
         until("the machine is down", || self.container.try_wait().ok().flatten())?;
@@ -72,7 +74,7 @@ impl DebianHost {
         self.until("systemd is up", "systemctl is-system-running | grep -E 'running|degraded'").map(drop)
     }
 
-    /// Runs a line on the machine, as root, without a terminal and without an answer to any question.
+    /// Runs a shell command on the host as root, without a terminal or standard input.
     fn sh(&self, line: &str) -> Outcome<String> {
         let mut command = Command::new("nsenter");
         command.args(["--all", "--target", &self.init.to_string(), "--", "/bin/sh", "-ec", line]);
@@ -92,7 +94,7 @@ impl DebianHost {
         self.sh(&format!("apt-get install -y -q --no-install-recommends /root/{name}")).map(drop)
     }
 
-    /// An image made of nothing but a static busybox.
+    /// Imports an image that contains only a static busybox.
     fn make_image(&self) -> Outcome<()> {
         let busybox = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|path| Path::new(path).exists());
         fs::create_dir_all(self.root.join("root/image/bin"))?;
@@ -101,7 +103,7 @@ impl DebianHost {
         self.sh(&format!("tar -C /root/image -c . | docker import - {IMAGE}")).map(drop)
     }
 
-    /// The container of the one task, once it runs.
+    /// Waits for the only task's container, and returns its ID.
     fn running_container(&self) -> Outcome<String> {
         let ps = "docker ps --quiet --no-trunc --filter name=web.1 | grep .";
         Ok(self.until("the service runs", ps)?.trim().to_owned())
@@ -110,7 +112,7 @@ impl DebianHost {
 
 impl Drop for DebianHost {
     fn drop(&mut self) {
-        // SIGRTMIN+3 is how one asks systemd to halt; the container's shell ends with it.
+        // SIGRTMIN+3 makes systemd halt, which also ends the container.
         let _gone = Command::new("kill").args(["-37", &self.init.to_string()]).status();
         let halted = until("the machine is down", || self.container.try_wait().ok().flatten());
         if halted.is_err() {
@@ -126,7 +128,7 @@ fn start_container(root: &Path) -> Outcome<Child> {
     let mut host = Command::new("systemd-nspawn");
     host.args(["--quiet", "--boot", "--console=pipe", "--register=no", "--keep-unit", "--network-veth"]);
     host.args(["--capability=all", "--machine=slpackage", "--directory"]).arg(root);
-    // Its engine makes containers of its own.
+    // The engine inside must be able to create containers.
     host.env("SYSTEMD_SECCOMP", "0").stdin(Stdio::null()).stderr(log.try_clone()?).stdout(log);
     host.spawn()
         .map_err(|error| format!("cannot start systemd-nspawn (Debian's package systemd-container): {error}").into())
@@ -156,7 +158,7 @@ fn until<T>(condition: &str, mut check: impl FnMut() -> Option<T>) -> Outcome<T>
     }
 }
 
-/// What root types in the first example below a heading of the manual.
+/// Returns the root commands in the first example under a heading of the manual.
 fn manual_commands(page: &str, heading: &str) -> Outcome<Vec<String>> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page))?;
     let below = text.split_once(&format!("\n{heading}\n")).ok_or_else(|| format!("{page} has no {heading}"))?.1;
@@ -165,7 +167,7 @@ fn manual_commands(page: &str, heading: &str) -> Outcome<Vec<String>> {
     if lines.is_empty() { Err(format!("root types nothing below {heading}").into()) } else { Ok(lines) }
 }
 
-/// The same Debian as this machine's.
+/// Returns the codename of this host's Debian release.
 fn codename() -> Outcome<String> {
     let release = fs::read_to_string("/etc/os-release")?;
     let name = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
@@ -178,7 +180,7 @@ fn packages() -> Outcome<String> {
 
 #[test]
 fn package_depends_on_docker_cli_on_debian_13() -> Outcome<()> {
-    // Its docker.io only recommends the command.
+    // In this version, docker.io only recommends the CLI.
     const ENGINE: &str = "26.1.5+dfsg1-9";
     let packages = packages()?;
     let (package, _) = packages.split_once(':').ok_or("two packages are needed")?;
@@ -206,13 +208,13 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     host.install(Path::new(first))?;
     host.sh("systemctl is-active swarmlite.socket swarmlite.service docker.service")?;
     for unit in ["swarmlite", "swarmlite-network"] {
-        // A child that is killed for want of memory takes nobody with it.
+        // An OOM kill of a child process must not stop the whole unit.
         host.sh(&format!("systemctl show --property OOMPolicy --value {unit}.service | grep -x continue"))?;
     }
     assert_eq!(host.sh("stat -c '%U %G %a' /run/swarmlite.sock")?.trim(), "root swarmlite 660");
     host.make_image()?;
     host.sh(&format!("swarmlite init --advertise-addr {ADDRESS}"))?;
-    // As Traefik and Portainer are run: they find the API's socket where they want Docker's.
+    // Mount Docker's socket as Traefik and Portainer do. The container must get the swarm's API socket instead.
     let mounts = "--mount type=bind,source=/var/run/docker.sock,target=/run/docker.sock --secret password";
     host.sh("echo x | swarmlite secret create password -")?;
     host.sh(&format!("swarmlite service create --name web --no-resolve-image {mounts} {IMAGE} sleep 100000"))?;
@@ -248,7 +250,7 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     host.sh("docker rm --force plain; swarmlite network rm front")?;
 
     log_step("a daemon that cannot start is tried again for as long as it takes, and the socket waits for it");
-    // Masked, or the daemon's own unit would start it.
+    // Mask the engine, or the daemon's unit would start it as a dependency.
     host.sh("systemctl mask --runtime --now docker.socket docker.service")?;
     host.sh("systemctl restart --no-block swarmlite.service")?;
     host.until("it was tried often", "test $(systemctl show --property NRestarts --value swarmlite.service) -ge 6")?;
@@ -258,7 +260,7 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     let container = host.running_container()?;
 
     log_step("apt remove: nothing runs, the data stays, and a new installation goes on from there");
-    // A user's own container, for all that it has the labels of the task's.
+    // A user's own container must survive, even though it has the task's labels.
     host.sh(&format!("docker commit {container} copy && docker run --detach --name copy copy sleep 100000"))?;
     host.sh(&format!("{SET_DOCKER_HOST}; apt-get remove -y -q swarmlite"))?;
     assert_eq!(host.sh("docker ps --format '{{.Names}}'; pgrep -x swarmlite || true")?, "copy\n");

@@ -1,10 +1,10 @@
-//! The demonstration behind `cargo xtask demo`: a swarm of five machines, a web service that is open on each of them, and the death
-//! of its leader and of a worker while somebody outside goes on asking.
+//! `cargo xtask demo`: starts a five-node swarm with a published web service, then fails the leader and a worker while
+//! an external client keeps sending requests.
 //!
-//! Everything is done with the `swarmlite` binary and its API, as a user would.
+//! The demo uses only the `swarmlite` binary and its API, as a user would.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -17,11 +17,11 @@ use tokio::time::Instant;
 
 /// Replicas of the web service.
 const REPLICAS: usize = 6;
-/// Where it is published.
+/// The published port.
 const PORT: u16 = 8080;
-/// For the replicas to run.
+/// How long the replicas may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long writes and visits are watched after a death.
+/// How long writes and requests are observed after a failure.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
 
 #[tokio::main]
@@ -59,7 +59,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Five machines with a Docker Engine each where that is possible, or five processes that pretend to run containers.
+/// Starts five hosts with a Docker Engine each or, if that is not possible, five processes with the embedded engine.
 async fn start_cluster() -> Outcome<Cluster> {
     headline("three managers and two workers");
     let options = ClusterOptions { managers: 3, workers: 2, ..ClusterOptions::default() };
@@ -102,7 +102,7 @@ async fn run_demo(cluster: &mut Cluster) -> Outcome<()> {
     swarmlite(cluster, &["node", "ls"])
 }
 
-/// The one whose power is cut.
+/// The index of the worker that loses power.
 const WORKER: usize = 4;
 
 async fn kill_leader(cluster: &mut Cluster, before: &RunningTasks) -> Outcome<usize> {
@@ -159,7 +159,7 @@ async fn fail_worker(cluster: &mut Cluster, leader: usize) -> Outcome<()> {
     Ok(())
 }
 
-/// Somebody who asks all nodes but these; nobody where nothing answers.
+/// Starts a client that sends requests to all nodes except `excluded`. Returns `None` with the embedded engine.
 fn start_client(
     cluster: &Cluster,
     excluded: &[usize],
@@ -181,12 +181,12 @@ async fn show_response(cluster: &Cluster, node: usize) -> Outcome<()> {
     Ok(())
 }
 
-/// Waits until all replicas run, on such nodes.
+/// Waits until all replicas run on nodes that match `node_filter`.
 async fn wait_running(api: &ApiClient, node_filter: impl Fn(&str) -> bool) -> Outcome<RunningTasks> {
     wait_running_tasks(api, "web", REPLICAS, START_TIMEOUT, node_filter).await
 }
 
-/// `swarmlite …` on the first node that runs, with its output shown.
+/// Runs a `swarmlite` command on the first running node, and shows its output.
 fn swarmlite(cluster: &mut Cluster, args: &[&str]) -> Outcome<()> {
     println!("$ swarmlite {}", args.join(" "));
     let node =

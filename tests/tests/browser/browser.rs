@@ -1,4 +1,4 @@
-//! Debian's Chromium, told by WebDriver what to do.
+//! Controls Debian's Chromium through WebDriver.
 
 use fantoccini::elements::Element;
 use fantoccini::{Client, ClientBuilder, Locator};
@@ -10,12 +10,12 @@ use std::time::Duration;
 use swarmlite_tests::programs::BackgroundProcess;
 use swarmlite_tests::{Outcome, wait};
 
-/// For something to be seen.
+/// The timeout for anything to appear on the page.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
-/// The chromium-driver says where it listens.
+/// The text before the port number in chromedriver's output.
 const PORT_MARKER: &str = "successfully on port ";
 
-/// A window.
+/// A browser window.
 pub(crate) struct Browser {
     client: Client,
     _driver: BackgroundProcess,
@@ -24,7 +24,7 @@ pub(crate) struct Browser {
 // === impl Browser ===
 
 impl Browser {
-    /// Opens one. Its profile is in `dir`.
+    /// Opens a browser with its profile in `dir`.
     pub(crate) async fn open(dir: &Path) -> Outcome<Browser> {
         let driver = BackgroundProcess::start("chromedriver", dir, Command::new("chromedriver").arg("--port=0"))?;
         let port = wait::until("chromedriver listens", TIMEOUT, || async {
@@ -34,7 +34,7 @@ impl Browser {
         });
         let port = port.await?;
         let profile = format!("--user-data-dir={}", dir.join("profile").display());
-        // What it would ask of the world by itself; and as root it runs without its own sandbox alone.
+        // Disable background network access. As root, Chromium starts only without its sandbox.
         let mut args = vec![
             "--headless=new",
             "--disable-gpu",
@@ -62,18 +62,18 @@ impl Browser {
         self.client.goto(address).await.map_err(|error| format!("{address}: {error}"))
     }
 
-    /// What a script returns.
+    /// Runs JavaScript in the page and returns its result.
     pub(crate) async fn run_script(&self, script: &str) -> Outcome<Value> {
         self.client.execute(script, Vec::new()).await.map_err(|error| format!("{script}: {error}"))
     }
 
-    /// Clicks on the button, the link or the summary with this text, once there is one.
+    /// Waits for a button or link with this text, and clicks it.
     pub(crate) async fn click(&self, text: &str) -> Outcome<()> {
         let path = format!("//*[self::button or self::a][normalize-space()='{text}']");
         let condition = format!("a click on {text:?}");
         let clicked = wait::until(&condition, TIMEOUT, || async {
             let found = self.client.find(Locator::XPath(&path)).await.map_err(|error| error.to_string())?;
-            // One that is disabled does nothing.
+            // Clicking a disabled element has no effect, so retry.
             match found.is_enabled().await {
                 Ok(true) => found.click().await.map_err(|error| error.to_string()),
                 other => Err(format!("{other:?}")),
@@ -82,8 +82,8 @@ impl Browser {
         clicked.await
     }
 
-    /// A field of the dialog that is open, once there is one. The browser tells the page only later that a dialog
-    /// was closed: until then that one's fields are still there, and those of the next are not.
+    /// Waits for a field of the open dialog. The browser reports a closed dialog asynchronously, so the previous
+    /// dialog's fields may still exist while the next one's do not.
     async fn field(&self, name: &str) -> Outcome<Element> {
         let selector = format!("dialog[open] [name='{name}']");
         let condition = format!("a dialog asks for {name:?}");
@@ -93,20 +93,20 @@ impl Browser {
         found.await
     }
 
-    /// Writes into a dialog's field.
+    /// Replaces the text in a dialog's field.
     pub(crate) async fn fill(&self, name: &str, text: &str) -> Outcome<()> {
         let field = self.field(name).await?;
         field.clear().await.map_err(|error| error.to_string())?;
         field.send_keys(text).await.map_err(|error| error.to_string())
     }
 
-    /// What stands in a dialog's field.
+    /// Returns the value of a dialog's field.
     pub(crate) async fn field_value(&self, name: &str) -> Outcome<String> {
         let value = self.field(name).await?.prop("value").await.map_err(|error| error.to_string())?;
         value.ok_or_else(|| format!("{name} is no field"))
     }
 
-    /// Waits until the page's text has all of these.
+    /// Waits until the open dialog, or else the page, contains all of `texts`.
     pub(crate) async fn wait_for_text(&self, texts: &[&str]) -> Outcome<()> {
         let condition = format!("the page shows {texts:?}");
         let visible = wait::until(&condition, TIMEOUT, || async {

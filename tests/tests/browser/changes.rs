@@ -1,10 +1,10 @@
-//! What a manager is asked when somebody changes something.
+//! Tests of the requests that the dashboard sends for changes.
 
 use crate::manager::{MockManager, MockResponse, id};
 use serde_json::json;
 use swarmlite_tests::Outcome;
 
-/// A change that can be made, and what comes of it.
+/// Returns a plan with one change.
 fn plan_response() -> MockResponse {
     let plan = json!({
         "Changes": 1, "Objects": ["something changes"], "Services": [], "Unplaced": [], "Landing": [], "Steps": [],
@@ -26,13 +26,13 @@ async fn removing_a_down_node_does_not_force() -> Outcome<()> {
     let browser = manager.open(dir.path(), &format!("node/{lost}")).await?;
     browser.click("Remove").await?;
     browser.click("Forget lost").await?;
-    // With `force` it would be thrown out, too, when it has come back meanwhile.
+    // With `force`, the node would be removed even if it had come back in the meantime.
     assert_eq!(manager.wait_for_request("DELETE").await?, format!("DELETE /nodes/{lost}?plan=1"));
     assert_eq!(manager.wait_for_request("DELETE").await?, format!("DELETE /nodes/{lost}"));
     browser.close().await
 }
 
-/// What is said to whoever makes a service.
+/// Responds to requests for a plan to create a service.
 fn respond_to_create(request: &str) -> Option<MockResponse> {
     let is_taken = request.contains("\"Name\":\"taken\"");
     let response = || {
@@ -55,7 +55,7 @@ async fn form_keeps_input_after_a_failed_change() -> Outcome<()> {
     browser.fill("name", "web").await?;
     browser.click("Show what would happen").await?;
     browser.wait_for_text(&["something changes"]).await?;
-    // As when the network goes away just then.
+    // Simulate a network failure at this moment.
     browser.run_script("window.fetch = () => Promise.reject(new TypeError('Failed to fetch'))").await?;
     browser.click("Make web").await?;
     browser.wait_for_text(&["may or may not have been done"]).await?;
@@ -73,7 +73,7 @@ async fn failure_is_shown_after_leaving_the_dialog() -> Outcome<()> {
     browser.click("New service").await?;
     browser.fill("name", "web").await?;
     browser.fill("image", "my/web:1").await?;
-    // The change itself is under way until it is said to fail.
+    // Keep the create request pending until the test makes it fail.
     let script = "const { fetch } = window;
         window.fetch = (path, how) => path === '/api/services/create'
             ? new Promise((_, fail) => (window.fail = fail)) : fetch(path, how)";
@@ -91,7 +91,7 @@ async fn failure_is_shown_after_leaving_the_dialog() -> Outcome<()> {
     browser.close().await
 }
 
-/// A service whose tasks have this image.
+/// Returns a service with this image.
 fn service_response(image: &str) -> MockResponse {
     let service = json!({
         "Version": {"Index": 7},
@@ -100,7 +100,7 @@ fn service_response(image: &str) -> MockResponse {
     MockResponse::json(200, &service)
 }
 
-/// What is said to whoever gives a service an image: a registry has a newer one, and keeps another to itself.
+/// Responds to image updates. The registry has a newer digest for one image, and denies access to another.
 fn respond_to_image_update(request: &str) -> Option<MockResponse> {
     let image =
         json!({"Descriptor": {"digest": "sha256:bbbb"}, "Platforms": [{"architecture": "amd64", "os": "linux"}]});
@@ -134,7 +134,7 @@ async fn update_resolves_the_tag_to_its_current_digest() -> Outcome<()> {
         .await?;
     let sent = manager.wait_for_request("POST /services/").await?;
     assert!(sent.contains("\"my/private:1\""), "{sent}");
-    // The registry's no was none to the page.
+    // The registry's 401 must not end the dashboard session.
     browser.click("Back").await?;
     manager.revoke();
     browser.click("Show what would happen").await?;
@@ -145,15 +145,15 @@ async fn update_resolves_the_tag_to_its_current_digest() -> Outcome<()> {
     browser.close().await
 }
 
-/// Images that services have and no registry gives a digest of: what is said of that, and what is sent then.
+/// Images whose digest cannot be resolved, each with the expected message and the expected part of the request.
 const WITHOUT_DIGEST: [[&str; 3]; 3] = [
     ["my/private:1@sha256:aaaa", "The registry has refused", "\"Image\":\"my/private:1\""],
-    // With the same image, the tasks have to be others to pull it.
+    // The image is unchanged, so the update must force new tasks to pull it.
     ["my/private:1", "The registry has refused", "\"ForceUpdate\":1"],
     ["my/away:1@sha256:aaaa", "the service keeps the version that it has", "\"Image\":\"my/away:1@sha256:aaaa\""],
 ];
 
-/// What is said to whoever pulls one of them again. The engine passes a registry's no on as a failure of its own.
+/// Responds to updates of those images. The engine reports a registry's denial as its own error.
 fn respond_without_digest(request: &str) -> Option<MockResponse> {
     let failed =
         |reason: &str| MockResponse::json(500, &json!({"message": format!("Head \"https://registry/v2/\": {reason}")}));

@@ -1,4 +1,4 @@
-//! A thousand nodes with ten thousand tasks, as a manager tells of them.
+//! Tests the dashboard with a thousand nodes and ten thousand tasks.
 
 use crate::browser::Browser;
 use crate::manager::{id, serve, watch_update};
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 const NODES: usize = 1000;
 const TASKS_EACH: usize = 10;
 
-/// A manager who tells a picture, and then what changes.
+/// A mock manager that streams the initial state and then each change.
 struct MockFleet(watch::Receiver<Value>);
 
 #[async_trait]
@@ -76,7 +76,7 @@ async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
     if count != json!(vec![TASKS_EACH; NODES]) {
         return Err(format!("not every node has its tasks: {count}"));
     }
-    // What does not change stays where it is: whoever reads it, or has the focus there, notices nothing.
+    // Unchanged elements must stay in place, so that reading position and focus are preserved.
     browser.run_script("document.querySelector('.card').dataset.seen = 'yes'").await?;
     browser.run_script("[...document.querySelectorAll('.card a')].at(-1).focus()").await?;
     sender.send_replace(watch_update(json!({"Gone": [id('n', 1)], "Tasks": [task(5, "failed")]})));

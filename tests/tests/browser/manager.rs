@@ -1,4 +1,4 @@
-//! The dashboard of a manager that says what a test has it say, and remembers what it was asked.
+//! A mock manager for the dashboard, which sends scripted responses and records the requests.
 
 use crate::browser::{Browser, TIMEOUT};
 use async_trait::async_trait;
@@ -13,7 +13,7 @@ use swarmlite_tests::{Outcome, wait};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::net::TcpListener;
 
-/// Serves a swarm's dashboard to browsers on this machine; returns its address.
+/// Serves a swarm's dashboard on localhost, and returns its URL.
 pub(crate) async fn serve(swarm: Arc<dyn DashboardBackend>) -> Outcome<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.map_err(|error| error.to_string())?;
     let address = listener.local_addr().map_err(|error| error.to_string())?;
@@ -31,7 +31,7 @@ pub(crate) fn id(kind: char, number: usize) -> String {
     format!("{kind}{number:024}")
 }
 
-/// What whoever follows the swarm is told, with the leader's id and the rest that is always there.
+/// Returns a watch update with `fields` added to the fields that are always present.
 pub(crate) fn watch_update(fields: Value) -> Value {
     let mut line = json!({"Now": 4_102_444_800_000_u64, "Leader": id('n', 0), "ManagersMayFail": 2});
     if let (Value::Object(line), Value::Object(fields)) = (&mut line, fields) {
@@ -40,26 +40,26 @@ pub(crate) fn watch_update(fields: Value) -> Value {
     line
 }
 
-/// The manager. Clones are one.
+/// A mock manager. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct MockManager(Arc<MockState>);
 
 struct MockState {
-    /// What it tells of the swarm.
+    /// The swarm state that the watch stream sends.
     state: Value,
-    /// What it says to a request, which is `METHOD PATH BODY`. It knows nothing of the others.
+    /// Returns the response to a request, given as `METHOD PATH BODY`. `None` results in a 404.
     handler: fn(&str) -> Option<MockResponse>,
     requests: Mutex<Vec<String>>,
-    /// Whether the login has ended.
+    /// Whether the session has been revoked.
     is_revoked: AtomicBool,
 }
 
-/// What it says.
+/// A scripted response.
 pub(crate) struct MockResponse {
     status: u16,
     content_type: &'static str,
     text: String,
-    /// More may come, and never does.
+    /// Whether the stream stays open, without further data.
     stays_open: bool,
 }
 
@@ -70,7 +70,7 @@ impl MockResponse {
         MockResponse { status, content_type: "application/json", text: body.to_string(), stays_open: false }
     }
 
-    /// Lines of some kind, and no more.
+    /// Returns a response that consists of these lines.
     pub(crate) fn lines(content_type: &'static str, lines: &[String]) -> MockResponse {
         MockResponse {
             status: 200,
@@ -80,7 +80,7 @@ impl MockResponse {
         }
     }
 
-    /// The same from somebody who may say more.
+    /// Keeps the stream open after the body.
     pub(crate) fn keep_open(self) -> MockResponse {
         MockResponse { stays_open: true, ..self }
     }
@@ -98,12 +98,12 @@ impl MockManager {
         }))
     }
 
-    /// Ends the login of whoever is in.
+    /// Revokes the current session.
     pub(crate) fn revoke(&self) {
         self.0.is_revoked.store(true, Ordering::Relaxed);
     }
 
-    /// Opens a page of its dashboard in a browser of its own, whose profile is in `dir`.
+    /// Opens a dashboard page in a new browser, with its profile in `dir`.
     pub(crate) async fn open(&self, dir: &Path, page: &str) -> Outcome<Browser> {
         let address = serve(Arc::new(self.clone())).await?;
         let browser = Browser::open(dir).await?;
@@ -111,7 +111,7 @@ impl MockManager {
         Ok(browser)
     }
 
-    /// Waits until it is asked something that begins so, and forgets that and what was before.
+    /// Waits for a request that starts with `prefix`. Removes it and all earlier requests from the record.
     pub(crate) async fn wait_for_request(&self, prefix: &str) -> Outcome<String> {
         let summary = format!("the manager hears {prefix:?}");
         let received = wait::until_sync(&summary, TIMEOUT, || {
@@ -151,7 +151,7 @@ impl MockManager {
         let response = format!("HTTP/1.1 {status} \r\ncontent-type: {kind}\r\nconnection: close\r\n\r\n{text}");
         stream.write_all(response.as_bytes()).await?;
         if stays_open {
-            // Until nobody listens any more.
+            // Wait until the client disconnects.
             stream.read_u8().await?;
         }
         Ok(())

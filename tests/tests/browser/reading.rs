@@ -1,11 +1,11 @@
-//! What somebody reads who follows something.
+//! Tests of the dashboard's event and log streams.
 
 use crate::browser::Browser;
 use crate::manager::{MockManager, MockResponse, id};
 use serde_json::{Value, json};
 use swarmlite_tests::Outcome;
 
-/// Two of one commit.
+/// Returns two events of the same commit.
 fn events() -> MockResponse {
     let event = |name: &str| {
         let actor = json!({"ID": name, "Attributes": {"name": name, "by": "ann"}});
@@ -21,7 +21,8 @@ async fn simultaneous_events_are_each_shown_once() -> Outcome<()> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = manager.open(dir.path(), "events").await?;
     browser.wait_for_text(&["config one was made", "config two was made"]).await?;
-    // The last moment's come again with each connection. Who asks once more has read what came before.
+    // Every reconnect repeats the events with the latest timestamp. A new request proves that the page has processed
+    // the previous response.
     for since in ["1&", "1700000000.", "1700000000."] {
         manager.wait_for_request(&format!("GET /events?since={since}")).await?;
     }
@@ -29,7 +30,7 @@ async fn simultaneous_events_are_each_shown_once() -> Outcome<()> {
     browser.close().await
 }
 
-/// What tasks have said to their terminals, each line with its second and its task.
+/// Returns the TTY logs of several tasks. Each line is (second, task, text).
 fn tty_logs(lines: &[(usize, usize, &str)]) -> MockResponse {
     let line = |(second, task, text): &(usize, usize, &str)| {
         let details = format!("com.docker.swarm.service.id={},com.docker.swarm.task.id={}", id('s', 1), id('t', *task));
@@ -38,19 +39,19 @@ fn tty_logs(lines: &[(usize, usize, &str)]) -> MockResponse {
     MockResponse::lines("application/vnd.docker.raw-stream", &lines.iter().map(line).collect::<Vec<_>>())
 }
 
-/// What one has said, a line each second.
+/// Returns the TTY log of one task, with one line per second.
 fn tty_log(lines: &[&str]) -> MockResponse {
     tty_logs(&lines.iter().enumerate().map(|(second, text)| (second, 1, *text)).collect::<Vec<_>>())
 }
 
-/// The lines that are shown.
+/// Returns the log lines on the page.
 async fn displayed_lines(browser: &Browser) -> Outcome<Value> {
     browser
         .run_script("return [...document.querySelectorAll('.output .from + span')].map(said => said.textContent)")
         .await
 }
 
-/// Has the page hidden, and then seen again.
+/// Hides the page and makes it visible again.
 async fn hide_and_show(browser: &Browser) -> Outcome<()> {
     for hidden in [true, false] {
         let script = "Object.defineProperty(document, 'hidden', { configurable: true, value: HIDDEN });
@@ -89,7 +90,7 @@ async fn logs_resume_when_a_hidden_page_is_shown() -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resumed_logs_skip_lines_before_the_first_shown() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| {
-        // The newest are all of one task at first, while another one has said something before them.
+        // The initial tail contains only one task's lines, although another task logged something before them.
         let mut lines = vec![(2, 1, "hello"); 499];
         lines.push((3, 1, "good day"));
         if request.contains("&since=") {

@@ -1,4 +1,4 @@
-//! Somebody runs a service from the dashboard, and loses a node.
+//! An end-to-end scenario: a user manages a service from the dashboard, and a node fails.
 
 use crate::browser::{Browser, TIMEOUT};
 use serde_json::json;
@@ -7,7 +7,7 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::programs::BackgroundProcess;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, node, wait};
 
-/// In every field that takes it: what a page would run that takes users' text for its own.
+/// An XSS payload for every field that accepts it. It runs if the page treats user text as HTML.
 const MARKUP: &str = "\"><img src=x onerror=document.title='hit'><script>document.title='hit'</script>";
 
 // Promise: dashboard-use, dashboard-text

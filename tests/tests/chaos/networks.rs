@@ -1,4 +1,4 @@
-//! Requests from outside and between containers, under everything that happens to a swarm on purpose, and some of what does not.
+//! Requests to a published port during planned operations and some failures.
 
 use serde_json::json;
 use std::path::Path;
@@ -8,16 +8,15 @@ use swarmlite_tests::cluster::{log_step, service_spec, update_image, update_serv
 use swarmlite_tests::external_client::{ExternalClient, RequestStats};
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
 
-/// Where the service is published.
 const PORT: u16 = 8080;
 const REPLICAS: u64 = 4;
-/// For everything that is asked for to be done.
+/// The timeout for each operation.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
-/// Requests before, and after, what is tried.
+/// How long requests are sent before and after each operation.
 pub(super) const MARGIN: Duration = Duration::from_secs(1);
-/// After that no new request goes to a node that is lost.
+/// After this long, no new request may be sent to a failed node.
 const AVOIDED_AFTER: Duration = Duration::from_millis(2500);
-/// After that the rules are back that a firewall has removed.
+/// After this long, rules that a firewall removed must be restored.
 const REPAIRED_AFTER: Duration = Duration::from_millis(1000);
 
 // Promise: network-planned, network-lost
@@ -65,7 +64,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     }
     check_no_failures(client_run, "the death of every daemon in turn, the leader's too").await?;
 
-    // A firewall that is loaded again removes all rules, and there is a moment until ours are back.
+    // A firewall reload removes all rules, and restoring ours takes a moment.
     let client_run = start_client(cluster, &[]).await?;
     let reloaded = client_run.elapsed();
     let flush = cluster.private_engines[3].command(Path::new("nft"))?.args(["flush", "ruleset"]).status();
@@ -95,7 +94,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     check_failures_within(client_run, "a lost node", cut, AVOIDED_AFTER).await
 }
 
-/// Requests may fail that were under way when something has happened, or began within a time after it, and no others.
+/// Checks that a request failed only if it was in flight at `since`, or was sent less than `within` after it.
 async fn check_failures_within(client: ExternalClient, phase: &str, since: Duration, within: Duration) -> Outcome<()> {
     let stats = client.stop().await?;
     log_stats(phase, &stats);
@@ -129,7 +128,7 @@ fn log_stats(during: &str, stats: &RequestStats) {
     ));
 }
 
-/// Waits until so many tasks run, all on such nodes, and no other is left that should.
+/// Waits until exactly `replicas` tasks run on nodes that match `node_filter`.
 pub(super) async fn wait_tasks(cluster: &Cluster, replicas: u64, node_filter: impl Fn(&str) -> bool) -> Outcome<()> {
     wait_running_tasks(&cluster.nodes[0].api(), "web", replicas as usize, TIMEOUT, node_filter).await.map(drop)
 }

@@ -1,5 +1,5 @@
-//! Everything that rotates, one after the other, while others write: join tokens, node certificates, data keys, gossip keys, the
-//! root certificate. Nobody may notice.
+//! Rotates the join tokens, node certificates, data keys, gossip key and root CA in turn, during a stream of writes. No
+//! rotation may disrupt the cluster.
 
 use super::{ChaosRun, SHORT_TIMEOUT, check_same_containers};
 use serde_json::Value;
@@ -13,18 +13,17 @@ use swarmlite_tests::{ApiClient, ApiError, Cluster, Outcome, wait};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// How often a change of the swarm is tried again because something else changed it.
+/// The number of attempts to update the swarm despite version conflicts.
 const ATTEMPTS: usize = 20;
-/// How often every node's failure detector is looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A node's certificate in its data directory.
+/// The path of a node's certificate, relative to its data directory.
 const CERTIFICATE: &str = "certificates/swarm-node.crt";
-/// What a manager says when nothing on its disk needs an older data key any more.
+/// The message that a manager logs when nothing on its disk needs an older data key.
 const REENCRYPTED_LOG: &str = "everything on this node's disk is sealed with its new data key";
-/// What the leader says when it judges a node anew.
+/// The message that the leader logs when it changes a node's state.
 const STATE_CHANGE_LOG: &str = "a node's state changed";
 
-/// The story.
+/// Performs all rotations, and checks that no container restarted and no node was suspected.
 pub(crate) async fn rotate_all(run: &mut ChaosRun) -> Outcome<()> {
     let cluster = &run.cluster;
     let before = running_containers(cluster).await?;
@@ -52,7 +51,7 @@ pub(crate) async fn rotate_all(run: &mut ChaosRun) -> Outcome<()> {
     }
 }
 
-/// Looks at the failure detectors of all nodes all the time.
+/// Continuously polls the failure detector of every node.
 struct SuspicionMonitor {
     stop: Arc<AtomicBool>,
     watching: JoinHandle<Outcome<usize>>,
@@ -95,7 +94,7 @@ impl SuspicionMonitor {
     }
 }
 
-/// How many nodes a node hears.
+/// Returns the number of nodes that a node considers live.
 async fn live_nodes(api: &ApiClient) -> Outcome<usize> {
     let gossip = api.get("/swarmlite/gossip").await?;
     gossip["Live"].as_array().map(Vec::len).ok_or_else(|| format!("nobody lives in {gossip}"))
@@ -105,14 +104,14 @@ fn log_rotated(subject: &str, started: Instant) {
     log_step(&format!("rotated {subject}, {:.1} s after the beginning", started.elapsed().as_secs_f64()));
 }
 
-/// What the managers have said of the states of nodes.
+/// Returns the managers' log lines about node state changes.
 fn node_state_changes(cluster: &Cluster) -> Vec<String> {
     let logs: Vec<String> = cluster.managers().iter().map(|manager| manager.log()).collect();
     let lines = logs.iter().flat_map(|log| log.lines()).filter(|line| line.contains(STATE_CHANGE_LOG));
     lines.map(String::from).collect()
 }
 
-/// Changes the swarm as a user does, also while others change it.
+/// Updates the swarm's spec, and retries after version conflicts.
 async fn update_swarm(api: &ApiClient, query: &str, change: impl Fn(&mut Value)) -> Outcome<()> {
     for _ in 0..ATTEMPTS {
         let swarm = api.get("/swarm").await?;
@@ -133,7 +132,7 @@ async fn rotate_tokens(cluster: &Cluster) -> Outcome<()> {
     if new.0 == old.0 || new.1 == old.1 { Err("a join token is still the old one".into()) } else { Ok(()) }
 }
 
-/// With another validity, every node gets a new certificate.
+/// Changes the certificate validity, which makes every node renew its certificate.
 async fn renew_certificates(cluster: &Cluster) -> Outcome<()> {
     let read = |node: &swarmlite_tests::Node| {
         let path = node.data_dir().join(CERTIFICATE);
@@ -156,7 +155,8 @@ async fn renew_certificates(cluster: &Cluster) -> Outcome<()> {
     .await
 }
 
-/// With the unlock key the data keys change too: every manager seals its log and its files anew.
+/// Enables autolock and rotates the unlock key. Each makes every manager re-encrypt its log and files with new data
+/// keys.
 async fn rotate_data_keys(cluster: &Cluster) -> Outcome<()> {
     let reencryptions =
         || cluster.managers().iter().map(|m| m.log().matches(REENCRYPTED_LOG).count()).collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Requests for a service's route, which some nodes take for all, under what happens to them on purpose.
+//! Requests to a service's route during planned operations on the nodes that run the proxy.
 
 use super::networks::{MARGIN, TIMEOUT, check_no_failures, wait_tasks};
 use serde_json::json;
@@ -54,7 +54,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     }
     check_no_failures(client, "the death of every manager's daemon in turn").await?;
 
-    // As after an upgrade. The daemon has its own program take the ports back.
+    // Start a proxy from another binary, as after an upgrade. The daemon then replaces it with its own.
     let client = start_client(cluster, &[0, 1, 2])?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let other = directory.path().join("another-swarmlite");
@@ -68,7 +68,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     check_no_failures(client, "another program's proxy").await
 }
 
-/// Asks these managers for the page, from outside.
+/// Starts an external client that requests the route from these managers.
 fn start_client(cluster: &Cluster, managers: &[usize]) -> Outcome<ExternalClient> {
     let addresses = managers.iter().map(|manager| cluster.nodes[*manager].socket_addr(HTTP_PORT)).collect();
     ExternalClient::start_with_host(cluster.network().namespace_path(cluster.nodes.len()), addresses, Some(HOST.into()))

@@ -1,5 +1,5 @@
-//! A leader is killed in the middle of rolling updates that fail and are rolled back: whatever the moment, they end as those
-//! that nobody disturbs.
+//! Kills the leader during rolling updates that fail and roll back. Regardless of the timing, they must end in the same
+//! state as undisturbed updates.
 
 use super::{SHORT_TIMEOUT, other_managers};
 use serde_json::{Value, json};
@@ -10,25 +10,25 @@ use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, wait};
 use tokio::time::Instant;
 
-/// How many times the leader is killed; the environment may ask for more.
+/// The default number of leader kills.
 const KILLS: u32 = 4;
 const ENV_KILLS: &str = "SWARMLITE_TEST_KILLS";
-/// What the moments are drawn from; they are printed.
+/// The default seed for the timing of the kills. The chosen times are printed.
 const SEED: u64 = 20;
 const ENV_SEED: &str = "SWARMLITE_TEST_SEED";
-/// Updates at a time. Each began at another moment before the kill: so many moments are tried with each of them.
+/// The number of concurrent updates. Each starts at a different time, so one kill tests this many points.
 const SERVICES: usize = 5;
 const REPLICAS: usize = 6;
-/// An image of the embedded engine that runs, and one whose containers end with code 3 after a second.
+/// Images of the embedded engine: one that keeps running, and one that exits with code 3 after a second.
 const GOOD_IMAGE: &str = "good:1";
 const BAD_IMAGE: &str = "exit:3";
-/// An update that began this long ago is acknowledged.
+/// The minimum time between starting an update and the kill, so that the update is acknowledged.
 const MIN_OFFSET: Duration = Duration::from_millis(100);
-/// For an update and its rollback, with a change of the leader between.
+/// The timeout for an update and its rollback, including a leader change.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn scenario() -> Outcome<()> {
-    // Containers of the embedded engine die with their daemon: they are on the workers, and managers are killed.
+    // The embedded engine's containers die with their daemon, so tasks run on workers and only managers are killed.
     let options = ClusterOptions {
         managers: 3,
         workers: 3,
@@ -67,7 +67,7 @@ async fn run_kills(cluster: &mut Cluster) -> Outcome<()> {
     Ok(())
 }
 
-/// Lets updates run in peace; returns in what they end, and the time that it takes.
+/// Runs the updates without faults. Returns their final state and duration.
 async fn run_baseline(cluster: &Cluster) -> Outcome<(Value, Duration)> {
     let api = cluster.nodes[0].api();
     create_services(&api).await?;
@@ -85,7 +85,7 @@ async fn run_baseline(cluster: &Cluster) -> Outcome<(Value, Duration)> {
     }
 }
 
-/// Begins updates so long before the leader is killed, the longest first; returns in what they end.
+/// Starts each update at its offset before the leader is killed, largest offset first. Returns the final states.
 async fn run_with_leader_kill(cluster: &mut Cluster, offsets: &[Duration]) -> Outcome<Vec<Value>> {
     let leader = cluster.leader().await?;
     let api = cluster.nodes[other_managers(leader)[0]].api();
@@ -108,7 +108,7 @@ fn name(service: usize) -> String {
     format!("web{service}")
 }
 
-/// The services, as they are before the update, running.
+/// Creates the services with the good image, and waits until they run.
 async fn create_services(api: &ApiClient) -> Outcome<()> {
     let second = 1_000_000_000u64;
     for service in 0..SERVICES {
@@ -120,7 +120,7 @@ async fn create_services(api: &ApiClient) -> Outcome<()> {
                 "Placement": { "Constraints": ["node.role==worker"] },
             },
             "Mode": { "Replicated": { "Replicas": REPLICAS } },
-            // One of six may fail, two may not.
+            // One failure in six is tolerated, but two are not.
             "UpdateConfig": {
                 "Parallelism": 1, "Delay": 3 * second / 2, "Monitor": 2 * second, "FailureAction": "rollback",
                 "MaxFailureRatio": 0.2,
@@ -145,7 +145,7 @@ async fn start_update(api: &ApiClient, service: usize) -> Outcome<()> {
     update_service(api, &name(service), bad).await.map_err(|error| format!("{}: {error}", name(service)))
 }
 
-/// Waits until all services are rolled back; returns what they are then.
+/// Waits until all services are rolled back, and returns their final states.
 async fn wait_final_states(api: &ApiClient) -> Outcome<Vec<Value>> {
     let mut states = Vec::new();
     let api = api.clone().with_timeout(Duration::from_secs(5));
@@ -163,7 +163,7 @@ async fn final_state(api: &ApiClient, service: usize) -> Outcome<Value> {
     if status["State"] != "rollback_completed" || running(&tasks, GOOD_IMAGE) != REPLICAS {
         return Err(format!("{status}, {} replicas run", running(&tasks, GOOD_IMAGE)));
     }
-    // Not compared: how many tasks failed before the rollback began. That more than the ratio did is why it began.
+    // The exact number of failed tasks varies, so check only that it exceeded the ratio.
     let failed = tasks.iter().filter(|task| task["Status"]["State"] == "failed").count();
     if failed < 2 {
         return Err(format!("it was rolled back after {failed} failures"));
@@ -206,7 +206,7 @@ async fn remove_services(api: &ApiClient) -> Outcome<()> {
     .await
 }
 
-/// A number from 0 to 1 (SplitMix64).
+/// Returns a number between 0 and 1 (SplitMix64).
 fn random(state: &mut u64) -> f64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;

@@ -1,4 +1,5 @@
-//! A cluster for development on the machine's own engine, with networks and published ports as several machines have them.
+//! Tests a `swarmlite dev` cluster on the host's engine, whose networks and published ports behave like those of a
+//! multi-host swarm.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -7,10 +8,10 @@ use swarmlite_tests::engine::Engine;
 use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cli, Outcome, http, image, wait};
 
-/// For tasks to run and answer.
+/// How long tasks may take to start and respond.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The cluster; it is taken down with this.
+/// A development cluster, which is shut down on drop.
 struct DevCluster {
     dir: tempfile::TempDir,
     engine: String,
@@ -35,7 +36,7 @@ impl DevCluster {
 impl Drop for DevCluster {
     fn drop(&mut self) {
         let mut down = Command::new(binary());
-        // There is none any more, unless the test failed.
+        // The cluster still exists only if the test failed.
         let _ = down.arg("dev").arg("--dir").arg(self.dir.path()).arg("down").stderr(Stdio::null()).status();
     }
 }
@@ -57,7 +58,7 @@ async fn dev_cluster_has_networks_and_published_ports() -> Outcome<()> {
     dev.swarmlite(&["service", "create", "--quiet", "--name", "client", "--network", "front", image::WEB_1, "sleep"])
         .await?;
 
-    // Every node answers, also for the other.
+    // Every node serves the published port, including for tasks on the other node.
     let addresses = dev.run(&["ls"]).await?;
     let addresses: Vec<&str> = addresses.split_whitespace().filter(|word| word.starts_with("127.0.")).collect();
     assert_eq!(addresses.len(), 2, "{addresses:?}");

@@ -1,5 +1,5 @@
-//! Managers that are gone for good: one that is left makes the swarm anew; and when none is, a backup does, on another data
-//! directory.
+//! Disaster recovery after managers are lost permanently: `--force-new-cluster` on a surviving manager, or restoring a
+//! backup into a new data directory.
 
 use super::{SHORT_MONITOR, check_contains};
 use std::collections::BTreeMap;
@@ -10,11 +10,11 @@ use swarmlite_tests::cluster::{ClusterOptions, log_step};
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
-/// A secret's data, which only the backup has when all managers are gone.
+/// Secret data that exists only in the backup after all managers are lost.
 const SECRET: &str = "what only the backup knows";
-/// Replicas of the service that must come back.
+/// The replicas of the service that must be recovered.
 const REPLICAS: usize = 2;
-/// For what follows by itself, on a machine that other tests use as well.
+/// The timeout for convergence on a host that also runs other tests.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 // Promise: restore-whole
@@ -67,7 +67,7 @@ async fn force_new_cluster_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome
     if managers == [format!("{} Leader", three.id)] { Ok(()) } else { Err(format!("not the only manager:\n{leader}")) }
 }
 
-/// Keeps tasks off the managers: what runs on the workers goes on without them.
+/// Keeps tasks off the managers, so that all tasks survive their loss.
 async fn drain_managers(cli: &Cli, cluster: &Cluster, via: usize) -> Outcome<()> {
     for manager in cluster.managers() {
         let drain = ["node", "update", "--availability", "drain", &manager.id];
@@ -119,7 +119,7 @@ async fn restore_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     check_restored(cli, cluster, &before).await
 }
 
-/// Makes a service with a secret, and a backup of it all; returns the backup and a file with its key.
+/// Creates a service with a secret and takes a backup. Returns the paths of the backup and its key file.
 async fn back_up(cli: &Cli, cluster: &Cluster, scratch: &Path) -> Outcome<(String, String)> {
     let two = &cluster.nodes[1];
     for args in [["secret", "create", "vault", "-"], ["config", "create", "site", "-"]] {
@@ -170,7 +170,7 @@ async fn restore(
     cli.run(node, &[&["restore", "--key-file", key][..], &at, &[file]].concat()).await
 }
 
-/// A wrong key, a damaged file, a directory that is in use: nothing is half done.
+/// Checks that a wrong key, a damaged file and a non-empty directory are rejected without partial changes.
 async fn check_restore_errors(cli: &Cli, restored_node: &Node, file: &str, key: &str, scratch: &Path) -> Outcome<()> {
     let failed = |error: std::io::Error| error.to_string();
     let wrong = scratch.join("wrong");
@@ -189,7 +189,7 @@ async fn check_restore_errors(cli: &Cli, restored_node: &Node, file: &str, key: 
         if done.code != 1 || done.stderr.is_empty() {
             return Err(done.report("it should be refused"));
         }
-        // But for the lock, which is held while it works on a directory.
+        // Ignore the lock file, which restore creates while it works on a directory.
         let left =
             std::fs::read_dir(target).into_iter().flatten().flatten().filter(|file| file.file_name() != "lock").count();
         if left != usize::from(target == taken) {
@@ -199,7 +199,7 @@ async fn check_restore_errors(cli: &Cli, restored_node: &Node, file: &str, key: 
     Ok(())
 }
 
-/// Everything is there again, with workers that came back by themselves.
+/// Checks that all objects are restored and that the workers reconnect automatically.
 async fn check_restored(cli: &Cli, cluster: &Cluster, before: &BTreeMap<String, String>) -> Outcome<()> {
     let target = cluster.nodes.len() - 1;
     let restored_node = &cluster.nodes[target];

@@ -1,4 +1,5 @@
-//! What Traefik, Portainer and its agent are given in everybody's stack files: Docker's socket, with the swarm behind it.
+//! Stack files for Traefik, Portainer and its agent mount Docker's socket. These tests check that the socket serves the
+//! swarm's API.
 
 use super::three_daemons;
 use serde_json::Value;
@@ -8,7 +9,7 @@ use swarmlite_tests::engine::NODE_LABEL;
 use swarmlite_tests::http::{ApiClient, ApiError};
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image, wait};
 
-/// For a daemon that was started again to look after its containers.
+/// How long a restarted daemon may take to adopt its containers.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MOUNT: &str = "type=bind,source=/var/run/docker.sock,target=/var/run/docker.sock,readonly";
 
@@ -48,7 +49,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     docker.ok(&cluster.nodes[0], &["service", "rm", "agent"]).await.map(drop)
 }
 
-/// The container that runs on a node.
+/// Returns the only running container on a node.
 async fn container_of(cluster: &Cluster, node: &Node) -> Outcome<String> {
     let engine = cluster.engine.as_ref().ok_or("no engine")?;
     let found = engine.containers(&format!("{NODE_LABEL}={}", node.id)).await?;
@@ -59,7 +60,7 @@ async fn container_of(cluster: &Cluster, node: &Node) -> Outcome<String> {
     }
 }
 
-/// Asks the socket that the container has, as its process sees it.
+/// Checks the API behind the socket that is mounted in a container.
 async fn check_mounted_socket(cluster: &Cluster, node: &Node, container: &str) -> Outcome<()> {
     let engine = cluster.engine.as_ref().ok_or("no engine")?;
     let inspected = engine.api.get(&format!("/containers/{container}/json")).await?;

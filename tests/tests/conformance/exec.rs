@@ -1,6 +1,5 @@
-//! Exec anywhere: the unmodified `docker exec`, through managers whose own engine has never heard of the container. The worker
-//! has an engine of its own, on a machine of its own; its session is with one of the two managers, so that what goes through the
-//! other is relayed.
+//! Tests the unmodified `docker exec` through managers whose engine does not have the container. The worker has its own
+//! engine. Its session is with one of the two managers, so requests to the other one are relayed.
 
 use super::check_contains;
 use std::process::Command;
@@ -11,10 +10,10 @@ use swarmlite_tests::node::binary;
 use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::{Cli, Engine, Node, Outcome, image, wait};
 
-/// For a task to run, and for nodes to become ready.
+/// How long a task may take to start, and nodes to become ready.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Two managers on the shared engine, a worker on an engine of its own.
+/// Two managers on the shared engine, and a worker on a private engine.
 struct ExecCluster {
     managers: [Node; 2],
     worker: Node,
@@ -38,7 +37,7 @@ impl ExecCluster {
         for manager in &mut managers {
             manager.start(network.command(manager.index, &binary()), &args(&shared.host))?;
         }
-        // On the engine's machine: there its containers look for the files of secrets.
+        // Run in the engine's namespaces, so that its containers can mount the secret files.
         let mut command = Command::new("nsenter");
         command.args(["-t", &engine.dockerd_pid()?.to_string(), "-m", "-u", "-i", "-n", "-p", "--"]).arg(binary());
         worker.start(command, &args(&engine.address()))?;
@@ -58,11 +57,11 @@ impl ExecCluster {
         nodes.map(|node| format!("  {}:\n{}\n", node.name(), node.log_tail(12))).collect()
     }
 
-    /// Runs one task on the worker, and returns its container's id, as the swarm has it.
+    /// Runs one task on the worker, and returns its container ID from the task's status.
     async fn container_on_worker(&self, cli: &Cli) -> Outcome<String> {
         let [one, _] = &self.managers;
         for manager in &self.managers {
-            // Who asks for events begins the manager's record of them, if it has just become one.
+            // Requesting events makes a new manager start recording them.
             cli.ok(manager, &["events", "--since", "1", "--until", "1"]).await?;
             cli.ok(one, &["node", "update", "--availability", "drain", &manager.id]).await?;
         }
@@ -114,7 +113,7 @@ async fn scenario(cluster: &ExecCluster) -> Outcome<()> {
             return Err(missing.report("its exit code should be 126 or 127"));
         }
         let tty = cli.ok(manager, &["exec", "-t", "-e", "X=1", "-w", "/", &id, "/web", "say", "a", "terminal"]).await;
-        // Without a terminal of our own the client may refuse; what it may not do is to hang.
+        // The client may fail because the test has no TTY, but it must not hang.
         if let Ok(output) = tty {
             check_contains(&output, "a terminal")?;
         }
@@ -129,7 +128,7 @@ async fn scenario(cluster: &ExecCluster) -> Outcome<()> {
     check_event_replay(cluster, &cli).await
 }
 
-/// The worker's engine has the details, and any manager shows them.
+/// Checks that every manager shows the log details from the worker's engine.
 async fn check_log_details(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
     log_step("details of output, from the log options of the container");
     let [one, two] = &cluster.managers;
@@ -149,7 +148,7 @@ async fn check_log_details(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
     Ok(())
 }
 
-/// What happened is told again, alike by both managers, and from any event on.
+/// Checks that both managers replay the same events, starting from any event.
 async fn check_event_replay(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
     log_step("events since");
     let [one, two] = &cluster.managers;
@@ -186,7 +185,7 @@ async fn check_event_replay(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
         let nanos = event["timeNano"].as_u64().ok_or("no time")?;
         let replayed = events(two, &format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)).await?;
         let rest: Vec<&str> = all.lines().skip(at).collect();
-        // Events of one commit have one time.
+        // Events of the same commit have the same timestamp.
         if !replayed.trim_end().ends_with(&rest.join("\n")) {
             return Err(format!("from event {at} on, this is told:\n{replayed}\nof this:\n{all}"));
         }

@@ -1,4 +1,4 @@
-//! Every field of a service's container, from the command line to `docker inspect` of the container on the node's engine.
+//! Checks that every container field of a service gets from the CLI to the container on the node's engine.
 
 use super::{SHORT_MONITOR, check_contains};
 use serde_json::{Value, json};
@@ -6,10 +6,11 @@ use std::time::Duration;
 use swarmlite_tests::cluster::update_service;
 use swarmlite_tests::{Cli, Cluster, Engine, Outcome, image, wait};
 
-/// For a task to be replaced.
+/// How long replacing a task may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The flags of the service that `slot` is the first one of, and where `docker inspect` shows what they say.
+/// Returns each flag with the JSON pointer and value that `docker inspect` should show. `slot` is the name of the
+/// service's first slot.
 fn flags(slot: &str, port: u16) -> Vec<(Vec<String>, &'static str, Value)> {
     let publish = format!("mode=host,target=80,published={port}");
     let publish: &[&str] = &["--publish", &publish];
@@ -57,7 +58,7 @@ fn flags(slot: &str, port: u16) -> Vec<(Vec<String>, &'static str, Value)> {
     table.into_iter().map(|(f, at, shown)| (f.iter().map(|f| (*f).to_owned()).collect(), at, shown)).collect()
 }
 
-/// The service's one running container, as `docker inspect` shows it.
+/// Waits until the service's only running container passes `check`, and returns its inspect output.
 async fn wait_container(
     engine: &Engine,
     cluster: &Cluster,
@@ -85,10 +86,10 @@ fn differences(found: &Value, shown: &[(&str, Value)]) -> Result<(), String> {
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n")) }
 }
 
-/// For `with_both!`.
+/// The scenario for `with_both!`.
 pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let (one, engine) = (&cluster.nodes[0], cluster.engine.clone().ok_or("no engine")?);
-    // Both command lines' stories have the same engine, at the same time.
+    // The tests for both CLIs share the engine and run concurrently, so they need different names.
     let name = format!("fields-{}", cli.name());
     let slot = format!("{name}-1");
     let rows = flags(&slot, super::free_port()?);
@@ -103,7 +104,7 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     shown.extend([("/Config/Env/0", json!("ZONE=b")), ("/Config/Env/1", json!(node))]);
     wait_container(&engine, cluster, |found| differences(found, &shown)).await?;
 
-    // What the command lines have no flags for, or `docker` has not with an engine as old as Debian's.
+    // Use the API for fields that have no flags, or that `docker` omits for an engine as old as Debian's.
     update_service(&one.api(), &name, |spec| {
         let task = &mut spec["TaskTemplate"];
         task["ContainerSpec"]["Privileges"] = json!({
@@ -129,7 +130,7 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
         ["service", "create", "--no-resolve-image", "--name", "w", "--hostname", "{{.Task.Sloth}}", image::WEB_1];
     cli.fails(one, &wrong, 1, "expanding hostname failed").await?;
     check_contains(&cli.ok(one, &["service", "rm", &name]).await?, &name)?;
-    // A named volume outlives its containers, as it should; not this test.
+    // A named volume outlives its containers, so the test must remove it.
     wait::until("the volume is free", TIMEOUT, || async {
         engine.api.delete(&format!("/volumes/{slot}")).await.map_err(|error| error.to_string())
     })
@@ -137,8 +138,8 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     check_policy_fields(cli, cluster, &engine).await
 }
 
-/// What Docker's services are not given, by label, once the swarm's policy is open for it; and the swarm's own log driver, on a
-/// global service.
+/// Checks the settings that Docker's services lack, which labels enable if the swarm's policy allows them. Also checks
+/// the swarm's default log driver on a global service.
 async fn check_policy_fields(cli: &Cli, cluster: &Cluster, engine: &Engine) -> Outcome<()> {
     let one = &cluster.nodes[0];
     let create = [

@@ -1,4 +1,4 @@
-//! Services that find and reach each other on machines of their own, and published ports, as somebody uses them who knows Docker Swarm.
+//! Tests service discovery and published ports across hosts, with the commands that a Docker Swarm user would run.
 
 use super::check_contains;
 use std::collections::BTreeSet;
@@ -8,12 +8,11 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image, wait};
 
-/// For what nodes are told to be so.
+/// How long nodes may take to apply a network change.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Where the service is published.
 const PORT: u16 = 8080;
 
-/// Five machines with an engine each.
+/// Returns the options for five hosts, each with its own engine.
 pub(super) fn cluster_options() -> ClusterOptions {
     ClusterOptions { managers: 3, workers: 2, private_engines: true, ..ClusterOptions::default() }
 }
@@ -89,7 +88,7 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     Ok(())
 }
 
-/// A container on an internal network of the swarm and on one of its engine's own, as Compose makes it.
+/// Checks a container that is on both an internal swarm network and a local network, as Compose creates it.
 async fn check_mixed_networks(cli: &Cli, manager: &Node, host_engine: &PrivateEngine) -> Outcome<()> {
     log_step("a container on an internal network, and on one of its engine's that leads out, finds names on both");
     let (docker, engine) = (Cli::docker(), host_engine.address());
@@ -126,7 +125,7 @@ async fn wait_both_respond(host_engine: &PrivateEngine, client: &str, name: &str
     .await
 }
 
-/// Who answers to a name, when a container asks some times.
+/// Sends several requests to `name` from a container, and returns the distinct responses.
 async fn distinct_responses(host_engine: &PrivateEngine, client: &str, name: &str) -> Outcome<BTreeSet<String>> {
     let (docker, engine) = (Cli::docker(), host_engine.address());
     let client = docker.run_at(&engine, &["ps", "--quiet", "--filter", &format!("name={client}")], "").await?;

@@ -1,4 +1,4 @@
-//! Modes, placement, updates: what users do to services while nodes come, go and change, on three managers and two workers.
+//! Tests service modes, placement and updates while nodes join, leave and change, with three managers and two workers.
 
 use super::{SHORT_MONITOR, check_contains};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use swarmlite_tests::cluster::{ClusterOptions, log_step};
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
-/// For tasks to be where they belong, on a machine that other tests use as well.
+/// The timeout for convergence on a host that also runs other tests.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: cli-orchestration
@@ -28,7 +28,7 @@ async fn run_with(cli: Cli) -> Outcome<()> {
 }
 
 async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
-    // Through a manager that need not be the leader.
+    // Use a manager that is probably not the leader.
     let manager = &cluster.nodes[2];
     check_global(cli, cluster, manager).await?;
     check_constraints(cli, cluster, manager).await?;
@@ -37,14 +37,14 @@ async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
     check_rollback(cli, manager).await
 }
 
-/// Creates a service of the test image that is waited for, and checks that the display came to its end.
+/// Creates a service with the test image, waits for it, and returns the progress output.
 async fn create(cli: &Cli, manager: &Node, flags: &[&str], args: &[&str]) -> Outcome<String> {
     let printed =
         cli.ok(manager, &[&["service", "create", "--no-resolve-image"], flags, &[image::WEB_1], args].concat()).await?;
     Ok(printed)
 }
 
-/// The nodes of a service's tasks that should run and do, sorted.
+/// Returns the sorted node names of a service's running tasks.
 async fn running_on(cli: &Cli, manager: &Node, service: &str) -> Outcome<Vec<String>> {
     let format = "{{.Node}} {{.CurrentState}}";
     let listed =
@@ -103,7 +103,7 @@ async fn check_global(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<(
     cli.ok(manager, &["node", "rm", &id]).await?;
     wait_replicas_column(cli, manager, "everywhere", "5/5").await?;
     cli.ok(manager, &["service", "rm", "everywhere"]).await?;
-    // Nobody is left to remove the containers of a node that is gone.
+    // The removed node's daemon has stopped, so the test must remove its containers.
     let engine = cluster.engine.as_ref().ok_or("no engine")?;
     engine.remove(&engine.containers_of(&[id]).await?).await
 }

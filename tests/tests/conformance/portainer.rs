@@ -1,4 +1,5 @@
-//! What Portainer's agents and its web client ask of each node, and what they cannot do without.
+//! Replays the requests that Portainer's agents and web client send to each node, and checks the fields that they
+//! require.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -7,7 +8,7 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::engine::{Engine, TASK_LABEL};
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Outcome, image, wait};
 
-/// An agent ends when it finds no others within three seconds; tasks start one after the other.
+/// An agent exits if it finds no others within three seconds, and tasks start one after the other.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const PORT: &str = "9001";
 
@@ -61,7 +62,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         })
         .await?;
         let command = json!({"Cmd": ["/web", "say", "hi"], "AttachStdout": true});
-        // The terminal of a web client without agents, which has one manager for all nodes.
+        // Without agents, the web client opens terminals for all nodes through one manager.
         let exec = text(&manager.api().post(&format!("/containers/{}/exec", agent.id), &command).await?["Id"]);
         assert!(exec.len() >= 64 && exec.bytes().all(|c| c.is_ascii_hexdigit()), "{exec}");
     }

@@ -1,4 +1,4 @@
-//! Secrets and configs, from the command line into the container and out of it again.
+//! Tests the life cycle of secrets and configs, from the CLI into the container until their removal.
 
 use super::{SHORT_MONITOR, check_contains, container_names};
 use std::time::Duration;
@@ -8,13 +8,13 @@ use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::node::RUN_DIR;
 use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
-/// What no output, no log and no file of a node may ever show.
+/// Secret data that must never appear in any output, log or file of a node.
 const MARKER: &str = "hunter2-of-the-conformance-test";
 /// `hunter2-of-the-conformance-test` and `number 2 of the conformance test` in base64.
 const MARKER_BASE64: &str = "aHVudGVyMi1vZi10aGUtY29uZm9ybWFuY2UtdGVzdA==";
 const SECOND: &str = "number 2 of the conformance test";
 const SECOND_BASE64: &str = "bnVtYmVyIDIgb2YgdGhlIGNvbmZvcm1hbmNlIHRlc3Q=";
-/// For containers to be replaced, on a machine that other tests use as well.
+/// How long replacing containers may take on a host that also runs other tests.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: secret-cli, secret-update
@@ -38,7 +38,7 @@ async fn run_with(cli: Cli, options: ClusterOptions) -> Outcome<()> {
 }
 
 async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
-    // Through a manager that is not the first, where there is one.
+    // Use the last manager, which is not the first if there are several.
     let manager = &cluster.managers()[cluster.managers().len() - 1];
     create_objects(cli, manager).await?;
     check_list_and_inspect(cli, manager).await?;
@@ -67,7 +67,7 @@ async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
         "/etc/site.conf 7:8 640 tmpfs listen 80".into(),
         "/motd 0:0 444 tmpfs hello".into(),
     ];
-    // What the process said first: they were there before it started.
+    // The process prints the files at startup, which proves that they existed before it started.
     cli.until(manager, &["service", "logs", "app"], "both tasks saw their files", |text| {
         expected.iter().all(|line| text.matches(line.as_str()).count() == 2)
     })
@@ -183,18 +183,18 @@ async fn any_container(manager: &Node) -> Outcome<String> {
     container_names(manager, "app").await?.pop().ok_or_else(|| "no container of app runs".into())
 }
 
-/// A file of another user is another user's.
+/// Checks that only its owner can read a file with mode 0400.
 async fn check_file_owners(manager: &Node) -> Outcome<()> {
     let (docker, name) = (Cli::docker(), any_container(manager).await?);
     let key = "/run/secrets/keys/api";
     docker.ok(manager, &["exec", "--user", "33", &name, "/web", "look", key]).await?;
     docker.fails(manager, &["exec", "--user", "1000", &name, "/web", "look", key], 1, "Permission denied").await?;
-    // The engine knows where the files are, and not what is in them.
+    // The engine must know the files' paths but not their content.
     let output = docker.ok(manager, &["inspect", &name]).await?;
     if output.contains(MARKER) { Err(format!("the engine tells a secret's data:\n{output}")) } else { Ok(()) }
 }
 
-/// The service says what it was given, and not what that is.
+/// Checks that inspecting a service shows its secret references but no data.
 async fn check_service_inspect(cli: &Cli, manager: &Node) -> Outcome<()> {
     let shown = cli.ok(manager, &["service", "inspect", "app"]).await?;
     for part in ["\"SecretName\": \"api-key\"", "\"Name\": \"keys/api\"", "\"Mode\": 256", "\"ConfigName\": \"motd\""] {
@@ -204,7 +204,7 @@ async fn check_service_inspect(cli: &Cli, manager: &Node) -> Outcome<()> {
     check_no_secret_data(&shown)
 }
 
-/// Data that is updated in place reaches the tasks under the service's update policy.
+/// Checks that updated data reaches the tasks through a rolling update.
 async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
     log_step("labels, then new data in place: the service rolls to it");
     let before = tasks(cli, manager).await?;
@@ -214,7 +214,7 @@ async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
     if cli.name() == "swarmlite" {
         cli.ok(manager, &["secret", "update", "--label-add", "stage=prod", "--label-rm", "plain", "db"]).await?;
     } else {
-        // What the unmodified CLI has no verb for, and `docker stack deploy` sends.
+        // The unmodified CLI has no command for this request, but `docker stack deploy` sends it.
         spec["Labels"] = serde_json::json!({ "stage": "prod" });
         api.post(&format!("/secrets/db/update?version={}", secret["Version"]["Index"]), &spec).await?;
     }
@@ -248,13 +248,13 @@ async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
     wait_replicas(cluster, cluster.managers().len() - 1, "app", 2, UPDATE_TIMEOUT).await
 }
 
-/// The tasks that are wanted.
+/// Returns the tasks whose desired state is running.
 async fn tasks(cli: &Cli, manager: &Node) -> Outcome<Vec<String>> {
     let args = ["service", "ps", "-q", "--no-trunc", "--filter", "desired-state=running", "app"];
     Ok(cli.ok(manager, &args).await?.lines().map(String::from).collect())
 }
 
-/// One secret in the place of another, which then may go.
+/// Replaces one secret with another, after which the old one can be removed.
 async fn check_secret_swap(cli: &Cli, manager: &Node) -> Outcome<()> {
     log_step("one secret in the place of another");
     let done = cli.run_with(manager, &["secret", "create", "db.v3", "-"], "the third").await?;
@@ -275,7 +275,8 @@ async fn check_secret_swap(cli: &Cli, manager: &Node) -> Outcome<()> {
     cli.fails(manager, &["secret", "inspect", "db"], 1, "secret db not found").await
 }
 
-/// What says so is replaced under the running tasks, and what says otherwise stays as it is until they are replaced anyway.
+/// Checks that the `signal` policy replaces a file in running tasks, and that `keep` leaves it until the tasks are
+/// replaced.
 async fn check_in_place_update(cli: &Cli, manager: &Node) -> Outcome<()> {
     log_step("new data without new tasks");
     let before = tasks(cli, manager).await?;
@@ -302,7 +303,7 @@ async fn check_in_place_update(cli: &Cli, manager: &Node) -> Outcome<()> {
     check_contains(&docker.ok(manager, &["exec", &name, "/web", "look", "/etc/site.conf"]).await?, "listen 81")
 }
 
-/// As large as they may be, and together more than fits one message between nodes.
+/// Checks configs of the maximum size, which together exceed one message between nodes.
 async fn check_large_configs(cli: &Cli, manager: &Node) -> Outcome<()> {
     log_step("five configs of 1000 KiB in one service");
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;

@@ -1,5 +1,5 @@
-//! Join tokens, the root certificate and autolock, as a user handles them: on three managers and two workers that go on
-//! running a service all the while.
+//! Tests join tokens, CA rotation and autolock through the CLI, on three managers and two workers that keep running a
+//! service.
 
 use super::check_contains;
 use std::collections::BTreeMap;
@@ -9,13 +9,13 @@ use swarmlite_tests::cluster::{ClusterOptions, log_step};
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
-/// Replicas of the service that must come through.
+/// The replicas of the service that must not be disturbed.
 const REPLICAS: usize = 4;
-/// For what follows by itself, on a machine that other tests use as well.
+/// The timeout for convergence on a host that also runs other tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 
-/// Runs a story on a swarm with a service; its containers must be the same afterwards.
+/// Runs a scenario on a swarm with a service, and checks that its containers are unchanged afterward.
 async fn tell(cli: Cli, scenario: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>) -> Outcome<()> {
     let options =
         ClusterOptions { managers: 3, workers: 2, network: NetworkKind::Loopback, ..ClusterOptions::default() };
@@ -75,7 +75,7 @@ async fn tokens_and_root_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<(
     let old_root = cli.ok(one, &["swarm", "ca"]).await?;
     check_contains(&old_root, "-----BEGIN CERTIFICATE-----")?;
     let old_token = token(cli, one, "manager").await?;
-    // It waits until every node has moved over, and prints the root that they all trust.
+    // The command waits until every node has switched, and then prints the new root CA.
     let printed = cli.ok(one, &["swarm", "ca", "--rotate"]).await?;
     let new_root = cli.ok(one, &["swarm", "ca"]).await?;
     check_contains(&printed, new_root.trim())?;
@@ -101,7 +101,8 @@ async fn token(cli: &Cli, node: &Node, role: &str) -> Outcome<String> {
     Ok(cli.ok(node, &["swarm", "join-token", "-q", role]).await?.trim().to_string())
 }
 
-/// The old token of workers admits nobody, the new one does, and that of managers is what it was.
+/// Checks that rotation invalidates the old worker token, that the new one works, and that the manager token is
+/// unchanged.
 async fn rotate_token(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     log_step("a new join token");
     let remote = cluster.nodes[0].control_addr();
@@ -114,7 +115,7 @@ async fn rotate_token(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     if new == old || token(cli, one, "manager").await? != managers {
         return Err("only the worker's token should be new".into());
     }
-    // Another daemon than those of the cluster, so that no task has to move.
+    // Use an extra daemon, so that no task has to move.
     let mut extra_node = cluster.start_standalone_node().await?;
     let address = extra_node.control_addr();
     let join = ["swarm", "join", "--listen-addr", &address, "--advertise-addr", &address, "--token"];
@@ -147,7 +148,7 @@ async fn autolock_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let locked = 1;
     restart_until_locked(cluster, locked).await?;
     let two = &cluster.nodes[locked];
-    // Each client advises its own command.
+    // Each CLI names its own command in the message.
     let locked = LOCKED.replace("docker", &cli.name());
     cli.fails(two, &["node", "ls"], 1, &locked).await?;
     cli.fails(two, &["service", "ls"], 1, &locked).await?;
@@ -189,7 +190,7 @@ async fn autolock_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     cli.fails(one, &show_unlock_key, 1, "no unlock key is set").await
 }
 
-/// Kills a manager and starts it again, until it has had the time to lock its disk before.
+/// Kills and restarts a manager until it comes up locked. An early restart can happen before it has locked its keys.
 async fn restart_until_locked(cluster: &mut Cluster, index: usize) -> Outcome<()> {
     for _ in 0..10 {
         cluster.nodes[index].kill()?;

@@ -1,5 +1,5 @@
-//! The commands of a public talk on Docker Swarm ("Container Orchestration with Docker Swarm and Traefik", J. Hajek, 2019), as
-//! they stand there: what somebody types who knows Docker Swarm and has never heard of Swarmlite.
+//! Runs the commands from a public talk ("Container Orchestration with Docker Swarm and Traefik", J. Hajek, 2019)
+//! unchanged, as a Docker Swarm user would type them.
 
 use super::check_contains;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use swarmlite_tests::cluster::{ClusterOptions, log_step};
 use swarmlite_tests::engine::TASK_LABEL;
 use swarmlite_tests::{Cli, Cluster, Engine, Node, Outcome, image, wait};
 
-/// `docker service create \ …`, line by line.
+/// The talk's `docker service create` command, line by line.
 const CREATE: &[&[&str]] = &[
     &["service", "create"],
     &["--name", "web"],
@@ -22,9 +22,8 @@ const CREATE: &[&[&str]] = &[
     &["--secret", "source=SSL_KEY,target=ssl-key"],
     &["nginx:1.17"],
 ];
-/// What is in the secret.
+/// The secret's data.
 const KEY: &str = "the key";
-/// For the tasks to run.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: cli-orchestration, cli-talk
@@ -43,7 +42,7 @@ async fn run_with(cli: Cli) -> Outcome<()> {
     let options = ClusterOptions { managers: 3, workers: 1, private_engines: true, ..ClusterOptions::default() };
     let cluster = Cluster::start(options).await?;
     for host_engine in &cluster.private_engines {
-        // There is no registry here: the test image goes by the name of nginx.
+        // There is no registry, so tag the test image as nginx.
         let tag = format!("/images/{}/tag?repo=nginx&tag=1.17", image::WEB_1);
         host_engine.api().post(&tag, &Value::Null).await?;
     }
@@ -88,7 +87,7 @@ async fn run_with_input(cli: &Cli, manager: &Node, args: &[&str], input: &str) -
     if done.code == 0 { Ok(()) } else { Err(done.report("it should succeed")) }
 }
 
-/// The variable and the secret are in every container.
+/// Checks that every container has the environment variable and the secret.
 async fn check_containers(cluster: &Cluster) -> Outcome<()> {
     for host_engine in &cluster.private_engines[..3] {
         let engine = Engine::at(&host_engine.address()).await?;
@@ -99,7 +98,7 @@ async fn check_containers(cluster: &Cluster) -> Outcome<()> {
         let mut mounts = inspected["Mounts"].as_array().into_iter().flatten();
         let secrets = mounts.find(|mount| mount["Destination"] == "/run/secrets");
         let file = Path::new(secrets.and_then(|mount| mount["Source"].as_str()).unwrap_or_default()).join("ssl-key");
-        // As the machine sees its files.
+        // Read the file in the host's mount namespace.
         let file = format!("/proc/{}/root{}", host_engine.dockerd_pid()?, file.display());
         let secret = std::fs::read_to_string(&file).map_err(|error| format!("{file}: {error}"))?;
         if !env || secret != KEY {

@@ -1,4 +1,4 @@
-//! Stacks, by `docker stack` and by `swarmlite stack`.
+//! Tests stacks with `docker stack` and `swarmlite stack`.
 
 use super::check_contains;
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image};
 
-/// What a plan says that has nothing to do.
+/// The output of a plan without changes.
 const NO_CHANGES: &str = "Nothing would change.";
 
-/// Compose files as people write them, and one with every key that both command lines know.
+/// Returns realistic Compose files, and one with every key that both CLIs support.
 fn files() -> Outcome<Vec<PathBuf>> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/stack/tests/files");
     let entries = std::fs::read_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
@@ -44,7 +44,8 @@ async fn both_clis_convert_compose_files_identically() -> Outcome<()> {
         .await
 }
 
-/// Deploys a file by the one, and asks the other what it would change. `false` where `docker` refuses the file.
+/// Deploys a file with `docker`, and checks that `swarmlite` would change nothing. Returns false if `docker` rejects
+/// the file.
 async fn compare_file(node: &Node, file: &Path) -> Outcome<bool> {
     let path = file.display().to_string();
     let (docker, swarmlite) = (Cli::docker(), Cli::swarmlite());

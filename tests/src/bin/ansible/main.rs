@@ -1,9 +1,10 @@
-//! Ansible's modules for swarms, unmodified, behind `cargo xtask ansible`: what a playbook has made, its second run leaves alone.
+//! `cargo xtask ansible`: runs Ansible's unmodified swarm modules, and checks that a second run of a playbook changes
+//! nothing.
 //!
-//! A command of its own, and no test of every day, as Ansible is half a gigabyte.
+//! This is a separate command and not a regular test, because Ansible is a 500 MB download.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -14,7 +15,7 @@ use swarmlite_tests::{Cluster, ClusterOptions, Outcome};
 const PACKAGES: [&str; 5] = ["ansible==12.3.0", "docker==7.1.0", "jsondiff", "pyyaml", "requests"];
 const PLAYBOOK: &str = include_str!("play.yml");
 
-/// What is played, and whether it changes anything.
+/// Each step's description, its `ansible-playbook` arguments, and whether it should change anything.
 const STEPS: [(&str, &[&str], bool); 6] = [
     ("a playbook", &["--tags", "up"], true),
     ("the same again", &["--tags", "up"], false),

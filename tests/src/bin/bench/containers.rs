@@ -1,4 +1,4 @@
-//! Rows 3, 4 and 5: what needs containers that run.
+//! Rows 3, 4 and 5: benchmarks that need running containers.
 
 use crate::failover::LeaderLoss;
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};
@@ -10,17 +10,17 @@ use swarmlite_tests::{ApiClient, Outcome, image, wait};
 use tokio::process::Command;
 use tokio::time::Instant;
 
-/// The service that leaders and workers are taken from.
+/// The service that runs while leaders and workers fail.
 const SERVICE: &str = "web";
 const REPLICAS: usize = 6;
-/// A replica that died with its node is started elsewhere after this at the latest, and one that is restarted wrongly too.
+/// The time within which a lost replica is rescheduled, and within which any wrong restart would occur.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// Containers of [`docker_run`] that are removed at the same time on an engine.
+/// The number of concurrent container removals per engine.
 const CONCURRENT_REMOVALS: usize = 8;
-/// By this label the containers of [`docker_run`] are removed.
+/// The label that identifies the containers of [`docker_run`] for cleanup.
 const LABEL: &str = "swarmlite.bench";
 
-/// From the death of workers to all replicas running on the others, so many times.
+/// Measures, once per round, the time from killing a worker until all replicas run on other nodes.
 pub(crate) async fn measure_worker_failover<H: BenchCluster>(hosts: &mut H, rounds: usize) -> Outcome<Vec<Duration>> {
     hosts::create(hosts, SERVICE, REPLICAS).await?;
     hosts::wait_running(hosts, SERVICE, REPLICAS, |_| true).await?;
@@ -47,21 +47,21 @@ async fn worker_with_replicas<H: BenchCluster>(hosts: &H) -> Outcome<usize> {
         if let Some(host) = (MANAGERS..hosts.len()).rev().find(has_tasks) {
             return Ok(host);
         }
-        // Rescheduling has left the workers empty: spread again.
+        // Earlier rounds moved all tasks off the workers, so spread them again.
         hosts::scale(hosts, SERVICE, 0).await?;
         hosts::scale(hosts, SERVICE, REPLICAS).await?;
     }
     Err("no worker gets a replica".into())
 }
 
-/// How many tasks that had no reason to are restarted when the leader goes, by turns killed and stopped.
+/// Counts the healthy tasks that are restarted when the leader is alternately killed and stopped.
 pub(crate) async fn count_restarts<H: BenchCluster>(hosts: &mut H, rounds: usize) -> Outcome<usize> {
     hosts::create(hosts, SERVICE, REPLICAS).await?;
     hosts::wait_running(hosts, SERVICE, REPLICAS, |_| true).await?;
     let mut restarted = 0;
     for loss in [LeaderLoss::Killed, LeaderLoss::Stopped].into_iter().cycle().take(rounds) {
         let leader = hosts::leader(hosts).await?;
-        // Where the leader's machine is gone with its containers, its tasks have a reason.
+        // If the leader's containers die with it, restarting its tasks is correct.
         let excluded_node = if hosts.keeps_containers() { String::new() } else { hosts.node_id(leader) };
         let before = running_containers(hosts, &excluded_node).await?;
         match loss {
@@ -80,7 +80,7 @@ pub(crate) async fn count_restarts<H: BenchCluster>(hosts: &mut H, rounds: usize
     Ok(restarted)
 }
 
-/// The running tasks that are not on a certain node, and their containers.
+/// Maps each running task to its container, skipping the tasks of one node.
 async fn running_containers<H: BenchCluster>(hosts: &H, excluded_node: &str) -> Outcome<BTreeMap<String, String>> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
     let tasks = hosts::running_tasks(hosts, SERVICE).await?;
@@ -91,7 +91,7 @@ async fn running_containers<H: BenchCluster>(hosts: &H, excluded_node: &str) -> 
         .collect())
 }
 
-/// From `service create` to all replicas running; the service is gone afterwards.
+/// Measures the time from `service create` until all replicas run, then removes the service.
 pub(crate) async fn measure_create<H: BenchCluster>(hosts: &H, replicas: usize) -> Outcome<Duration> {
     let started = Instant::now();
     hosts::create(hosts, SERVICE, replicas).await?;
@@ -101,7 +101,7 @@ pub(crate) async fn measure_create<H: BenchCluster>(hosts: &H, replicas: usize) 
     Ok(elapsed)
 }
 
-/// So many `docker run -d` at the same time, spread over the engines.
+/// Measures concurrent `docker run -d` commands, spread over the engines.
 pub(crate) async fn docker_run(engines: &[String], containers: usize) -> Outcome<Duration> {
     let started = Instant::now();
     let mut runs = tokio::task::JoinSet::new();
@@ -123,7 +123,7 @@ pub(crate) async fn docker_run(engines: &[String], containers: usize) -> Outcome
     Ok(elapsed)
 }
 
-/// The same without the command: bare `create` and `start` calls.
+/// Like [`docker_run`], but calls the `create` and `start` endpoints without the CLI.
 pub(crate) async fn api_run(engines: &[String], containers: usize) -> Outcome<Duration> {
     let create = json!({ "Image": image::WEB_1, "Labels": { LABEL: "" } });
     let started = Instant::now();

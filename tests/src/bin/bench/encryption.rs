@@ -1,4 +1,4 @@
-//! Row 11: what encryption at rest costs. The same product, built once as it is and once without sealing, by turns.
+//! Row 11: the cost of encryption at rest. Alternates between the normal build and a build without encryption.
 
 use crate::failover::{self, LeaderLoss};
 use crate::hosts::BenchCluster as _;
@@ -11,16 +11,16 @@ use std::time::Duration;
 use swarmlite_tests::Outcome;
 
 pub(crate) const ROW: u8 = 11;
-/// The build that does not seal.
+/// The environment variable with the path of the build without encryption.
 const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
 const WORKERS: usize = 2;
-/// Clusters of each build, by turns: what the machine does beside it should meet both.
+/// The builds alternate for this many rounds, so that background load affects them equally.
 const ROUNDS: usize = 3;
 
-/// What one build was measured to do.
+/// The results of one build.
 #[derive(Default)]
 struct BuildSamples {
-    /// Writes a second with one client and with many, a pair for each turn.
+    /// Writes per second with 1 client and with 16, for each round.
     writes: Vec<(f64, f64)>,
     pauses: Vec<Duration>,
 }
@@ -61,7 +61,6 @@ fn median(pauses: &[Duration]) -> f64 {
     Measurement::median(pauses).value
 }
 
-/// Of the middle turn.
 fn median_rate(mut rates: Vec<f64>) -> f64 {
     rates.sort_by(f64::total_cmp);
     rates.get(rates.len() / 2).copied().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Rows 8, 10 and 14, for which nothing has to run here.
+//! Rows 8, 10 and 14, which need no cluster. They come from the output of other tools and from file sizes.
 
 use crate::plan::BenchPlan;
 use crate::table::{Measurement, Product, ResultTable};
@@ -6,9 +6,9 @@ use serde_json::Value;
 use std::path::PathBuf;
 use swarmlite_tests::{Outcome, node};
 
-/// What the scheduler's own benchmark printed; `cargo xtask bench` runs it and passes it on.
+/// The environment variable in which `cargo xtask bench` passes the output of the scheduler benchmark.
 const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
-/// And what `swarmlite-sim fleet --json` printed.
+/// The environment variable with the output of `swarmlite-sim fleet --json`.
 const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
 
 pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
@@ -52,7 +52,6 @@ pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
 }
 
-/// The figures of the fleet.
 fn record_fleet(table: &mut ResultTable) -> Outcome<()> {
     let printed = std::env::var(ENV_FLEET)
         .map_err(|_| "only `cargo xtask bench` measures it (swarmlite-sim fleet)".to_string())?;
@@ -71,7 +70,7 @@ fn record_fleet(table: &mut ResultTable) -> Outcome<()> {
     Ok(())
 }
 
-/// Seconds in a line such as `place 10000 tasks on 1000 nodes   1.23 ms   8130081`.
+/// Returns the time, in seconds, from a line such as `place 10000 tasks on 1000 nodes   1.23 ms   8130081`.
 fn parse_time(printed: &str, tasks: u32) -> Outcome<f64> {
     let row = printed.lines().find_map(|line| line.strip_prefix(&format!("place {tasks} tasks on 1000 nodes")));
     match row.unwrap_or_default().split_whitespace().collect::<Vec<_>>()[..] {

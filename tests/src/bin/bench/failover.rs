@@ -1,4 +1,4 @@
-//! Rows 1 and 2: how long nobody can write when the leader goes.
+//! Rows 1 and 2: how long writes pause when the leader is lost.
 
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,25 +8,24 @@ use swarmlite_tests::{ApiClient, ApiError, Outcome, image, wait};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
-/// Clients that write all the time.
+/// The number of clients that write continuously.
 const WRITERS: usize = 4;
-/// How long one waits before it tries again.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a swarm that is whole again is left alone: long enough for what a new leader has to do at first.
+/// The rest after the swarm has recovered, long enough for a new leader's startup work.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// How a leader goes.
+/// The way in which the leader is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaderLoss {
-    /// The machine, or the process, at once.
+    /// The host or the process is killed.
     Killed,
-    /// It is told to stop, and stops in good order.
+    /// The leader shuts down gracefully.
     Stopped,
-    /// It is made a worker.
+    /// The leader is demoted to a worker.
     Demoted,
 }
 
-/// Takes the leader away so many times; returns how long writes paused each time.
+/// Removes the leader once per round, and returns how long writes paused each time.
 pub(crate) async fn measure_pauses<H: BenchCluster>(
     hosts: &mut H,
     loss: LeaderLoss,
@@ -44,8 +43,8 @@ pub(crate) async fn measure_pauses<H: BenchCluster>(
     Ok(pauses)
 }
 
-/// The longest time without an acknowledgement, from the loss of the leader until writes are acknowledged without it. Only
-/// writes that were sent after the loss count, and only through the other managers.
+/// Returns the longest gap between acknowledgments, from the loss of the leader until a write succeeds without it. Only
+/// writes that are sent to the other managers after the loss count.
 async fn measure_pause<H: BenchCluster>(hosts: &mut H, loss: LeaderLoss) -> Outcome<Duration> {
     let leader = hosts::leader(hosts).await?;
     let others: Vec<ApiClient> = (0..MANAGERS).filter(|host| *host != leader).map(|host| hosts.api(host)).collect();
@@ -99,7 +98,7 @@ async fn measure_pause<H: BenchCluster>(hosts: &mut H, loss: LeaderLoss) -> Outc
     Ok(pause)
 }
 
-/// Creates and removes services for ever; reports when each acknowledged write was sent and acknowledged.
+/// Creates and removes services in a loop. Reports the send time and the acknowledgment time of each successful write.
 async fn write_continuously(api: ApiClient, report: UnboundedSender<(Instant, Instant)>) {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     loop {
@@ -118,7 +117,7 @@ async fn write_continuously(api: ApiClient, report: UnboundedSender<(Instant, In
     }
 }
 
-/// Makes the leader a worker, and waits until another manager leads.
+/// Demotes the leader, and waits until another manager leads.
 async fn demote<H: BenchCluster>(hosts: &H, leader: usize, api: &ApiClient) -> Outcome<()> {
     set_role(api, &hosts.node_id(leader), "worker").await?;
     wait::until("another manager leads", TIMEOUT, || async {
@@ -128,7 +127,7 @@ async fn demote<H: BenchCluster>(hosts: &H, leader: usize, api: &ApiClient) -> O
     .await
 }
 
-/// Waits until a demoted manager has understood.
+/// Waits until a demoted manager runs as a worker.
 async fn wait_demoted(api: &ApiClient) -> Outcome<()> {
     wait::until("the demoted manager is a worker", TIMEOUT, || async {
         let info = api.get("/info").await?;
@@ -137,7 +136,7 @@ async fn wait_demoted(api: &ApiClient) -> Outcome<()> {
     .await
 }
 
-/// Promotes or demotes a node; again when its version has changed meanwhile, or the outcome is not known.
+/// Promotes or demotes a node. Retries after a version conflict or an unknown outcome.
 async fn set_role(api: &ApiClient, id: &str, role: &str) -> Outcome<()> {
     wait::until(&format!("the node is a {role}"), TIMEOUT, || async {
         let node = api.get(&format!("/nodes/{id}")).await?;

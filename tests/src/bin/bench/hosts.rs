@@ -1,4 +1,4 @@
-//! What the bench needs of a swarm, whoever makes it.
+//! The interface that the benchmarks need from a swarm, implemented for Swarmlite and Docker Swarm.
 
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -6,44 +6,44 @@ use swarmlite_tests::cluster::{service_spec, update_service};
 use swarmlite_tests::http::{json as parsed, percent_encode};
 use swarmlite_tests::{ApiClient, Outcome, image, wait};
 
-/// For everything that ends some day.
+/// A generous timeout for any single step.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
-/// How often it is looked whether tasks run: it counts towards what is measured.
+/// The interval for polling tasks. It adds to the measured times.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of managers.
 pub(crate) const MANAGERS: usize = 3;
 
-/// A swarm of three managers and some workers, managers first.
+/// A swarm of three managers and some workers. Managers have the lowest indexes.
 pub(crate) trait BenchCluster {
-    /// The API of a host.
+    /// Returns a host's API client.
     fn api(&self, host: usize) -> ApiClient;
-    /// A host's id in the swarm.
+    /// Returns a host's node ID.
     fn node_id(&self, host: usize) -> String;
-    /// Number of hosts.
+    /// Returns the number of hosts.
     fn len(&self) -> usize;
-    /// The process of a manager, in this machine's numbers.
+    /// Returns a manager's process ID, in this process's PID namespace.
     fn pid(&self, host: usize) -> Outcome<u32>;
-    /// Addresses of the Docker Engines that run the tasks.
+    /// Returns the addresses of the Docker Engines that run the tasks.
     fn engines(&self) -> Vec<String>;
-    /// Whether containers outlive a manager's process.
+    /// Returns whether containers outlive a manager's process.
     fn keeps_containers(&self) -> bool;
-    /// Kills a manager at once.
+    /// Kills a manager.
     async fn kill(&mut self, host: usize) -> Outcome<()>;
-    /// Kills a worker with its containers, as when the machine is gone.
+    /// Kills a worker and its containers, like a host failure.
     async fn kill_host(&mut self, host: usize) -> Outcome<()>;
-    /// Tells a manager to stop in good order; it is not waited for.
+    /// Starts a manager's graceful shutdown without waiting for it.
     fn request_stop(&mut self, host: usize) -> Outcome<()>;
-    /// Waits until a host that was killed or told to stop is gone.
+    /// Waits until a killed or stopped host has exited.
     async fn wait_stopped(&mut self, host: usize) -> Outcome<()>;
-    /// Starts a host again; it is not waited for.
+    /// Restarts a host without waiting for it to be ready.
     async fn restart(&mut self, host: usize) -> Outcome<()>;
     /// Waits until all hosts are ready and all managers reachable.
     async fn wait_ready(&self) -> Outcome<()>;
-    /// Ends it, and removes everything that it made.
+    /// Stops the swarm and removes everything that it created.
     async fn tear_down(self) -> Outcome<()>;
 }
 
-/// The manager that leads, as another one sees it.
+/// Returns the leader, as reported by `api`.
 pub(crate) async fn leader_seen_by<H: BenchCluster>(hosts: &H, api: &ApiClient) -> Outcome<usize> {
     let nodes = api.get("/nodes").await?;
     let leader = nodes.as_array().into_iter().flatten().find(|node| node["ManagerStatus"]["Leader"] == true);
@@ -51,19 +51,19 @@ pub(crate) async fn leader_seen_by<H: BenchCluster>(hosts: &H, api: &ApiClient) 
     (0..MANAGERS).find(|host| hosts.node_id(*host) == id).ok_or_else(|| "an unknown manager leads".to_string())
 }
 
-/// The manager that leads, once there is one.
+/// Waits until there is a leader, and returns it.
 pub(crate) async fn leader<H: BenchCluster>(hosts: &H) -> Outcome<usize> {
     wait::until("a leader", TIMEOUT, || async { leader_seen_by(hosts, &hosts.api(0)).await }).await
 }
 
-/// The tasks of a service that run and should.
+/// Returns a service's tasks whose desired and current states are both running.
 pub(crate) async fn running_tasks<H: BenchCluster>(hosts: &H, service: &str) -> Outcome<Vec<Value>> {
     let filters = percent_encode(&json!({ "service": [service], "desired-state": ["running"] }).to_string());
     let tasks = hosts.api(0).get(&format!("/tasks?filters={filters}")).await?;
     Ok(tasks.as_array().into_iter().flatten().filter(|task| task["Status"]["State"] == "running").cloned().collect())
 }
 
-/// Waits until so many tasks of a service run that `counts`.
+/// Waits until exactly `replicas` running tasks match `filter`.
 pub(crate) async fn wait_running<H: BenchCluster>(
     hosts: &H,
     service: &str,

@@ -1,4 +1,4 @@
-//! Row 9: what a manager costs that has nothing to do.
+//! Row 9: the resource usage of an idle manager.
 
 use crate::hosts::{self, BenchCluster, MANAGERS};
 use std::time::Duration;
@@ -6,18 +6,19 @@ use swarmlite_tests::Outcome;
 
 /// Tasks in the cluster.
 const TASKS: usize = 100;
-/// How long what follows the start of the tasks may take.
+/// The time allowed for activity to end after the tasks have started.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Clock ticks of `/proc/PID/stat` per second, the same on all Linux platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// What the managers cost.
+/// The highest resource usage among the managers.
 pub(crate) struct IdleUsage {
-    /// The largest resident memory of one, in bytes.
+    /// Resident memory, in bytes.
     pub(crate) bytes: u64,
-    /// How much of it is its own, and not pages of the binary and of libraries, which the kernel can drop and share.
+    /// Anonymous resident memory. This excludes pages of the binary and libraries, which the kernel can share and
+    /// evict.
     pub(crate) anonymous_bytes: u64,
-    /// The largest share of a core that one used.
+    /// CPU usage, as a fraction of one core.
     pub(crate) cpu: f64,
 }
 
@@ -38,7 +39,7 @@ pub(crate) async fn measure_idle<H: BenchCluster>(hosts: &H, time: Duration) -> 
     Ok(usage)
 }
 
-/// One of the figures that the kernel keeps of a process's memory, in bytes.
+/// Reads a memory field from `/proc/PID/status`, in bytes.
 pub(crate) fn memory(pid: u32, field: &str) -> Outcome<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).map_err(|error| error.to_string())?;
     let line = status.lines().find_map(|line| line.strip_prefix(field)).ok_or_else(|| format!("no {field}"))?;
@@ -46,7 +47,7 @@ pub(crate) fn memory(pid: u32, field: &str) -> Outcome<u64> {
     Ok(kib * 1024)
 }
 
-/// CPU time used so far, in ticks.
+/// Returns the CPU time used so far, in ticks.
 fn cpu_ticks(pid: u32) -> Outcome<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|error| error.to_string())?;
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();

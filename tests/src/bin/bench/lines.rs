@@ -1,41 +1,41 @@
-//! The lines of the table: what is measured, in which unit, and what is to be reached.
+//! The list of benchmarks, with their units and targets.
 
 use std::fmt;
 
-/// One line.
+/// One line of the results table.
 #[derive(Debug)]
 pub(crate) struct Benchmark {
-    /// The row of the specification that it belongs to.
+    /// The benchmark's row number in the specification.
     pub(crate) row: u8,
-    /// For programs.
+    /// The identifier in JSON output.
     pub(crate) id: &'static str,
-    /// For people.
+    /// The label in the table.
     pub(crate) description: &'static str,
     pub(crate) unit: Unit,
     pub(crate) target: Target,
 }
 
-/// What a figure counts.
+/// The unit of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
     Seconds,
     PerSecond,
     Gigabits,
     Count,
-    /// A multiple of something.
+    /// A ratio.
     Times,
     Megabytes,
-    /// Of a core.
+    /// Percent of one core.
     Percent,
 }
 
-/// What is to be reached.
+/// The result that a benchmark should achieve.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Target {
     AtMost(Unit, f64),
-    /// So many times Docker Swarm's figure.
+    /// At least this many times as good as Docker Swarm.
     TimesSwarm(f64),
-    /// The figure is for the reader.
+    /// No target: the result is informational.
     None,
 }
 
@@ -51,7 +51,7 @@ const fn rate(row: u8, id: &'static str, description: &'static str, times: f64) 
     line(row, id, description, Unit::PerSecond, Target::TimesSwarm(times))
 }
 
-/// All lines, in order.
+/// All benchmarks, in table order.
 pub(crate) const BENCHMARKS: &[Benchmark] = &[
     at_most(1, "killed", "leader killed → next acknowledged write, median", Unit::Seconds, 1.0),
     at_most(1, "killed-worst", "leader killed → next acknowledged write, worst", Unit::Seconds, 2.0),
@@ -74,7 +74,8 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     rate(7, "reads-1-follower", "GET /services, 100 services, 1 client, follower", 4.0),
     rate(7, "reads-16-follower", "GET /services, 100 services, 16 clients, follower", 4.0),
     at_most(8, "schedule", "schedule 100,000 tasks on 1,000 nodes, in memory", Unit::Seconds, 0.5),
-    // A tenfold would be quadratic; the smaller size fits the caches better.
+    // A ratio of 10 would mean quadratic time. Some increase is expected, because the smaller run fits the CPU caches
+    // better.
     at_most(8, "schedule-linear", "time a task, of 100,000 against of 10,000", Unit::Times, 2.0),
     at_most(9, "memory", "idle manager, 100 tasks in the cluster: resident memory", Unit::Megabytes, 40.0),
     at_most(9, "cpu", "idle manager, 100 tasks in the cluster: CPU", Unit::Percent, 0.5),
@@ -140,7 +141,7 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
 // === impl Unit ===
 
 impl Unit {
-    /// A figure as people read it.
+    /// Formats a value with this unit.
     pub(crate) fn format(self, value: f64) -> String {
         match self {
             Self::Seconds if value < 0.001 => format!("{:.0} µs", value * 1e6),
@@ -156,7 +157,7 @@ impl Unit {
         }
     }
 
-    /// As other programs know it.
+    /// Returns the unit's name in JSON output.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Seconds => "s",
@@ -177,7 +178,8 @@ impl Unit {
 // === impl Target ===
 
 impl Target {
-    /// Whether a figure, so many times as good as Docker Swarm's, reaches it.
+    /// Returns whether a result meets the target, or `None` if that cannot be decided. `advantage` is how many times as
+    /// good it is as Docker Swarm's.
     pub(crate) fn is_met(self, value: f64, advantage: Option<f64>) -> Option<bool> {
         match self {
             Self::AtMost(_, limit) => Some(value <= limit),

@@ -1,4 +1,4 @@
-//! Swarmlite as [`BenchCluster`].
+//! Swarmlite as a [`BenchCluster`].
 
 use crate::hosts::BenchCluster;
 use crate::networks::HostPair;
@@ -9,13 +9,12 @@ use swarmlite_tests::network::{Network, NetworkKind};
 use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, wait};
 
-/// For a process that was told to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A cluster of daemons, in namespaces where that is possible, with at most one engine. It is gone when it is dropped.
+/// A Swarmlite cluster with at most one engine, in network namespaces if possible. Dropping it stops the cluster.
 pub(crate) struct SwarmliteCluster {
     cluster: Cluster,
-    /// The engine's, if it is ours alone.
+    /// The engine, if this cluster started its own.
     _private: Option<OwnedEngine>,
 }
 
@@ -28,19 +27,19 @@ struct OwnedEngine {
 // === impl SwarmliteCluster ===
 
 impl SwarmliteCluster {
-    /// A cluster that pretends to run its containers.
+    /// Starts a cluster that uses the embedded engine.
     pub(crate) async fn embedded(workers: usize) -> Outcome<Self> {
         Self::embedded_with(workers, None).await
     }
 
-    /// The same, of another build of the product.
+    /// Starts a cluster that uses the embedded engine, optionally with a different binary.
     pub(crate) async fn embedded_with(workers: usize, binary: Option<PathBuf>) -> Outcome<Self> {
         let options =
             ClusterOptions { workers, network: network_kind(), embedded: true, binary, ..ClusterOptions::default() };
         Ok(Self { cluster: Cluster::start(options).await?, _private: None })
     }
 
-    /// A cluster on an engine of our own; without root on the engine that there is.
+    /// Starts a cluster on a private Docker Engine or, without root, on the existing engine.
     pub(crate) async fn on_docker(workers: usize) -> Outcome<Self> {
         let private = if network_kind() == NetworkKind::Namespaces { Some(OwnedEngine::start().await?) } else { None };
         let docker_host = private.as_ref().map(|private| private.engine.address());

@@ -1,10 +1,10 @@
-//! The figures behind `cargo xtask bench`: Swarmlite's, and Docker Swarm's in the same run on the same machine.
+//! `cargo xtask bench`: benchmarks Swarmlite and Docker Swarm in the same run on the same host.
 //!
-//! `--rows 1,2` takes these rows only, `--quick` fewer rounds; `--no-swarm` and `--no-lite` leave one out;
-//! `--format json` prints for programs. Progress goes to standard error, the table to standard output.
+//! `--rows 1,2` selects rows, `--quick` runs fewer rounds, `--no-swarm` and `--no-lite` skip one product, and `--format
+//! json` prints JSON. Progress goes to standard error and the results to standard output.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 mod containers;
 mod encryption;
@@ -35,15 +35,14 @@ use swarmlite_tests::Outcome;
 use table::{Measurement, Product, ResultTable};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Rows for which a cluster that pretends to run its containers will do. The idle manager comes first: it should not have
-/// been busy before.
+/// The rows that can use the embedded engine. The idle benchmark comes first, so that earlier load does not affect it.
 const EMBEDDED_ROWS: &[u8] = &[9, 6, 7, 1, 2];
 /// Rows that need containers.
 const DOCKER_ROWS: &[u8] = &[5, 12, 13, 3, 4];
-/// Docker Swarm has one kind of cluster only; what takes it apart comes last.
+/// The rows for Docker Swarm, which uses one cluster for all of them. The disruptive rows come last.
 const SWARM_ROWS: &[u8] = &[5, 9, 12, 13, 6, 7, 3, 4, 1, 2];
 const WORKERS: usize = 2;
-/// How long one row may take: Docker Swarm needs up to half a minute for each of its rounds.
+/// The timeout for one row. Docker Swarm needs up to 30 s per round.
 const ROW_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[tokio::main]
@@ -66,7 +65,7 @@ fn fail(error: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Measures until it is done or told to stop; either way nothing is left behind.
+/// Runs the benchmarks until they finish or a signal arrives, and cleans up in both cases.
 async fn run_until_interrupted(plan: BenchPlan) -> ExitCode {
     let mut table = ResultTable::new();
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
@@ -126,7 +125,7 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
 }
 
-/// Measures rows on one cluster after the other: one that failed is replaced, and its row says so.
+/// Measures rows in order on one cluster. If a row fails, records the reason and starts a new cluster.
 async fn measure_rows<H: BenchCluster>(
     column: Product,
     rows: &[u8],
@@ -259,7 +258,7 @@ async fn measure_creation<H: BenchCluster>(
     table: &mut ResultTable,
 ) -> Outcome<()> {
     let engines = hosts.engines();
-    // The first container of an engine takes longer than the others.
+    // Warm up: an engine's first container starts more slowly than later ones.
     containers::api_run(&engines, engines.len()).await?;
     let mut three = Vec::new();
     for _ in 0..rounds.creates {
@@ -276,7 +275,7 @@ async fn measure_creation<H: BenchCluster>(
     Ok(())
 }
 
-/// The four ways to ask, each with the line that it belongs to.
+/// Pairs the four combinations of manager role and client count with their benchmark IDs.
 fn cases(ids: [&str; 4]) -> impl Iterator<Item = (ManagerRole, usize, &str)> {
     [(ManagerRole::Leader, 1), (ManagerRole::Leader, 16), (ManagerRole::Follower, 1), (ManagerRole::Follower, 16)]
         .into_iter()

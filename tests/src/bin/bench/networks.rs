@@ -1,4 +1,4 @@
-//! Row 15: networks between two hosts with an engine each, a manager and a worker, and somebody outside.
+//! Row 15: networking between a manager and a worker, each with its own engine, and an external client.
 
 use crate::hosts::TIMEOUT;
 use crate::plan::BenchPlan;
@@ -17,31 +17,30 @@ pub(crate) const ROW: u8 = 15;
 const MANAGER: usize = 0;
 const WORKER: usize = 1;
 const EXTERNAL_CLIENT: usize = 2;
-/// Where the program in the image answers requests.
+/// The port of the load image's echo server.
 const ECHO_PORT: u16 = 5002;
-/// Where that is published, on every node and on the task's alone.
+/// The ports on which the echo server is published, in ingress mode and in host mode.
 const MESH_PORT: u16 = 5102;
 const HOST_PORT: u16 = 5202;
-/// Where a web service is published that loses a task.
+/// The published port of the web service that loses a task.
 const WEB_PORT: u16 = 8080;
-/// Set up one after the other, for the median.
+/// The number of sequential connections whose median setup time is reported.
 const CONNECTIONS: &str = "3000";
-/// New tasks that are waited for.
+/// The number of samples for the time until a new task is reachable.
 const NEW_TASKS: usize = 3;
-/// For tasks to answer through the mesh.
+/// How long tasks may take to respond through the routing mesh.
 const MESH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long is watched after the loss: Docker Swarm notices it after half of that.
+/// How long to keep sending requests after the failure. Docker Swarm detects it in about half this time.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(40);
 
-/// Two hosts, and somebody outside.
+/// A manager and a worker on separate hosts, and a third address for an external client.
 pub(crate) trait HostPair {
-    /// The manager's API.
+    /// Returns the manager's API client.
     fn manager(&self) -> ApiClient;
-    /// Where a host's engine is.
+    /// Returns the address of a host's engine.
     fn engine(&self, host: usize) -> String;
-    /// What they are on.
+    /// Returns the network that connects the hosts.
     fn network(&self) -> &Network;
-    /// Cuts the power of a host.
     fn cut_power(&mut self, host: usize);
 }
 
@@ -73,14 +72,14 @@ async fn measure_product<M: HostPair>(column: Product, hosts: Outcome<M>, second
     }
 }
 
-/// The program that measures: in a container on each host, and outside.
+/// The load generator, which runs in containers on both hosts and as an external client.
 struct LoadGenerator {
     directory: tempfile::TempDir,
     /// The manager's engine.
     engine: String,
 }
 
-/// A server on the worker, as its clients address it.
+/// The task IP and the VIP of a server on the worker.
 struct ServerAddresses {
     task: String,
     service: String,
@@ -99,8 +98,8 @@ impl LoadGenerator {
         Ok(Self { directory, engine: hosts.engine(MANAGER) })
     }
 
-    /// What cannot be measured does not keep the rest from it: not every kernel has what Docker Swarm needs for services' addresses, for
-    /// its mesh and for encryption.
+    /// Continues after a failed measurement, because some kernels lack features that Docker Swarm needs for VIPs, the
+    /// routing mesh or encryption.
     async fn measure<M: HostPair>(
         &self,
         column: Product,
@@ -118,7 +117,7 @@ impl LoadGenerator {
         outcome.and(measure_host_failure(column, hosts, table).await)
     }
 
-    /// Returns the gigabits a second of one stream.
+    /// Measures direct traffic to a task, and DNS. Returns the throughput of one stream in Gbit/s.
     async fn measure_tasks(
         &self,
         column: Product,
@@ -138,7 +137,7 @@ impl LoadGenerator {
     }
 
     async fn measure_service(&self, column: Product, server: &ServerAddresses, table: &mut ResultTable) -> Outcome<()> {
-        // Both at the same time of a busy machine.
+        // Measure both back to back, so that they see the same host load.
         let (direct, service) = (self.connect(&server.task).await?, self.connect(&server.service).await?);
         table.put(column, "connect-service", Measurement::new(service));
         table.put(column, "connect-ratio", Measurement::new(service / direct));
@@ -200,19 +199,19 @@ impl LoadGenerator {
         Ok(())
     }
 
-    /// Gigabits a second to a server, and seconds of CPU for each.
+    /// Returns the throughput to a server in Gbit/s, and the CPU seconds per gigabit.
     async fn flood(&self, network: &str, to: &str, streams: &str, seconds: &str) -> Outcome<(f64, f64)> {
         let measured = self.run_in_client(network, &["flood", to, streams, seconds]).await?;
         Ok((measured[0] * 8.0 / 1e9, *measured.get(1).ok_or("no CPU time")?))
     }
 
-    /// What the program prints in the client's container on a network.
+    /// Runs the load generator in the client container on a network, and returns the numbers that it prints.
     async fn run_in_client(&self, network: &str, args: &[&str]) -> Outcome<Vec<f64>> {
         let client = find_container(&self.engine, &format!("client-{network}")).await?;
         parse_numbers(&docker(&self.engine, &[&["exec", &client, "/load"], args].concat()).await?)
     }
 
-    /// From the moment in which a new task listens until a client on the other host has reached it by name.
+    /// Measures the time from a new task listening until a client on the other host reaches it by name.
     async fn time_until_reachable<M: HostPair>(&self, hosts: &M, name: &str) -> Outcome<Duration> {
         let manager = hosts.manager();
         let listening = async {
@@ -232,7 +231,7 @@ impl LoadGenerator {
     }
 }
 
-/// Makes a network with a server on the worker and a client on the manager.
+/// Creates a network with a server on the worker and a client on the manager.
 async fn deploy_pair(manager: &ApiClient, network: &str, options: &Value) -> Outcome<ServerAddresses> {
     manager.post("/networks/create", &json!({ "Name": network, "Driver": "overlay", "Options": options })).await?;
     let port = |mode: &str, published: u16| json!({ "Protocol": "tcp", "TargetPort": ECHO_PORT, "PublishedPort": published, "PublishMode": mode });
@@ -266,7 +265,7 @@ async fn create(manager: &ApiClient, name: &str, role: &str, network: &str, port
     manager.post("/services/create", &spec).await.map(drop).map_err(|error| error.to_string())
 }
 
-/// The service's task, once it runs.
+/// Waits until the service has a running task, and returns it.
 async fn wait_running(manager: &ApiClient, service: &str) -> Outcome<Value> {
     wait::until("a task runs", TIMEOUT, || async {
         let tasks = manager.get("/tasks").await?;
@@ -295,7 +294,7 @@ fn parse_numbers(text: &str) -> Outcome<Vec<f64>> {
     numbers.filter(|numbers| !numbers.is_empty()).ok_or_else(|| format!("no numbers: {text:?}"))
 }
 
-/// A service has a task on each host, and the worker loses its power: how long after that the manager still sends somebody there.
+/// Cuts the worker's power, and measures how long the manager keeps sending connections to the worker's task.
 async fn measure_host_failure<M: HostPair>(column: Product, hosts: &mut M, table: &mut ResultTable) -> Outcome<()> {
     let manager = hosts.manager();
     let mut spec = service_spec("web", image::WEB_1, 2);

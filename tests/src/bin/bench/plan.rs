@@ -1,30 +1,30 @@
-//! What is measured, and how often.
+//! The benchmark's command line: which rows to run, and how many rounds.
 
 use std::collections::BTreeSet;
 use swarmlite_tests::Outcome;
 
-/// How the table is printed.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
     Table,
     Json,
 }
 
-/// What was asked for.
+/// The parsed command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BenchPlan {
-    /// Rows of the specification.
+    /// The selected rows, numbered as in the specification.
     pub(crate) rows: BTreeSet<u8>,
     pub(crate) format: Format,
-    /// Fewer rounds.
+    /// Whether to run fewer rounds.
     pub(crate) quick: bool,
     /// Whether Docker Swarm is measured.
     pub(crate) swarm: bool,
-    /// Whether Swarmlite is.
+    /// Whether Swarmlite is measured.
     pub(crate) lite: bool,
 }
 
-/// How often one product is measured. Docker Swarm is slow to fail over, so that it gets fewer rounds.
+/// The number of rounds for one product. Docker Swarm gets fewer, because its failover is slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rounds {
     pub(crate) kills: usize,
@@ -33,16 +33,16 @@ pub(crate) struct Rounds {
     pub(crate) worker_kills: usize,
     pub(crate) leader_changes: usize,
     pub(crate) creates: usize,
-    /// For each rate.
+    /// The duration of each throughput measurement.
     pub(crate) seconds: u64,
-    /// For the idle managers.
+    /// The duration of the idle measurement.
     pub(crate) idle_seconds: u64,
 }
 
 // === impl BenchPlan ===
 
 impl BenchPlan {
-    /// Reads `--rows 1,2 --format json --quick --no-swarm --no-lite`.
+    /// Parses `--rows 1,2 --format json --quick --no-swarm --no-lite`.
     pub(crate) fn parse(args: &[String]) -> Outcome<Self> {
         let mut plan = Self { rows: (1..=17).collect(), format: Format::Table, quick: false, swarm: true, lite: true };
         let mut rest = args.iter();
@@ -68,7 +68,7 @@ impl BenchPlan {
         Ok(plan)
     }
 
-    /// Those of these rows that were asked for, in the given order.
+    /// Returns those of `rows` that are selected, in the given order.
     pub(crate) fn selected(&self, rows: &[u8]) -> Vec<u8> {
         rows.iter().copied().filter(|row| self.rows.contains(row)).collect()
     }

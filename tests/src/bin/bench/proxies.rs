@@ -1,4 +1,4 @@
-//! Row 17: HTTPS in front of one web server, by the swarm's proxy and by others' on the same machine.
+//! Row 17: HTTPS performance of Swarmlite's proxy and of other proxies, with the same backend on the same host.
 
 use crate::idle::memory;
 use crate::plan::Rounds;
@@ -21,28 +21,28 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub(crate) const ROW: u8 = 17;
-/// Has this program be the server that only shakes hands.
+/// The flag that makes this binary run the handshake-only baseline server.
 pub(crate) const HANDSHAKE_SERVER_FLAG: &str = "--handshakes";
 const HOST: &str = "a.example.org";
-/// Where the web server is that all of them lead to, and where they are reached.
+/// The ports of the shared backend and of the proxy under test.
 const BACKEND_PORT: u16 = 18_080;
 const PROXY_PORT: u16 = 18_443;
 const CLIENTS: usize = 32;
 const RESPONSE_BYTES: usize = 1024;
 const TRAEFIK_VERSION: &str = "3.7.15";
-/// Each by turns: what the machine does beside it should meet all.
+/// The proxies alternate for this many rounds, so that background load affects them equally.
 const ROUNDS: usize = 3;
 const ROUTES: usize = 1000;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What one of them was measured to do, a figure for each turn.
+/// The results of one proxy, with one value per round.
 #[derive(Default)]
 struct ProxySamples {
-    /// Requests a second over connections that are kept.
+    /// Requests per second on keep-alive connections.
     keep_alive: Vec<f64>,
-    /// New connections a second.
+    /// New connections per second.
     new_connections: Vec<f64>,
-    /// The slowest of a thousand requests, each over a new connection, in seconds.
+    /// The 99.9th percentile latency of requests on new connections, in seconds.
     p999: Vec<f64>,
 }
 
@@ -124,7 +124,7 @@ fn median(values: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
-/// Measures one of the proxies: requests and new connections a second, and the slowest of a thousand.
+/// Measures one proxy. Returns requests per second, new connections per second, and the 99.9th percentile latency.
 async fn measure_proxy(name: &str, dir: &Path, tls: &TlsConnector, seconds: u64) -> Outcome<(f64, f64, f64)> {
     let running = start(name, dir).await?;
     let up =
@@ -139,7 +139,8 @@ async fn measure_proxy(name: &str, dir: &Path, tls: &TlsConnector, seconds: u64)
     Ok((keep_alive, new, p999.as_secs_f64()))
 }
 
-/// Many clients at once, each with one connection or with a new one for each request. Returns requests a second, and how long each took.
+/// Runs concurrent clients, with keep-alive or with a new connection per request. Returns requests per second and each
+/// request's latency.
 async fn load(tls: &TlsConnector, limit: Duration, keep_alive: bool) -> Outcome<(f64, Vec<Duration>)> {
     let started = Instant::now();
     let client = || {
@@ -174,7 +175,7 @@ async fn connect(tls: &TlsConnector) -> Outcome<TlsStream<TcpStream>> {
     tls.connect(host, stream).await.map_err(to_message)
 }
 
-/// One request, whose whole answer is read.
+/// Sends one request and reads the complete response.
 async fn send_request(stream: &mut TlsStream<TcpStream>) -> Outcome<()> {
     stream.write_all(format!("GET /x HTTP/1.1\r\nHost: {HOST}\r\n\r\n").as_bytes()).await.map_err(to_message)?;
     let (mut response, mut read) = ([0; 4096], 0);
@@ -194,7 +195,7 @@ async fn send_request(stream: &mut TlsStream<TcpStream>) -> Outcome<()> {
     }
 }
 
-/// A web server that does next to nothing.
+/// Runs a minimal backend server.
 async fn serve(listener: TcpListener) {
     let response = fixed_response();
     while let Ok((stream, _)) = listener.accept().await {
@@ -206,10 +207,10 @@ async fn serve(listener: TcpListener) {
     }
 }
 
-/// What there is to reach with the proxy's TLS library: a server that asks nobody, and has one answer.
+/// Runs the baseline for the proxy's TLS library: a server that has no backend and sends a fixed response.
 pub(crate) async fn run_handshake_server(dir: &Path) -> Outcome<()> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // As the proxy has it for clients with hardware for AES.
+    // The same preference as the proxy uses for clients with AES hardware.
     provider.cipher_suites.sort_by_key(|known| known.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     let config = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
     let chain = vec![CertificateDer::from_pem_file(dir.join("cert.pem")).map_err(to_message)?];
@@ -238,7 +239,7 @@ fn fixed_response() -> Arc<[u8]> {
     [head.as_bytes(), &[b'x'; RESPONSE_BYTES]].concat().into()
 }
 
-/// Answers each request of a connection with the same.
+/// Responds to every request on a connection with `response`.
 async fn respond_to_each(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &[u8]) {
     let (mut request, mut read) = ([0; 4096], 0);
     while let Ok(more @ 1..) = stream.read(&mut request[read..]).await {
@@ -252,7 +253,7 @@ async fn respond_to_each(mut stream: impl AsyncRead + AsyncWrite + Unpin, respon
     }
 }
 
-/// Makes a certificate for a host, and returns it with its key.
+/// Creates a self-signed certificate for a host, and returns it with its key as PEM.
 fn create_certificate(dir: &Path, host: &str) -> Outcome<String> {
     let args =
         "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 30 -keyout key.pem -out cert.pem";
@@ -267,7 +268,7 @@ fn create_certificate(dir: &Path, host: &str) -> Outcome<String> {
     Ok(read("cert.pem")? + &read("key.pem")?)
 }
 
-/// A client that trusts that certificate, and begins each connection anew.
+/// Returns a TLS client that trusts that certificate and does not resume sessions.
 fn tls_client(dir: &Path) -> Outcome<TlsConnector> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(dir.join("cert.pem")).map_err(to_message)?).map_err(to_message)?;
@@ -279,7 +280,7 @@ fn tls_client(dir: &Path) -> Outcome<TlsConnector> {
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-/// Starts a proxy that leads to the web server.
+/// Starts the named proxy in front of the backend.
 async fn start(name: &str, dir: &Path) -> Outcome<BackgroundProcess> {
     let put = |name: &str, text: String| std::fs::write(dir.join(name), text).map_err(|error| error.to_string());
     let mut command = match name {
@@ -329,7 +330,7 @@ http {{
 "
                 ),
             )?;
-            // Its workers would go on without it, and keep the port.
+            // Use a PID namespace, because nginx's workers would outlive the master and keep the port.
             let mut nginx = Command::new("unshare");
             nginx.args(["--pid", "--fork", "--kill-child=SIGKILL"]).arg(sbin_path(&from_debian("nginx")?, "nginx"));
             nginx.arg("-p").arg(dir).args(["-c", "nginx.conf"]);
@@ -367,12 +368,12 @@ backend web
     BackgroundProcess::start(name, dir, &mut command)
 }
 
-/// Debian keeps servers beside what users run.
+/// Debian installs servers in `sbin`, next to `bin`.
 fn sbin_path(programs: &Path, name: &str) -> PathBuf {
     programs.with_file_name("sbin").join(name)
 }
 
-/// The product's own program, as its daemon starts it.
+/// Starts Swarmlite's proxy process as the daemon would.
 fn start_swarmlite(dir: &Path) -> Outcome<BackgroundProcess> {
     let mut proxy = Command::new(node::binary());
     proxy.args(["proxy", "--data-dir"]).arg(dir.join("swarmlite"));
@@ -381,12 +382,11 @@ fn start_swarmlite(dir: &Path) -> Outcome<BackgroundProcess> {
     BackgroundProcess::start("swarmlite", dir, &mut proxy)
 }
 
-/// A host of many.
 fn hostname(number: usize) -> String {
     if number == 0 { HOST.to_owned() } else { format!("h{number}.example.org") }
 }
 
-/// What its daemon tells it: a route for each certificate, to the same server.
+/// Builds the configuration that the daemon would send: one route per certificate, all to the same backend.
 fn config(certificates: Vec<String>) -> Value {
     let address = json!({ "V4": [127, 0, 0, 1] });
     let service = |number: usize| {
@@ -397,7 +397,7 @@ fn config(certificates: Vec<String>) -> Value {
     json!({ "Tell": { "services": services, "certificates": certificates } })
 }
 
-/// Tells it, as soon as it listens.
+/// Sends the configuration as soon as the proxy listens.
 async fn send_config(dir: &Path, config: &Value) -> Outcome<()> {
     let socket = dir.join("swarmlite/proxy.sock");
     let mut stream = wait::until("the proxy listens", START_TIMEOUT, || async {
@@ -411,9 +411,9 @@ async fn send_config(dir: &Path, config: &Value) -> Outcome<()> {
     stream.write_all(&message).await.map_err(to_message)
 }
 
-/// Megabytes that the proxy takes with a thousand routes.
+/// Returns the proxy's memory usage with a thousand routes, in megabytes.
 async fn memory_with_many_routes(dir: &Path, tls: &TlsConnector) -> Outcome<f64> {
-    // The first is that of the clients.
+    // The clients use the first route.
     let first = std::fs::read_to_string(dir.join("both.pem")).map_err(to_message)?;
     let others: Outcome<Vec<String>> = (1..ROUTES).map(|number| create_certificate(dir, &hostname(number))).collect();
     let running = start_swarmlite(dir)?;

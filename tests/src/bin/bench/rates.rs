@@ -1,4 +1,4 @@
-//! Rows 6 and 7: how much a manager answers per second.
+//! Rows 6 and 7: a manager's write and read throughput.
 
 use crate::hosts::{self, BenchCluster, MANAGERS};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use swarmlite_tests::cluster::service_spec;
 use swarmlite_tests::{ApiClient, Outcome, image};
 use tokio::time::Instant;
 
-/// Who is asked.
+/// The manager that receives the requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ManagerRole {
     Leader,
@@ -18,7 +18,7 @@ pub(crate) enum ManagerRole {
 /// A request: method, path, body.
 type RawRequest = (&'static str, String, String);
 
-/// Creates and removes services without replicas, by turns, so many clients at a time; returns acknowledged writes per
+/// Alternately creates and removes services without replicas from concurrent clients. Returns acknowledged writes per
 /// second.
 pub(crate) async fn writes<H: BenchCluster>(
     hosts: &H,
@@ -39,12 +39,12 @@ pub(crate) async fn writes<H: BenchCluster>(
         }
     })
     .await?;
-    // Of each client at most one service is left.
+    // Each client may have left one service behind.
     hosts::remove_all(hosts).await?;
     Ok(rate)
 }
 
-/// Lists the services, so many clients at a time; returns answers per second.
+/// Lists the services from concurrent clients. Returns responses per second.
 pub(crate) async fn reads<H: BenchCluster>(
     hosts: &H,
     role: ManagerRole,
@@ -72,7 +72,7 @@ async fn api_of<H: BenchCluster>(hosts: &H, role: ManagerRole) -> Outcome<ApiCli
     }))
 }
 
-/// Keeps clients busy, each on a connection of its own; returns successes per second.
+/// Runs clients in a closed loop, each on its own connection. Returns successful requests per second.
 async fn run_clients<N>(api: &ApiClient, clients: usize, time: Duration, next: impl Fn(usize) -> N) -> Outcome<f64>
 where
     N: FnMut() -> RawRequest + Send + 'static,
@@ -91,7 +91,7 @@ where
             Outcome::Ok(())
         });
     }
-    // Not the first moments, in which caches and connections warm up.
+    // Exclude the period in which caches and connections warm up.
     tokio::time::sleep(time / 4).await;
     let (started, before) = (Instant::now(), count.load(Ordering::Relaxed));
     tokio::time::sleep(time).await;

@@ -1,4 +1,4 @@
-//! Rows 12 and 13: a rolling update, and growing.
+//! Rows 12 and 13: rolling updates and scaling.
 
 use crate::containers;
 use crate::hosts::{self, BenchCluster, TIMEOUT};
@@ -9,27 +9,26 @@ use swarmlite_tests::{ApiClient, Outcome, image};
 use tokio::time::Instant;
 
 const SERVICE: &str = "rolling";
-/// Replicas of the service that is updated; so many of them may be missing at a time.
+/// The replicas of the updated service, and how many of them may be unavailable at a time.
 const REPLICAS: usize = 10;
 const PARALLELISM: usize = 2;
-/// Replicas before and after growing.
+/// The replicas before and after scaling.
 const FROM: usize = 10;
 const TO: usize = 60;
-/// How often it is looked how many replicas run.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SECOND: u64 = 1_000_000_000;
 
-/// What a rolling update took.
+/// The measurements of one rolling update.
 pub(crate) struct UpdateResult {
-    /// From the request until the update is completed.
+    /// The time from the request until the update completed.
     pub(crate) elapsed: Duration,
-    /// How many replicas did not run, at the worst moment that was looked at.
+    /// The highest number of unavailable replicas in any sample.
     pub(crate) missing: usize,
-    /// How often it was looked.
+    /// The number of samples.
     pub(crate) samples: usize,
 }
 
-/// Updates ten replicas to another image, two at a time, with a monitor of one second.
+/// Updates ten replicas to another image, two at a time, with a monitor period of one second.
 pub(crate) async fn update<H: BenchCluster>(hosts: &H) -> Outcome<UpdateResult> {
     let api = hosts.api(0);
     let mut spec = service_spec(SERVICE, image::WEB_1, REPLICAS as u64);
@@ -67,8 +66,8 @@ async fn completed(api: &ApiClient) -> Outcome<bool> {
     }
 }
 
-/// Scales a service from ten to sixty replicas; returns the time until all run, and that of fifty `docker run -d` on the same
-/// engines.
+/// Scales a service from 10 to 60 replicas. Returns the time until all run, and the time of 50 `docker run -d` on the
+/// same engines.
 pub(crate) async fn scale_up<H: BenchCluster>(hosts: &H) -> Outcome<(Duration, Duration)> {
     hosts::create(hosts, SERVICE, FROM).await?;
     hosts::wait_running(hosts, SERVICE, FROM, |_| true).await?;

@@ -1,4 +1,4 @@
-//! Row 16: a stack of fifty services on a manager and a worker, by the unmodified `docker` command.
+//! Row 16: deploying a stack of 50 services to a manager and a worker with the unmodified `docker` CLI.
 
 use crate::hosts::TIMEOUT;
 use crate::networks::{HostPair, docker};
@@ -44,7 +44,8 @@ async fn measure_product<M: HostPair>(column: Product, hosts: Outcome<M>, rounds
     }
 }
 
-/// From `docker stack deploy` until all services run, and how long the same command takes when nothing is to be done.
+/// Returns the time from `docker stack deploy` until all services run, and the time of a second deployment without
+/// changes.
 async fn deploy<M: HostPair>(hosts: &M) -> Outcome<(Duration, Duration)> {
     let manager = hosts.manager();
     let mut text = "services:\n".to_owned();

@@ -1,4 +1,4 @@
-//! Docker Swarm as [`BenchCluster`]: the swarm mode of private engines.
+//! Docker Swarm as a [`BenchCluster`], using swarm mode on private engines.
 
 use crate::hosts::{BenchCluster, TIMEOUT};
 use crate::networks::HostPair;
@@ -9,7 +9,7 @@ use swarmlite_tests::{ApiClient, Outcome, wait};
 
 const PORT: u16 = 2377;
 
-/// Docker engines in swarm mode. They are gone when it is dropped.
+/// Docker Engines in swarm mode. Dropping it stops them.
 pub(crate) struct DockerSwarm {
     engines: Vec<PrivateEngine>,
     ids: Vec<String>,
@@ -26,7 +26,7 @@ impl DockerSwarm {
             return Err("needs root, for engines in network namespaces".into());
         }
         let dir = tempfile::Builder::new().prefix("ds-").tempdir().map_err(|error| error.to_string())?;
-        // One more, who is no node.
+        // The extra address is for an external client.
         let network = Network::new(NetworkKind::Namespaces, managers + workers + 1)?;
         let engines = (0..managers + workers).map(|host| PrivateEngine::new(host, dir.path().join(format!("h{host}"))));
         let mut swarm = Self { engines: engines.collect(), ids: Vec::new(), network, _dir: dir };

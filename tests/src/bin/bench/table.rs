@@ -1,4 +1,4 @@
-//! The table: a line a figure, with Docker Swarm's beside it and what is to be reached.
+//! The results table: one line per benchmark, with Docker Swarm's result and the target.
 
 use crate::lines::{BENCHMARKS, Benchmark};
 use serde_json::{Value, json};
@@ -6,40 +6,40 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// One measured figure.
+/// The result of one benchmark for one product.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Measurement {
-    /// In the line's unit.
+    /// The value, in the benchmark's unit.
     pub(crate) value: f64,
-    /// What else there is to say: the worst, how many rounds.
+    /// Additional text, such as the worst case and the number of rounds.
     pub(crate) detail: String,
 }
 
-/// What stands in a cell.
+/// The content of a table cell.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Cell {
     Measured(Measurement),
-    /// Why there is no figure.
+    /// The reason why the benchmark was not measured.
     Missing(String),
 }
 
-/// Whose figures.
+/// The product that a column describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Product {
     Lite,
     Swarm,
 }
 
-/// All that was measured.
+/// All results of a run.
 #[derive(Debug, Default)]
 pub(crate) struct ResultTable {
     cells: BTreeMap<(Product, &'static str), Cell>,
-    /// The machine's load while a row was measured.
+    /// The host's load average when each row was measured.
     loads: BTreeMap<(Product, u8), f64>,
     initial_load: f64,
 }
 
-/// The processes that are running or about to, averaged over the last minute.
+/// Returns the one-minute load average.
 pub(crate) fn load_average() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or_default()
@@ -48,17 +48,15 @@ pub(crate) fn load_average() -> f64 {
 // === impl Measurement ===
 
 impl Measurement {
-    /// A bare one.
     pub(crate) fn new(value: f64) -> Self {
         Self { value, detail: String::new() }
     }
 
-    /// With words.
     pub(crate) fn with_detail(value: f64, detail: impl Into<String>) -> Self {
         Self { value, detail: detail.into() }
     }
 
-    /// The median of several times, in seconds, and the worst in words.
+    /// Returns the median of `times` in seconds, with the maximum as detail.
     pub(crate) fn median(times: &[Duration]) -> Self {
         let mut sorted = times.to_vec();
         sorted.sort_unstable();
@@ -67,7 +65,7 @@ impl Measurement {
         Self { value: median, detail: format!("median of {}, worst {worst:.2} s", sorted.len()) }
     }
 
-    /// The worst of several times, in seconds.
+    /// Returns the maximum of `times` in seconds.
     pub(crate) fn worst(times: &[Duration]) -> Self {
         let worst = times.iter().max().copied().unwrap_or_default();
         Self { value: worst.as_secs_f64(), detail: format!("of {}", times.len()) }
@@ -77,7 +75,7 @@ impl Measurement {
 // === impl ResultTable ===
 
 impl ResultTable {
-    /// An empty one, which remembers how busy the machine is now.
+    /// Creates an empty table and records the current load average.
     pub(crate) fn new() -> Self {
         Self { initial_load: load_average(), ..Self::default() }
     }
@@ -96,7 +94,7 @@ impl ResultTable {
         self.cells.insert((column, line.id), Cell::Measured(measurement));
     }
 
-    /// Says why a row has no figures, in every cell of it that has none yet.
+    /// Records `reason` in every empty cell of a row.
     pub(crate) fn mark_missing(&mut self, column: Product, row: u8, reason: &str) {
         eprintln!("  {column}: {row} NOT MEASURED: {reason}");
         let reason = reason.lines().next().unwrap_or_default();
@@ -112,24 +110,24 @@ impl ResultTable {
         }
     }
 
-    /// How many times as good as Docker Swarm.
+    /// Returns how many times as good Swarmlite's result is as Docker Swarm's.
     fn advantage(&self, line: &Benchmark) -> Option<f64> {
         let (ours, theirs) = (self.value(Product::Lite, line.id)?, self.value(Product::Swarm, line.id)?);
         let (good, bad) = if line.unit.more_is_better() { (ours, theirs) } else { (theirs, ours) };
         (bad > 0.0 && good > 0.0).then_some(good / bad)
     }
 
-    /// Whether what is to be reached is; none when nobody can say.
+    /// Returns whether the target is met, or `None` if there is no target or no result.
     fn meets_target(&self, line: &Benchmark) -> Option<bool> {
         line.target.is_met(self.value(Product::Lite, line.id)?, self.advantage(line))
     }
 
-    /// The lines of which something was asked for.
+    /// Returns the benchmarks that have at least one cell.
     fn requested(&self) -> impl Iterator<Item = &'static Benchmark> {
         BENCHMARKS.iter().filter(|line| self.cells.keys().any(|(_, id)| *id == line.id))
     }
 
-    /// As Markdown.
+    /// Renders the table as Markdown.
     pub(crate) fn render(&self) -> String {
         let mut text = String::from(
             "\n| row | what | Docker Swarm | Swarmlite | × | to reach | reached | load (Swarm · ours) |\n|---|---|---|---|---|---|---|---|\n",
@@ -172,7 +170,7 @@ impl ResultTable {
         }
     }
 
-    /// For other programs.
+    /// Renders the table as JSON.
     pub(crate) fn json(&self) -> Value {
         let cell = |column, line: &Benchmark| match self.cells.get(&(column, line.id)) {
             Some(Cell::Measured(measurement)) => {

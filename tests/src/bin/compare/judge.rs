@@ -1,16 +1,16 @@
-//! Where the two differ, and which differences are known and explained.
+//! Finds the differences between the two products' outputs, and matches them against the known differences.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use swarmlite_tests::Outcome;
 
-/// What stands for a value that is not there.
+/// The placeholder for a missing value.
 const ABSENT: &str = "absent";
 
-/// Stands for a star that is meant as one.
+/// The placeholder for a literal `*` during pattern matching.
 const LITERAL_STAR: &str = "\u{2605}";
 
-/// What a command did on one side, masked.
+/// The masked result of a command on one side.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MaskedOutput {
     /// Exit code.
@@ -21,41 +21,40 @@ pub(crate) struct MaskedOutput {
     pub(crate) stderr: String,
 }
 
-/// One thing in which they differ.
+/// One difference between the two sides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Difference {
-    /// Which part: `exit code`, `stdout`, `stderr`, or the path of a JSON value.
+    /// The part that differs: `exit code`, `stdout`, `stderr`, or the path of a JSON value.
     pub(crate) at: String,
-    /// Docker Swarm's.
+    /// Docker Swarm's value.
     pub(crate) docker: String,
-    /// Swarmlite's.
+    /// Swarmlite's value.
     pub(crate) lite: String,
 }
 
 /// A known difference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rule {
-    /// Its name.
     pub(crate) name: String,
-    /// Patterns of section, command and part.
+    /// Patterns for the section, the command and the part.
     pub(crate) locations: Vec<[String; 3]>,
-    /// Pattern of what Docker Swarm says.
+    /// The pattern for Docker Swarm's value.
     docker: String,
-    /// Pattern of what Swarmlite says.
+    /// The pattern for Swarmlite's value.
     lite: String,
-    /// Why that is so.
+    /// The explanation.
     pub(crate) because: String,
 }
 
 // === impl MaskedOutput ===
 
 impl MaskedOutput {
-    /// Of a command that is not recorded.
+    /// Returns an empty result, for a command that is not recorded.
     pub(crate) fn nothing() -> Self {
         Self { code: 0, stdout: String::new(), stderr: String::new() }
     }
 
-    /// All in which another side differs.
+    /// Compares Docker Swarm's result (`self`) with Swarmlite's.
     pub(crate) fn differences(&self, lite: &Self) -> Vec<Difference> {
         let mut differences = Vec::new();
         if self.code != lite.code {
@@ -70,12 +69,12 @@ impl MaskedOutput {
     }
 }
 
-/// An object or list, if the text is one.
+/// Parses the text if it is a JSON object or array.
 pub(crate) fn json(text: &str) -> Option<Value> {
     if text.starts_with(['{', '[']) { serde_json::from_str(text).ok() } else { None }
 }
 
-/// The values in a JSON text, by path; versions, and the numbers of processes and networks, are not compared.
+/// Flattens JSON into values by path. Masks versions, process IDs and VXLAN IDs.
 pub(crate) fn leaves(value: &Value) -> BTreeMap<String, String> {
     fn walk(path: String, value: &Value, found: &mut BTreeMap<String, String>) {
         match value {
@@ -92,7 +91,7 @@ pub(crate) fn leaves(value: &Value) -> BTreeMap<String, String> {
             }
             _ if path.ends_with("Version.Index") => drop(found.insert(path, "VERSION".into())),
             _ if path.ends_with("ContainerStatus.PID") => drop(found.insert(path, "PID".into())),
-            // The number of a network's packets: the next one that is free, and Docker takes one for each subnet.
+            // VXLAN IDs are allocated sequentially, and Docker uses one per subnet.
             _ if path.ends_with("vxlanid_list") => drop(found.insert(path, "VXLAN".into())),
             value => drop(found.insert(path, value.to_string())),
         }
@@ -113,7 +112,7 @@ fn diff_values(docker: &BTreeMap<String, String>, lite: &BTreeMap<String, String
     }
 }
 
-/// Lines that only one of them has, each run of them as one difference.
+/// Reports each run of differing lines as one difference.
 fn diff_lines(at: &str, docker: &str, lite: &str, differences: &mut Vec<Difference>) {
     let (ours, theirs): (Vec<&str>, Vec<&str>) = (lite.lines().collect(), docker.lines().collect());
     let common = longest_common(&theirs, &ours);
@@ -128,7 +127,7 @@ fn diff_lines(at: &str, docker: &str, lite: &str, differences: &mut Vec<Differen
     }
 }
 
-/// The places of a longest common subsequence.
+/// Returns the index pairs of a longest common subsequence.
 fn longest_common(one: &[&str], other: &[&str]) -> Vec<(usize, usize)> {
     let mut lengths = vec![vec![0u32; other.len() + 1]; one.len() + 1];
     for i in (0..one.len()).rev() {
@@ -154,7 +153,6 @@ fn longest_common(one: &[&str], other: &[&str]) -> Vec<(usize, usize)> {
 // === impl Difference ===
 
 impl Difference {
-    /// A difference.
     pub(crate) fn new(at: &str, docker: &str, lite: &str) -> Self {
         Self { at: at.into(), docker: docker.into(), lite: lite.into() }
     }
@@ -163,7 +161,7 @@ impl Difference {
 // === impl Rule ===
 
 impl Rule {
-    /// Whether it explains this difference of this command in this section.
+    /// Returns whether this rule covers a difference of a command in a section.
     pub(crate) fn explains(&self, section: &str, command: &str, difference: &Difference) -> bool {
         let [text, patterns] = [[&difference.docker, &difference.lite], [&self.docker, &self.lite]];
         self.locations.iter().any(|[in_section, in_command, at]| {
@@ -173,18 +171,19 @@ impl Rule {
     }
 }
 
-/// Reads the list of known differences: blocks with empty lines between them, as in
+/// Parses the list of known differences, which consists of blocks separated by blank lines:
 ///
 /// ```text
 /// rule vip
-/// where: SECTION / COMMAND / PART     (several such lines: any of them)
+/// where: SECTION / COMMAND / PART     (may be repeated)
 /// docker: TEXT
 /// swarmlite: TEXT
-/// because: a sentence, which may go on
-///   in indented lines
+/// because: a sentence, which may continue
+///   on indented lines
 /// ```
 ///
-/// `*` stands for anything, `\*` for a star, `\n` for the end of a line. Without `docker:` or `swarmlite:`, anything goes.
+/// `*` matches anything, `\*` a literal star, and `\n` a line break. A missing `docker:` or `swarmlite:` matches
+/// anything.
 pub(crate) fn rules(text: &str) -> Outcome<Vec<Rule>> {
     let mut rules: Vec<Rule> = Vec::new();
     for (index, line) in text.lines().enumerate() {
@@ -228,9 +227,9 @@ fn parse_location(text: &str) -> Option<[String; 3]> {
     parts.try_into().ok()
 }
 
-/// Whether a text is as a pattern says, in which `*` stands for anything.
+/// Returns whether `text` matches `pattern`, in which `*` matches anything.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
-    // A star that is meant is written with a backslash.
+    // A backslash escapes a literal star.
     let pattern = pattern.replace("\\*", LITERAL_STAR);
     let text = text.replace('*', LITERAL_STAR);
     let text = text.as_str();

@@ -1,17 +1,16 @@
-//! Masks: what differs between any two runs (ids, times, addresses, versions) is replaced by a word that says what it was.
+//! Replaces values that differ between runs (IDs, times, addresses and versions) with placeholders.
 
 use std::net::Ipv4Addr;
 
-/// Length of an id of the swarm.
+/// The length of a swarm object's ID.
 const ID_LEN: usize = 25;
-/// Length to which tables cut it.
+/// The length of a truncated ID in tables.
 const SHORT_ID_LEN: usize = 12;
-/// How the hardware address begins that belongs to an address from the swarm's pool.
+/// The prefix of MAC addresses that are derived from the swarm's address pool.
 const POOL_MAC_PREFIX: &str = "02:42:0a:00:";
-/// Length of a container's id.
 const CONTAINER_ID_LEN: usize = 64;
 
-/// Masks one output. `known` are this side's own words, such as its host's name, each with what stands for it.
+/// Masks one output. `known` maps values specific to this side, such as its hostname, to their placeholders.
 pub(crate) fn mask(text: &str, known: &[(String, String)]) -> String {
     let mut text = text.replace('\t', "  ");
     for (word, placeholder) in known.iter().filter(|(word, _)| !word.is_empty()) {
@@ -32,7 +31,7 @@ pub(crate) fn mask(text: &str, known: &[(String, String)]) -> String {
     lines.collect::<Vec<_>>().join("\n").trim_end().to_string()
 }
 
-/// Lines of a progress display, which depend on when somebody looked.
+/// Returns whether a line is progress output, which depends on timing.
 fn is_progress(line: &str) -> bool {
     let line = line.trim();
     let counts = line.split_once(':').is_some_and(|(prefix, _)| {
@@ -48,7 +47,7 @@ fn is_progress(line: &str) -> bool {
         || line.starts_with("verify: Waiting")
 }
 
-/// Tables of ids have them in the first column, cut short.
+/// Masks the truncated ID in the first column of a table row.
 fn mask_short_id(line: &str) -> String {
     match line.split_once(' ') {
         None if line.len() == SHORT_ID_LEN => "ID".into(),
@@ -61,7 +60,8 @@ fn is_hexadecimal(word: &str) -> bool {
     word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Addresses that the swarm chooses depend on what else there is. The first network, the ingress network, is always the same.
+/// Returns whether the swarm allocated this address, which depends on the other objects. The ingress network's subnet
+/// and gateway are always the same.
 fn is_from_pool(word: &str) -> bool {
     word.parse::<Ipv4Addr>().is_ok_and(|address| match address.octets() {
         [10, 0, 0, 0 | 1] => false,
@@ -74,7 +74,7 @@ fn is_id(word: &str) -> bool {
     word.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
 }
 
-/// Replaces words that are ids or times; a word is letters, digits and what times are made of.
+/// Masks words that are IDs or times. A word consists of letters, digits and the punctuation used in times.
 fn mask_words(line: &str) -> String {
     let mut masked = String::new();
     let mut word = String::new();
@@ -86,7 +86,7 @@ fn mask_words(line: &str) -> String {
         // Logs name a task as `web.1.SHORTID@node`.
         match word.rsplit_once('.') {
             Some((name, id)) if char == '@' && id.len() == SHORT_ID_LEN => masked.extend([name, ".ID"]),
-            // A container's name of itself, in a JSON text: otherwise it could be a number.
+            // A container's short ID. Only inside a JSON string, because elsewhere it could be a number.
             None if char == '"' && word.len() == SHORT_ID_LEN && is_hexadecimal(&word) => masked.push_str("CONTAINER"),
             _ => masked.push_str(&masked_word(&word)),
         }
@@ -124,7 +124,7 @@ fn masked_word(word: &str) -> String {
     masked + &part(rest)
 }
 
-/// RFC 3339, as `2026-01-02T03:04:05.678Z`.
+/// Recognizes RFC 3339 times, such as `2026-01-02T03:04:05.678Z`.
 fn is_time(word: &str) -> bool {
     let bytes = word.as_bytes();
     bytes.len() >= 20
@@ -135,13 +135,13 @@ fn is_time(word: &str) -> bool {
         && bytes[..4].iter().all(u8::is_ascii_digit)
 }
 
-/// Columns are as wide as what is in them: one gap is as good as another.
+/// Normalizes the gaps between columns, whose width depends on the content.
 fn normalize_gaps(line: &str) -> String {
     let columns: Vec<&str> = line.split("  ").map(str::trim).filter(|column| !column.is_empty()).collect();
     columns.join("  ")
 }
 
-/// `3 seconds ago`, `About a minute ago`, `Less than a second ago`: all are a while ago.
+/// Masks relative times such as `3 seconds ago`, `About a minute ago` and `Less than a second ago`.
 fn mask_relative_times(line: &str) -> String {
     let units = ["second", "seconds", "minute", "minutes", "hour", "hours"];
     let starts = |word: &&str| word.parse::<u32>().is_ok() || ["About", "about", "Less", "less"].contains(word);
@@ -157,7 +157,7 @@ fn mask_relative_times(line: &str) -> String {
     masked.join(" ")
 }
 
-/// `2026-01-02 03:04:05.678 +0000 utc`, as people are shown it.
+/// Masks a date in the form `2026-01-02 03:04:05.678 +0000 utc`.
 fn mask_date(line: &str) -> String {
     match line.strip_suffix(" +0000 utc").and_then(|rest| rest.rsplitn(3, ' ').nth(2)) {
         Some(before) => format!("{before} TIME"),
@@ -165,7 +165,7 @@ fn mask_date(line: &str) -> String {
     }
 }
 
-/// Replaces a word where it stands alone.
+/// Replaces whole-word occurrences of `word`.
 fn replace_word(text: &str, word: &str, placeholder: &str) -> String {
     let part = |char: Option<char>| char.is_some_and(|char| char.is_ascii_alphanumeric());
     let mut replaced = String::new();

@@ -1,14 +1,14 @@
-//! The record: what both sides answered, for people.
+//! Writes `record.md`, the human-readable record of both sides' output.
 
 use crate::judge::{MaskedOutput, json, leaves};
 use crate::sides::Sides;
 use crate::{Answered, Played};
 use std::fmt::Write;
 
-/// Of a JSON answer with more lines than this, only the number of values is shown.
+/// For longer JSON output, the record shows only the number of values.
 const JSON_LINES_MAX: usize = 12;
 
-/// The whole of `record.md`.
+/// Renders `record.md`.
 pub(crate) fn markdown(sides: &Sides, played: &[Played]) -> String {
     let commands: Vec<&Answered> = played.iter().flat_map(|played| &played.commands).collect();
     let same = commands.iter().filter(|command| command.differences.is_empty()).count();
@@ -58,7 +58,7 @@ pub(crate) fn markdown(sides: &Sides, played: &[Played]) -> String {
     text
 }
 
-/// What a command answered, as the record has it.
+/// Formats a command's output for the record.
 pub(crate) fn answer(output: &MaskedOutput) -> String {
     let mut text = String::new();
     let lines = output.stdout.lines().count();
@@ -80,13 +80,13 @@ pub(crate) fn answer(output: &MaskedOutput) -> String {
     text
 }
 
-/// The beginning of a command.
+/// Returns the first two arguments of a command.
 fn command_prefix(line: &str) -> String {
     let words: Vec<&str> = line.split(' ').skip(1).take(2).collect();
     words.join(" ")
 }
 
-/// A cell of a table.
+/// Formats text as a Markdown table cell.
 fn cell(text: &str) -> String {
     format!("`{}`", text.replace('|', "\\|").replace('\n', "` `").replace("``", "` `"))
 }

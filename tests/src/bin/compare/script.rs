@@ -1,4 +1,4 @@
-//! The commands: a text file of sections, each a list of `docker` commands in the order in which they are given.
+//! Parses the command script: a text file of sections, each with a sequence of `docker` commands.
 //!
 //! ```text
 //! # a comment
@@ -8,45 +8,44 @@
 //! printf 'data' | docker secret create key -
 //! ```
 //!
-//! Sections run at the same time and have names of their own for what they make; one whose first line is `alone` changes
-//! the node, and runs when the others are done. `until TEXT:` repeats a command until it prints this (`*` stands for
-//! anything, `|` for the end of a line, ` or ` for another possibility); it is not recorded. What `sorted` precedes has its
-//! lines sorted: where the order depends on ids. A line that ends with a backslash goes on in the next.
+//! Sections run concurrently, so each uses its own object names. A section whose first line is `alone` changes the
+//! node, and runs after the others. `until TEXT:` repeats a command until it prints the text, and is not recorded. In
+//! the text, `*` matches anything, `|` is a line break, and ` or ` separates alternatives. The prefix `sorted` sorts a
+//! command's output, for cases where the order depends on IDs. A trailing backslash continues a line.
 
 use swarmlite_tests::Outcome;
 
-/// Begins a word that stands for what a command prints.
+/// The prefix of a word that is replaced by a command's output.
 pub(crate) const SUBSTITUTION_PREFIX: &str = "$(";
 
-/// Some commands that belong together.
+/// A named sequence of commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Section {
-    /// Its name, without spaces.
+    /// The name, without spaces.
     pub(crate) name: String,
-    /// What it shows.
+    /// The behavior that the section demonstrates.
     pub(crate) about: String,
-    /// Whether nothing else may run beside it.
+    /// Whether it must not run concurrently with other sections.
     pub(crate) alone: bool,
-    /// What is done.
     pub(crate) steps: Vec<ScriptStep>,
 }
 
-/// One line of a section.
+/// One command of a section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ScriptStep {
-    /// The line as it is written.
+    /// The line as written.
     pub(crate) line: String,
-    /// The words after `docker`.
+    /// The arguments after `docker`.
     pub(crate) words: Vec<String>,
-    /// What the command reads.
+    /// The command's standard input.
     pub(crate) input: String,
-    /// Whether the order of its lines means nothing.
+    /// Whether to sort the output lines before comparing them.
     pub(crate) sorted: bool,
-    /// What it has to print before it goes on; none for a command that is run once and recorded.
+    /// The output to wait for. `None` for a command that runs once and is recorded.
     pub(crate) until: Option<String>,
 }
 
-/// Reads the file; an error names the line.
+/// Parses the script. Errors include the line number.
 pub(crate) fn parse(text: &str) -> Outcome<Vec<Section>> {
     let mut sections: Vec<Section> = Vec::new();
     for (number, line) in logical_lines(text) {
@@ -74,7 +73,7 @@ pub(crate) fn parse(text: &str) -> Outcome<Vec<Section>> {
     }
 }
 
-/// The lines that mean something, put together where a backslash ends them, each with its number.
+/// Returns the lines with their numbers, after dropping comments and joining continuations.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines: Vec<(usize, String)> = Vec::new();
     let mut continued = false;
@@ -122,7 +121,8 @@ fn parse_step(line: &str) -> Outcome<ScriptStep> {
     }
 }
 
-/// Words as a shell reads them, with quotes of both kinds, and `$(docker …)` as one word that begins with [`SUBSTITUTION_PREFIX`].
+/// Splits text into words like a shell, with both kinds of quotes. `$(docker …)` becomes one word that starts with
+/// [`SUBSTITUTION_PREFIX`].
 pub(crate) fn split_words(text: &str) -> Outcome<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

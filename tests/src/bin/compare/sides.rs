@@ -1,5 +1,5 @@
-//! The two sides: a real Docker Swarm and Swarmlite, each with one node, on engines of the same build in machines of their
-//! own (as far as they can tell), with the same labels and resources.
+//! The two products under comparison: a real Docker Swarm and Swarmlite. Each has one node on its own isolated engine,
+//! with the same build, labels and resources.
 
 use crate::judge::MaskedOutput;
 use crate::mask::mask;
@@ -14,57 +14,55 @@ use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::{ApiClient, Cli, Node, Outcome, node, wait};
 use tokio::time::Instant;
 
-/// Where Docker's swarm mode listens.
+/// The control port of Docker's swarm mode.
 const PORT: u16 = 2377;
-/// For `until`: a machine that runs other tests as well starts a container in seconds.
+/// The timeout for `until`. On a host that also runs other tests, a container can take seconds to start.
 const UNTIL_TIMEOUT: Duration = Duration::from_secs(40);
-/// For `until` once something in the section did not come to pass: what builds on it will not either.
+/// The timeout for `until` after an earlier step of the section has failed, since later steps will probably fail too.
 const TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(2);
-/// The least and the most rest between looks. Each look is a process, and many sections wait at the same time: where looks get slow
-/// they get rare, or they would take the processors from the engines that they wait for.
+/// The minimum and maximum delay between polls. Each poll is a process and many sections poll concurrently, so slow
+/// polls back off to leave CPU time for the engines.
 const POLL_DELAY_RANGE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
-/// A rest is so many times as long as the look before it.
+/// The delay after a poll, as a multiple of the poll's duration.
 const POLL_DELAY_FACTOR: u32 = 4;
-/// For one side to come up.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The newest API that the engine of Debian's `docker.io` speaks. Both sides are asked in it: the command line leaves out
-/// what an older server does not know.
+/// The newest API version that Debian's `docker.io` supports. Both sides use it, because the CLI omits fields that an
+/// older server does not know.
 const API_VERSION: &str = "1.41";
-/// What stands for the name of the node, in commands and answers.
+/// The placeholder for the node's hostname in commands and output.
 const HOST: &str = "HOST";
-/// What both engines say of themselves, for constraints and reservations.
+/// The label and resources of both engines, for testing constraints and reservations.
 const ENGINE_ARGS: [&str; 6] =
     ["--label", "disk=ssd", "--node-generic-resource", "gpu=gpu-a", "--node-generic-resource", "gpu=gpu-b"];
 
-/// Both. Everything is gone when it is dropped.
+/// Both products. Dropping this stops everything.
 pub(crate) struct Sides {
     /// Docker Swarm.
     pub(crate) docker: Side,
     /// Swarmlite.
     pub(crate) lite: Side,
-    // In this order: a daemon lives in its engine's machine, which lives in the network.
+    // Drop order matters: the daemon runs in its engine's namespaces, which are attached to the network.
     _node: Node,
     _engines: [PrivateEngine; 2],
     _network: Network,
     _dir: tempfile::TempDir,
 }
 
-/// One side, as the command line sees it.
+/// One product, as the CLI addresses it.
 #[derive(Debug, Clone)]
 pub(crate) struct Side {
-    /// What it calls itself, for the record.
+    /// The server's name and version, for the record.
     pub(crate) version: String,
     host: String,
     cli: Cli,
     hostname: String,
-    /// Its own words, and what stands for them.
+    /// Values specific to this side, and their placeholders.
     known: Vec<(String, String)>,
 }
 
 // === impl Sides ===
 
 impl Sides {
-    /// Starts both.
     pub(crate) async fn start() -> Outcome<Self> {
         if !rustix::process::geteuid().is_root() {
             return Err("this needs root, for engines in namespaces of their own".into());
@@ -74,7 +72,7 @@ impl Sides {
         let engine =
             |host: usize| PrivateEngine::new(host, dir.path().join(format!("e{host}"))).with_args(&ENGINE_ARGS);
         let (mut one, mut other) = (engine(0), engine(1));
-        // Not at the same time: the second finds the images' program compiled… by the first.
+        // Start the engines one after the other, so that they do not compile the test image's program concurrently.
         one.up(&network).await?;
         other.up(&network).await?;
         let docker = docker_swarm(&one, &network.address(0)).await?;
@@ -91,7 +89,7 @@ async fn docker_swarm(engine: &PrivateEngine, address: &str) -> Outcome<Side> {
 }
 
 async fn swarmlite(engine: &PrivateEngine, address: &str, dir: &Path) -> Outcome<(Node, Side)> {
-    // On the engine's machine: there the files of secrets are where its containers look for them.
+    // Run in the engine's namespaces, so that its containers can mount the secret files.
     let mut command = Command::new("nsenter");
     command.args(["-t", &engine.dockerd_pid()?.to_string(), "-m", "-u", "-i", "-n", "-p", "--"]).arg(node::binary());
     let mut node = Node::new(0, true, address.to_string(), dir.join("lite"))?;
@@ -124,7 +122,7 @@ impl Side {
         Ok(Self { version, host, cli, hostname, known })
     }
 
-    /// Runs the commands of a section; nothing comes back from one that waits for something.
+    /// Runs the commands of a section. A successful `until` step yields `None`.
     pub(crate) async fn play(&self, steps: &[ScriptStep]) -> Vec<Outcome<Option<MaskedOutput>>> {
         let mut limit = UNTIL_TIMEOUT;
         let mut output = Vec::new();
@@ -186,7 +184,7 @@ impl Side {
     }
 }
 
-/// What a server calls itself.
+/// Returns a server's name and version.
 fn version(response: &Value) -> String {
     let engine = response["Components"].as_array().into_iter().flatten().next();
     let field = |key: &str| engine.and_then(|engine| engine[key].as_str()).unwrap_or_default().to_string();

@@ -1,10 +1,10 @@
-//! `cargo xtask soak`: a day of a swarm, pressed into as many minutes as one has. Five machines with an engine each go through deployments,
-//! updates, faults and restarts, round after round; afterwards nobody may hold more than at the beginning.
+//! `cargo xtask soak`: five hosts, each with its own engine, repeat rounds of deployments, updates, faults and
+//! restarts. At the end, no component may hold more resources than at the start.
 //!
-//! [`day`] is what happens in a round, [`held`] what is counted after it.
+//! [`workload`] defines a round, and [`usage`] measures the resources after it.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 mod usage;
 mod workload;
@@ -17,9 +17,9 @@ use usage::ResourceUsage;
 
 const USAGE: &str = "cargo xtask soak [--minutes N]   how long, 120 unless told otherwise";
 const DEFAULT_MINUTES: u64 = 120;
-/// Until then histories of tasks are full, and each machine has been disturbed that ever is.
+/// After this many rounds, the task histories are full and every fault target has been hit.
 const WARM_UP_ROUNDS: usize = 4;
-/// For what a round leaves behind to be cleared away.
+/// How long the cleanup after a round may take.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::main]
@@ -84,7 +84,7 @@ async fn run_rounds(cluster: &mut Cluster, time: Duration) -> Outcome<()> {
     }
 }
 
-/// Returns what went wrong in it.
+/// Runs one round, and prints and returns its errors.
 async fn round(cluster: &mut Cluster, number: usize) -> Outcome<Vec<String>> {
     let errors = workload::run_round(cluster, number).await;
     for error in &errors {

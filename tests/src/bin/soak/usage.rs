@@ -1,11 +1,11 @@
-//! What the processes, the kernels and the engines of all machines hold, and the swarm's state.
+//! Measures the resources held by the processes, kernels and engines of all hosts, and by the swarm's state.
 
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 use swarmlite_tests::{Cluster, Outcome};
 
-/// Prints a name and a number a line, on a machine: what its kernel holds, and each process of ours.
+/// A script that prints one name and count per line, for a host's kernel objects and each Swarmlite process.
 const COUNT_SCRIPT: &str = r#"
 echo "rules $(nft list ruleset 2>/dev/null | wc -l)"
 echo "links $(ip -o link | wc -l)"
@@ -21,22 +21,21 @@ for process in /proc/[0-9]*; do
   echo "$name threads $(ls $process/task | wc -l)"
 done
 "#;
-/// Connections come and go: so many descriptors more are no leak.
+/// Connections open and close, so this many extra descriptors are not a leak.
 const DESCRIPTOR_TOLERANCE: u64 = 24;
-/// What an allocator keeps differs from time to time: so much more, in percent, is no leak.
+/// The memory that an allocator retains varies, so this much growth is not a leak.
 const MEMORY_TOLERANCE_PERCENT: u64 = 40;
-/// A schedule's tasks run now and then.
+/// The cron job's tasks exist only some of the time.
 const TASK_TOLERANCE: u64 = 2;
-/// And so many threads that wait for blocking work a little longer.
+/// Threads of the blocking pool linger for a while after their work is done.
 const THREAD_TOLERANCE: u64 = 16;
 
-/// Who holds how much of what: `manager1 rules`.
+/// Resource counts, keyed by owner and resource, such as `manager1 rules`.
 pub(crate) struct ResourceUsage(BTreeMap<String, u64>);
 
 // === impl ResourceUsage ===
 
 impl ResourceUsage {
-    /// Counts it now.
     pub(crate) async fn measure(cluster: &Cluster) -> Outcome<Self> {
         let mut counts = BTreeMap::new();
         for (node, host) in cluster.nodes.iter().zip(&cluster.private_engines) {
@@ -45,11 +44,11 @@ impl ResourceUsage {
             let output = output.map_err(|error| format!("{name}: {error}"))?;
             for line in String::from_utf8_lossy(&output.stdout).lines() {
                 let (resource, count) = line.rsplit_once(' ').ok_or_else(|| format!("{name} says {line:?}"))?;
-                // Of several processes of one name, the sum.
+                // Sum the processes that have the same name.
                 *counts.entry(format!("{name} {resource}")).or_default() += count.parse::<u64>().unwrap_or_default();
             }
             counts.insert(format!("{name} engine's networks"), length(&host.api().get("/networks").await?));
-            // Together: the tasks of a schedule go now here, now there.
+            // Count containers across all hosts, because the cron job's tasks run on varying nodes.
             let containers = length(&host.api().get("/containers/json?all=1").await?);
             *counts.entry("all containers".into()).or_default() += containers;
             counts.insert(format!("{name} files of data"), count_files(&node.data_dir()));
@@ -60,7 +59,7 @@ impl ResourceUsage {
         Ok(Self(counts))
     }
 
-    /// The most of both: a machine that was without power has nothing yet of what others keep.
+    /// Takes the maximum of each count, because a host that was just power-cycled holds less than usual.
     pub(crate) fn max_with(mut self, other: Self) -> Self {
         for (resource, count) in other.0 {
             let highest = self.0.entry(resource).or_default();
@@ -69,7 +68,7 @@ impl ResourceUsage {
         self
     }
 
-    /// Itself, unless there is more of something than there was.
+    /// Returns `self`, or an error that lists the resources that grew beyond their tolerance.
     pub(crate) fn check_growth(self, baseline: &Self) -> Outcome<Self> {
         let grown = |(resource, now): (&String, &u64)| {
             let before = baseline.0.get(resource).copied().unwrap_or_default();
@@ -79,7 +78,7 @@ impl ResourceUsage {
         if grown.is_empty() { Ok(self) } else { Err(grown.join(", ")) }
     }
 
-    /// The memory of all processes, in a line.
+    /// Formats the memory usage of all processes on one line.
     pub(crate) fn memory(&self) -> String {
         let of_process = |(resource, kib): (&String, &u64)| {
             resource.strip_suffix(" KiB").map(|process| format!("{process} {:.1} MiB", *kib as f64 / 1024.0))
@@ -87,7 +86,7 @@ impl ResourceUsage {
         self.0.iter().filter_map(of_process).collect::<Vec<_>>().join(", ")
     }
 
-    /// A table of both.
+    /// Formats the baseline and the current counts as a table.
     pub(crate) fn comparison_table(&self, baseline: &Self) -> String {
         let row = |(resource, now): (&String, &u64)| {
             format!("{resource:<40} {:>9} {now:>9}", baseline.0.get(resource).copied().unwrap_or_default())
@@ -97,7 +96,7 @@ impl ResourceUsage {
     }
 }
 
-/// How much of something is no more than there was.
+/// Returns the highest count of a resource that is not considered a leak.
 fn allowed(resource: &str, before: u64) -> u64 {
     match resource.rsplit(' ').next() {
         Some("KiB") => before + before * MEMORY_TOLERANCE_PERCENT / 100,

@@ -1,4 +1,4 @@
-//! What happens to a swarm in a day.
+//! The soak test's workload: the operations and faults of one round.
 
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -7,17 +7,17 @@ use swarmlite_tests::cluster::{service_spec, update_image};
 use swarmlite_tests::external_client::ExternalClient;
 use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
-/// Where the service is published that is always there.
+/// The published port of the permanent web service.
 const PORT: u16 = 8080;
-/// For anything that is asked for to be done.
+/// The timeout for each operation.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// How long somebody follows output and events.
+/// How long clients stream logs and events before they disconnect.
 const STREAM_DURATION: Duration = Duration::from_secs(2);
-/// How long a node is out of reach.
 const PARTITION_DURATION: Duration = Duration::from_secs(4);
-/// Restarted, cut off and cut short in turn. The first manager and the first worker never are: their memory shows what leaks.
+/// The nodes that are restarted, partitioned and power-cycled in turn. The first manager and the first worker are
+/// spared, so that their memory usage reveals leaks.
 const FAULT_TARGETS: [usize; 3] = [1, 2, 4];
-/// Who leaves the swarm and joins it again.
+/// The node that leaves the swarm and rejoins it.
 const LEAVING_NODE: usize = 4;
 
 const STACK: &str = "
@@ -43,13 +43,13 @@ secrets: {key: {environment: KEY}}
 configs: {page: {content: a page}}
 ";
 
-/// What is there all day: a service on each node, and a job that a schedule begins every minute.
+/// Creates the permanent services: a global web service, and a cron job that runs every minute.
 pub(crate) async fn set_up(cluster: &Cluster) -> Outcome<()> {
     let api = cluster.nodes[0].api();
     let swarm = api.get("/swarm").await?;
     let mut spec = swarm["Spec"].clone();
     spec["Orchestration"] = json!({ "TaskHistoryRetentionLimit": 1 });
-    // A day has many: otherwise what grows until the first would look like a leak.
+    // Snapshot often. Otherwise the log's growth before the first snapshot would look like a leak.
     spec["Raft"]["SnapshotInterval"] = 500.into();
     api.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await?;
     let mut spec = service_spec("web", image::WEB_1, 1);
@@ -62,7 +62,8 @@ pub(crate) async fn set_up(cluster: &Cluster) -> Outcome<()> {
     wait_converged(cluster).await
 }
 
-/// All of it once; returns what went wrong. Somebody outside asks all the time.
+/// Runs every operation once, and returns the errors. An external client checks that the planned operations cause no
+/// failed requests.
 pub(crate) async fn run_round(cluster: &mut Cluster, number: usize) -> Vec<String> {
     let target = FAULT_TARGETS[number % FAULT_TARGETS.len()];
     let mut errors = Vec::new();
@@ -89,7 +90,7 @@ pub(crate) async fn run_round(cluster: &mut Cluster, number: usize) -> Vec<Strin
     errors
 }
 
-/// Waits until only what was there in the morning is there, and runs.
+/// Waits until all nodes are ready and the web service runs on each of them.
 pub(crate) async fn wait_converged(cluster: &Cluster) -> Outcome<()> {
     cluster.wait_all_ready().await?;
     let nodes = cluster.nodes.len();
@@ -125,7 +126,7 @@ async fn run_job(cluster: &Cluster) -> Outcome<()> {
     cli.ok(node, &["service", "rm", "job"]).await.map(drop)
 }
 
-/// People who look, and go away without a word.
+/// Opens streams and disconnects abruptly.
 async fn abandon_streams(cluster: &Cluster) -> Outcome<()> {
     let cli = Cli::swarmlite();
     let commands: [&[&str]; 3] =

@@ -1,8 +1,8 @@
-//! `cargo xtask upgrade`: a swarm of an earlier release, with all that it could have, gets this one node by node, while somebody outside asks
-//! and clients write. Then a backup that the earlier release made is restored by this one.
+//! `cargo xtask upgrade`: upgrades a swarm from an earlier release node by node, while clients send API writes and web
+//! requests. Then restores a backup of the earlier release with this one.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // uses real processes and time
 
 mod traffic;
 
@@ -17,14 +17,14 @@ use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, history, http, image, wait};
 use traffic::Traffic;
 
-/// Where the web service is published, on the nodes themselves: the first release had no mesh.
+/// The web service's port. It is published in host mode, because the first release had no routing mesh.
 const PORT: u16 = 8080;
-/// Where a service is published afterwards.
+/// The port of a service that is published after the upgrade.
 const MESH_PORT: u16 = 8090;
 const SECRET: &str = "what the earlier release was told";
-/// For what follows by itself.
+/// The timeout for the swarm to converge.
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// Between two runs of the schedule.
+/// The interval of the cron job.
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::main]
@@ -60,13 +60,13 @@ async fn upgrade(earlier: PathBuf, has_networks: bool) -> Outcome<()> {
     Cluster::start(options).await?.run_scenario(scenario).await
 }
 
-/// A backup, and the file with its key.
+/// The paths of a backup and its key file.
 struct Backup {
     file: String,
     key: String,
 }
 
-/// Gives the swarm what the earlier release knew.
+/// Creates objects with the features of the earlier release, and takes a backup.
 async fn populate(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<Backup> {
     let node = &cluster.nodes[0];
     for args in [["secret", "create", "vault", "-"], ["config", "create", "site", "-"]] {
@@ -95,7 +95,7 @@ async fn populate(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<B
     Ok(backup)
 }
 
-/// Gives each node this release: managers that do not lead, the leader, the workers.
+/// Upgrades the followers, then the leader, then the workers.
 async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     let leader = cluster.leader().await?;
     let mut order: Vec<usize> = (0..cluster.nodes.len()).collect();
@@ -135,7 +135,7 @@ async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     Ok(())
 }
 
-/// What a script of the earlier release does, with its own program.
+/// Runs typical commands with the earlier release's CLI.
 async fn run_old_cli(earlier: &Cli, node: &Node) -> Outcome<()> {
     let steps: [&[&str]; 7] = [
         &["service", "scale", "app=3"],
@@ -181,7 +181,7 @@ async fn check_new_features(cluster: &Cluster) -> Outcome<()> {
     Ok(())
 }
 
-/// New tasks have what the earlier release kept.
+/// Checks that new tasks receive the secret and config that the earlier release stored.
 async fn check_secret_and_config(node: &Node) -> Outcome<()> {
     let cli = Cli::swarmlite();
     cli.ok(node, &["service", "update", "--no-resolve-image", "--force", "app"]).await?;
@@ -194,7 +194,7 @@ async fn check_secret_and_config(node: &Node) -> Outcome<()> {
     Ok(())
 }
 
-/// All managers are gone with their disks; the first comes back with the backup.
+/// Destroys all managers and their data, then restores the first one from the backup.
 async fn restore(cluster: &mut Cluster, backup: &Backup) -> Outcome<()> {
     for manager in 0..cluster.managers().len() {
         cluster.nodes[manager].kill()?;
@@ -215,7 +215,7 @@ async fn restore(cluster: &mut Cluster, backup: &Backup) -> Outcome<()> {
     check_secret_and_config(node).await
 }
 
-/// Removes the containers of a node whose data directory is lost, as the manual says.
+/// Removes the containers of a node whose data directory was lost, as the manual instructs.
 async fn remove_containers(engine: &str) -> Outcome<()> {
     let docker = Cli::docker();
     let list = ["ps", "--all", "--quiet", "--filter", "label=com.swarmlite.node"];
@@ -225,7 +225,7 @@ async fn remove_containers(engine: &str) -> Outcome<()> {
     if removed.code == 0 { Ok(()) } else { Err(removed.report("they should be removed")) }
 }
 
-/// Waits until so many tasks of a service run.
+/// Waits until a service has `count` running tasks.
 async fn wait_running(node: &Node, service: &str, count: usize) -> Outcome<RunningTasks> {
     wait_running_tasks(&node.api(), service, count, TIMEOUT, |_| true).await
 }

@@ -1,4 +1,4 @@
-//! A certificate authority of the tests' own: Pebble answers as Let's Encrypt does.
+//! A local ACME server for tests. Pebble behaves like Let's Encrypt.
 
 use super::{TIMEOUT, command_in, curl};
 use std::path::Path;
@@ -9,32 +9,33 @@ use swarmlite_tests::programs::BackgroundProcess;
 use swarmlite_tests::{Outcome, wait};
 
 const DNS_ADDR: &str = "127.0.0.1:15053";
-/// Where it is asked.
+/// The port of the ACME directory.
 const PORT: u16 = 14000;
-/// How long its certificates are valid.
+/// The default validity of issued certificates.
 const VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// Where it runs, and where the hosts are that want certificates.
+/// The location of the ACME server and of the hosts that request certificates.
 pub(super) struct AcmeSetup<'a> {
-    /// Its network namespace.
+    /// The server's network namespace.
     pub(super) namespace: &'a Path,
-    /// Its address there.
+    /// The server's address in that namespace.
     pub(super) address: &'a str,
-    /// That of all hosts, whatever their names.
+    /// The address that every hostname resolves to.
     pub(super) host_address: &'a str,
-    /// Where they answer to HTTP and to HTTPS.
+    /// The HTTP and HTTPS ports for challenges.
     pub(super) ports: [u16; 2],
 }
 
 // === impl AcmeSetup ===
 
 impl AcmeSetup<'_> {
-    /// Starts it with its files in a directory. `ca.pem` there is for those who ask it, `root.pem` for those who see its certificates.
+    /// Starts Pebble and its DNS server, with their files in `dir`. ACME clients must trust `ca.pem`, and HTTPS clients
+    /// `root.pem`.
     pub(super) async fn start(&self, dir: &Path, programs: &Path) -> Outcome<[BackgroundProcess; 2]> {
         self.start_with(dir, programs, PORT, VALIDITY).await
     }
 
-    /// The same at another port, and with certificates that are valid for so long.
+    /// Like `start`, with a custom port and certificate validity.
     pub(super) async fn start_with(
         &self,
         dir: &Path,

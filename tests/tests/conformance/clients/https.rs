@@ -1,4 +1,4 @@
-//! The guide "From nothing to HTTPS on five machines", with the files that stand in it.
+//! Deploys the stack files from the guide to Traefik and Portainer.
 
 use super::acme_server::AcmeSetup;
 use super::{TIMEOUT, curl};
@@ -8,14 +8,14 @@ use swarmlite_tests::programs::{from_debian, from_python};
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image, wait};
 
 const GUIDE: &str = include_str!("../../../../docs/guides/traefik-and-portainer.md");
-/// What the guide's images are here: Traefik is the real one.
+/// The guide's images that are replaced by the test image. Only Traefik is real.
 const STUB_IMAGES: [&str; 3] = ["nginx:latest", "portainer/agent:lts", "portainer/portainer-ce:lts"];
-/// Traefik trusts the test's own authority.
+/// An override file that makes Traefik trust the local ACME server.
 const TRUST_OVERRIDE: &str =
     "services: {traefik: {environment: {LEGO_CA_CERTIFICATES: /ca.pem}, configs: [{source: ca, target: /ca.pem}]}}
 configs: {ca: {file: ./ca.pem}}
 ";
-/// Another way to run it, as many do: on every manager, with ports of the machine.
+/// An override file for a common alternative: Traefik on every manager, with host-mode ports.
 const GLOBAL_OVERRIDE: &str = "services:
   traefik:
     ports: !override [{target: 80, published: 80, mode: host}, {target: 443, published: 443, mode: host}]
@@ -23,7 +23,7 @@ const GLOBAL_OVERRIDE: &str = "services:
 ";
 const HOST: &str = "shop.example.org";
 
-/// A file of the guide.
+/// Extracts a stack file from the guide.
 fn guide_file(name: &str) -> Outcome<&'static str> {
     let begin = format!("```yaml\n# {name}\n");
     let (_, rest) = GUIDE.split_once(&begin).ok_or_else(|| format!("the guide has no {name}"))?;
@@ -49,7 +49,7 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let outside = cluster.network().namespace_path(cluster.nodes.len());
     let acme_address = cluster.external_address();
-    // Where no Traefik runs, and none dies.
+    // Resolve all hosts to a worker, which runs no Traefik and is never killed.
     let hosts = cluster.network().address(cluster.nodes.len() - 1);
     let _acme_server =
         AcmeSetup { namespace: &outside, address: &acme_address, host_address: &hosts, ports: [80, 443] }
@@ -88,7 +88,7 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
     let files = ["traefik.yml", "trust.yml", "everywhere.yml"];
     deploy(&cli, &cluster.nodes[manager], dir.path(), &files, "proxies").await?;
     for node in (0..3).filter(|node| *node != dead) {
-        // The certificates go to the one that is asked for them.
+        // Skip verification, because only the instance that receives the challenge gets a certificate.
         wait_page(cluster, &outside, dir.path(), node, &["--insecure"]).await?;
     }
     Ok(())
@@ -101,7 +101,7 @@ async fn deploy(cli: &Cli, manager: &Node, dir: &Path, files: &[&str], stack: &s
     cli.ok(manager, &args).await.map(drop)
 }
 
-/// Waits for the page of the shop by way of a node, with a certificate.
+/// Waits until a node serves the shop with a valid certificate.
 async fn wait_trusted_page(cluster: &Cluster, outside: &Path, dir: &Path, node: usize) -> Outcome<()> {
     wait_page(cluster, outside, dir, node, &["--cacert", "root.pem"]).await
 }

@@ -1,4 +1,5 @@
-//! What people run on and beside a swarm, unmodified: stack files, Traefik with certificates, and who watches a swarm by its API.
+//! Tests with unmodified third-party clients: stack files, Traefik with certificates, and tools that watch a swarm
+//! through its API.
 
 mod acme_server;
 mod https;
@@ -15,16 +16,16 @@ use std::time::Duration;
 use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::{ApiClient, Cli, Cluster, ClusterOptions, Outcome, image, wait};
 
-/// For services to run, and for others to notice it.
+/// How long services may take to start, and clients to notice.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A manager and a worker, each on a machine of its own.
+/// Returns the options for a manager and a worker on separate hosts.
 fn two_hosts() -> ClusterOptions {
     ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() }
 }
 
-/// A container that somebody has started on the first machine, on a network of the swarm: programs run beside it, in its network namespace.
-/// Returns where that is.
+/// Starts a standalone container on the first host, attached to a swarm network. Returns the path of its network
+/// namespace, in which tests can run programs.
 async fn attach_sandbox(cluster: &Cluster, network: &str) -> Outcome<PathBuf> {
     let (docker, manager, host_engine) = (Cli::docker(), &cluster.nodes[0], &cluster.private_engines[0]);
     docker.ok(manager, &["run", "--detach", "--name", "beside", "--network", network, image::WEB_1, "sleep"]).await?;
@@ -32,12 +33,12 @@ async fn attach_sandbox(cluster: &Cluster, network: &str) -> Outcome<PathBuf> {
     host_path(host_engine, docker.ok(manager, &sandbox).await?.trim())
 }
 
-/// A machine's file, as this one sees it.
+/// Converts a path on an isolated host to a path that this process can open.
 fn host_path(host_engine: &PrivateEngine, path: &str) -> Outcome<PathBuf> {
     Ok(PathBuf::from(format!("/proc/{}/root{path}", host_engine.dockerd_pid()?)))
 }
 
-/// Gives the test image another name, so that a stack file finds what it names.
+/// Tags the test image with another name, so that a stack file can use it unchanged.
 async fn tag_test_image(engine: &ApiClient, name: &str) -> Outcome<()> {
     let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
     let path = format!("/images/{}/tag?repo={repository}&tag={tag}", image::WEB_1);
@@ -45,7 +46,7 @@ async fn tag_test_image(engine: &ApiClient, name: &str) -> Outcome<()> {
     Ok(())
 }
 
-/// Waits until all services of a stack run.
+/// Waits until all services of a stack are running.
 async fn wait_stack_running(cluster: &Cluster, stack: &str) -> Outcome<()> {
     let services = ["stack", "services", "--format", "{{.Name}} {{.Replicas}}", stack];
     wait::until(&format!("{stack} runs"), TIMEOUT, || async {
@@ -59,14 +60,14 @@ async fn wait_stack_running(cluster: &Cluster, stack: &str) -> Outcome<()> {
     .await
 }
 
-/// A program in such a place.
+/// Returns a command that runs in a network namespace.
 fn command_in(namespace: &Path, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", namespace.display())).arg(program).env_remove("DOCKER_HOST");
     command
 }
 
-/// What a web server there answers.
+/// Runs curl in a network namespace, and returns the response.
 fn curl(namespace: &Path, dir: &Path, args: &[&str]) -> Outcome<String> {
     let mut curl = command_in(namespace, Path::new("curl"));
     curl.args(["--silent", "--show-error", "--fail", "--max-time", "5"]).args(args).current_dir(dir);

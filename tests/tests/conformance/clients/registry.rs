@@ -1,4 +1,4 @@
-//! A stack whose images are in a registry that wants a password, as a company's does.
+//! Deploys a stack whose images are in a private registry that requires a password.
 
 use super::super::check_contains;
 use super::stacks::{check_equal, deploy, tasks};
@@ -8,7 +8,7 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::programs::{BackgroundProcess, from_debian};
 use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
-/// Each machine reaches it at its own loopback address, which engines trust without TLS.
+/// Each host has a registry on its loopback address, which engines trust without TLS.
 const CONFIG: &str = "{version: 0.1, storage: {filesystem: {rootdirectory: images}}, http: {addr: '127.0.0.1:5000'},
     auth: {htpasswd: {realm: test, path: users}}}";
 /// The user `u` with the password `pw`.

@@ -1,4 +1,4 @@
-//! A service with a route, and a certificate that the swarm orders for it: no Traefik anywhere.
+//! Tests routes with certificates that the swarm orders itself, without Traefik.
 
 use super::acme_server::AcmeSetup;
 use super::stacks::deploy;
@@ -11,7 +11,7 @@ use swarmlite_tests::{Cli, Cluster, ClusterOptions, Outcome, image, wait};
 
 const HOSTS: [&str; 2] = ["shop.example.org", "blog.example.org"];
 const MANAGERS: usize = 3;
-/// How long certificates are valid that are to be renewed soon.
+/// A certificate validity that is short enough to test renewal.
 const SHORT_VALIDITY: Duration = Duration::from_secs(30);
 
 // Promise: client-routes
@@ -105,13 +105,13 @@ async fn scenario(cluster: &mut Cluster, pebble: &Path) -> Outcome<()> {
     }
 }
 
-/// How many certificates an authority has issued.
+/// Returns the number of certificates that Pebble has issued.
 fn count_issued(dir: &Path) -> Outcome<usize> {
     let log = std::fs::read_to_string(dir.join("pebble.log")).map_err(|error| error.to_string())?;
     Ok(log.lines().filter(|line| line.contains("Issued certificate serial")).count())
 }
 
-/// Waits for the page of a host by way of a manager, with its certificate.
+/// Waits until a manager serves a host with a valid certificate.
 async fn wait_page(cluster: &Cluster, dir: &Path, manager: usize, host: &str) -> Outcome<()> {
     let condition = format!("{host} by manager {}", manager + 1);
     let page = wait::until(&condition, TIMEOUT, || async { fetch_page(cluster, dir, manager, host) }).await?;

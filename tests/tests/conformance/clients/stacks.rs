@@ -1,5 +1,5 @@
-//! `docker stack`: the stack files of a blog ("Docker Swarm, Traefik, Let's Encrypt en Portainer", 2019) as they stand there, and one with
-//! what they leave out.
+//! Tests `docker stack` with the stack files from a blog post ("Docker Swarm, Traefik, Let's Encrypt en Portainer",
+//! 2019), and with a file that covers the remaining features.
 
 use super::super::check_contains;
 use super::{tag_test_image, two_hosts, wait_stack_running};
@@ -7,8 +7,8 @@ use std::path::Path;
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::{Cli, Cluster, Engine, Node, Outcome, engine::TASK_LABEL, wait};
 
-/// The stacks of the blog. Its `web` begins with two spaces too many, and `traefik` says `replicas` of a global service: `docker` refuses both
-/// by itself.
+/// The blog's stacks. The test corrects two errors that `docker` itself rejects: `web` starts with two extra spaces,
+/// and `traefik` sets `replicas` for a global service.
 const BLOG_STACKS: [(&str, &str); 3] = [
     ("proxy", include_str!("traefik.yml")),
     ("portainer", include_str!("portainer.yml")),
@@ -16,7 +16,7 @@ const BLOG_STACKS: [(&str, &str); 3] = [
 ];
 const IMAGES: [&str; 4] = ["traefik:1.7.13", "portainer/agent", "portainer/portainer", "marcoippel/web:0.1"];
 const APP: &str = include_str!("app.yml");
-/// What every file is deployed with.
+/// The arguments for every deployment.
 const DEPLOY: [&str; 4] = ["stack", "deploy", "--with-registry-auth", "--prune"];
 
 // Promise: client-stack
@@ -85,19 +85,19 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     }
     let networks = ["network", "ls", "--filter", "scope=swarm", "--format", "{{.Name}}"];
     check_equal("ingress", docker.ok(manager, &networks).await?.trim())?;
-    // While the old containers stop, whose network had the same subnet.
+    // Create a network while the old containers, whose network had the same subnet, are still stopping.
     docker.ok(manager, &["network", "create", "--driver", "overlay", "--attachable", "next"]).await?;
     super::attach_sandbox(cluster, "next").await.map(drop)
 }
 
-/// Deploys the file that is called like the stack.
+/// Deploys the file that has the same name as the stack.
 pub(super) async fn deploy(docker: &Cli, manager: &Node, dir: &Path, stack: &str, flags: &[&str]) -> Outcome<String> {
     let file = dir.join(stack).display().to_string();
     let args = [&DEPLOY[..], flags, &["--compose-file", &file, stack]].concat();
     docker.ok(manager, &args).await
 }
 
-/// The tasks that are to run.
+/// Returns the stack's tasks whose desired state is running, sorted.
 pub(super) async fn tasks(docker: &Cli, manager: &Node, stack: &str) -> Outcome<String> {
     let running = ["stack", "ps", "--filter", "desired-state=running", "--format", "{{.Name}} {{.ID}}", stack];
     let listed = docker.ok(manager, &running).await?;
@@ -110,7 +110,7 @@ pub(super) fn check_equal(expected: &str, found: &str) -> Outcome<()> {
     if expected == found { Ok(()) } else { Err(format!("it should be\n{expected}\nand is\n{found}")) }
 }
 
-/// The new data is in every container of the service.
+/// Checks that every container of the web service has the new data.
 async fn check_new_files(cluster: &Cluster) -> Outcome<()> {
     let docker = Cli::docker();
     for host_engine in &cluster.private_engines {

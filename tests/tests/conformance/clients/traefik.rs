@@ -1,4 +1,4 @@
-//! Traefik, beside the cluster: it finds services by the API and reaches them on their network.
+//! Tests an unmodified Traefik, which discovers services through the API and connects to them over their network.
 
 use super::acme_server::AcmeSetup;
 use super::{TIMEOUT, attach_sandbox, command_in, curl, two_hosts};
@@ -13,14 +13,14 @@ use swarmlite_tests::http::percent_encode;
 use swarmlite_tests::programs::{BackgroundProcess, from_debian, from_python};
 use swarmlite_tests::{ApiClient, Cli, Cluster, Outcome, image, wait};
 
-/// The newest, and one that asks with the oldest version of the API.
+/// The latest version, and one that uses the oldest API version.
 pub(super) const VERSIONS: [&str; 2] = ["3.7.15", "3.0.4"];
-/// Services by their tasks' addresses, by their virtual one, and with a certificate: labels in both forms that stack files have.
+/// Services that are routed by task address, by VIP, and with a certificate. The file uses both label syntaxes.
 const STACK: &str = include_str!("routed.yml");
-/// Where Pebble looks for the answers to its challenges.
+/// The ports on which Pebble validates challenges.
 const HTTP_PORT: u16 = 15002;
 const HTTPS_PORT: u16 = 15001;
-/// For a certificate: Traefik looks for new services each second here, and for itself each 15 s.
+/// The timeout for obtaining a certificate. Traefik polls for services every second here; its default is 15 s.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(90);
 
 // Promise: client-traefik
@@ -66,7 +66,7 @@ async fn traefik_gets_certificates() -> Outcome<()> {
         .await
 }
 
-/// A network with services; returns where programs reach them.
+/// Deploys the stack on a network. Returns a network namespace from which its services are reachable.
 async fn prepare(cluster: &Cluster, dir: &Path) -> Outcome<PathBuf> {
     let (docker, manager) = (Cli::docker(), &cluster.nodes[0]);
     docker.ok(manager, &["network", "create", "--driver", "overlay", "--attachable", "front"]).await?;
@@ -104,7 +104,7 @@ async fn check_routing(cluster: &Cluster, namespace: &Path, dir: &Path, program:
         update(cluster, flags).await?;
     }
     for (host, client) in hosts.into_iter().zip(clients) {
-        // Until the tasks are gone that were one too many.
+        // Wait until the surplus tasks have stopped.
         let listed = ["service", "ps", "--format", "{{.DesiredState}} {{.CurrentState}}", "app_tasks"];
         let gone = |text: &str| !text.lines().any(|line| line.starts_with("Shutdown Running"));
         docker.until(manager, &listed, "old tasks have stopped", gone).await?;
@@ -117,7 +117,8 @@ async fn check_routing(cluster: &Cluster, namespace: &Path, dir: &Path, program:
     update(cluster, &["--image", image::WEB_1, "--update-parallelism=2"]).await
 }
 
-/// What Traefik 1.7 and 2 ask, in the oldest version of the API and with filters in their old form, and what they make of it.
+/// Sends the requests of Traefik 1.7 and 2, which use the oldest API version and the old filter syntax, and checks the
+/// fields that they read.
 async fn check_legacy_requests(api: &ApiClient) -> Outcome<()> {
     log_step("the requests of Traefik 1.7 and 2");
     let query = async |path: &str, filters: Value| {
@@ -153,7 +154,7 @@ async fn check_legacy_requests(api: &ApiClient) -> Outcome<()> {
     Ok(())
 }
 
-/// Changes both services at once.
+/// Updates both services concurrently.
 async fn update(cluster: &Cluster, flags: &[&str]) -> Outcome<()> {
     let docker = Cli::docker();
     let update = async |service: &str| {
@@ -177,7 +178,7 @@ async fn check_certificate(
     traefik.arg(format!("--entrypoints.websecure.address=127.0.0.1:{HTTPS_PORT}"));
     traefik.arg(format!("{resolver}.caserver=https://127.0.0.1:14000/dir")).arg(format!("{resolver}.{challenge}"));
     traefik.arg(format!("{resolver}.email=ops@swarm.test"));
-    // Another account for each, as nothing is kept.
+    // Use a separate storage file, and so a new ACME account, for each challenge.
     let storage = dir.join(challenge.split(['.', '=']).next().unwrap_or_default());
     traefik.arg(format!("{resolver}.storage={}.json", storage.display()));
     let running = BackgroundProcess::start("traefik", dir, traefik.env("LEGO_CA_CERTIFICATES", dir.join("ca.pem")))?;

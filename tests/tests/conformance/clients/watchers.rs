@@ -1,4 +1,4 @@
-//! Who watches a swarm: Prometheus, which finds what to measure by the API, and agents that find each other by name, as Portainer's do.
+//! Tests service discovery by Prometheus through the API, and by agents through DNS, as Portainer's agents do it.
 
 use super::{TIMEOUT, attach_sandbox, command_in, curl, two_hosts};
 use serde_json::Value;
@@ -8,9 +8,9 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::programs::{BackgroundProcess, from_debian};
 use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
-/// Prometheus' own words for what it was told of a target.
+/// The prefix of Prometheus's discovery labels.
 const META_PREFIX: &str = "__meta_dockerswarm_";
-/// Portainer's agents have a library in common with this program.
+/// Portainer's agents use Serf's library for discovery.
 const SERF_IMAGE: &str = "localhost/swarmlite-serf:1";
 const AGENT_ARGS: [&str; 6] = [
     "agent",
@@ -71,7 +71,7 @@ async fn check_prometheus(cluster: &Cluster, program: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// A line for each target: its role, its address, and whose it is.
+/// Returns one line per target that Prometheus found, with its role, address and owner.
 fn discovered_targets(listed: &Value) -> BTreeSet<String> {
     let targets = listed["data"]["activeTargets"].as_array().into_iter().flatten();
     let line = |target: &Value| {
@@ -89,7 +89,7 @@ fn discovered_targets(listed: &Value) -> BTreeSet<String> {
     targets.map(line).collect()
 }
 
-/// The same as the swarm has it.
+/// Returns the same lines, derived from the swarm's state.
 async fn expected_targets(cluster: &Cluster, replicas: usize) -> Outcome<BTreeSet<String>> {
     let api = cluster.nodes[0].api();
     let address = |value: &Value| value.as_str().and_then(|at| at.split('/').next()).unwrap_or_default().to_owned();

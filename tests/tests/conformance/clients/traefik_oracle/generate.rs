@@ -154,8 +154,8 @@ impl Generator {
         if self.injects_error(10) {
             names.push(self.pick(&["digest", "zip@file", "missing"]));
         }
-        // Beside a router with `tls`, one without entry points is meant for port 80, unless it restricts access. Traefik would need
-        // other settings for that.
+        // Next to a router with `tls`, one without entry points is meant for port 80, unless it restricts access.
+        // Traefik would need different settings for that.
         if has_tls && tls.is_empty() && entry_points.is_empty() {
             names.push("login");
         }

@@ -29,7 +29,7 @@ const SERVICES: [&str; 3] = ["one", "two", "three"];
 /// A running Traefik.
 struct Traefik {
     process: BackgroundProcess,
-    /// Without TLS, and with it.
+    /// The HTTP and HTTPS ports.
     ports: [u16; 2],
 }
 
