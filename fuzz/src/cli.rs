@@ -54,7 +54,7 @@ impl std::fmt::Debug for Target {
 
 fn parse_target(name: &str) -> Result<&'static Target, String> {
     let names = || targets::all().iter().map(|t| t.name).collect::<Vec<_>>().join(", ");
-    targets::find(name).ok_or_else(|| format!("no such target; there are {}", names()))
+    targets::find(name).ok_or_else(|| format!("unknown target; the targets are {}", names()))
 }
 
 /// Parses the command line and runs the fuzzer.
@@ -87,7 +87,7 @@ fn run_limit(args: &Args) -> RunLimit {
 fn report(outcome: Result<(), String>) -> ExitCode {
     match outcome {
         Ok(()) => {
-            println!("nothing breaks");
+            println!("no failure");
             ExitCode::SUCCESS
         }
         Err(reason) => {
@@ -133,7 +133,7 @@ fn run_targets(chosen: &[&'static Target], args: &Args) -> ExitCode {
             scope.spawn(|| {
                 while let Some(target) = chosen.get(next.fetch_add(1, Ordering::Relaxed)) {
                     match run::supervise(target, args.seed, run_limit(args)) {
-                        Ok(count) => println!("{}: {count} inputs broke nothing ({})", target.name, target.about),
+                        Ok(count) => println!("{}: no failure in {count} inputs ({})", target.name, target.about),
                         Err(failure) => {
                             *failures.lock().unwrap_or_else(PoisonError::into_inner) += 1;
                             println!("{failure}");

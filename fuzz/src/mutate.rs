@@ -173,7 +173,7 @@ mod tests {
             seen.insert(bytes);
         }
         assert!(seen.len() > 1000, "{}", seen.len());
-        assert!(seen.contains(&corpus[0]), "honest inputs come, too");
-        assert!(seen.iter().any(|b| b.starts_with(b"[[[[[[[[[[[[[[[[")), "depth bombs come, too");
+        assert!(seen.contains(&corpus[0]), "valid inputs are generated too");
+        assert!(seen.iter().any(|b| b.starts_with(b"[[[[[[[[[[[[[[[[")), "deeply nested inputs are generated too");
     }
 }

@@ -57,11 +57,11 @@ impl fmt::Display for Failure {
         let Failure { target, seed, iteration, reason, .. } = self;
         write!(
             f,
-            "{target} FAILED: {reason}\n  again: cargo xtask fuzz --target {target} --seed {seed} --replay {iteration}"
+            "{target} FAILED: {reason}\n  to replay: cargo xtask fuzz --target {target} --seed {seed} --replay {iteration}"
         )?;
         match &self.file {
             Some(file) => {
-                write!(f, "\n  the input alone: cargo xtask fuzz --target {target} --file {}", file.display())
+                write!(f, "\n  to run only this input: cargo xtask fuzz --target {target} --file {}", file.display())
             }
             None => Ok(()),
         }
@@ -87,7 +87,7 @@ fn install_panic_hook() {
         }
         let backtrace = std::backtrace::Backtrace::capture();
         let mut first = PANIC.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        first.get_or_insert_with(|| format!("a panic: {panic}\n{backtrace}"));
+        first.get_or_insert_with(|| format!("panic: {panic}\n{backtrace}"));
     }));
 }
 
@@ -101,7 +101,7 @@ fn run_one(run_input: &mut InputRunner, input: &[u8]) -> Result<(), String> {
     if let Some(panic) = take_panic() {
         return Err(panic);
     }
-    outcome.unwrap_or_else(|_| Err("a panic".into()))
+    outcome.unwrap_or_else(|_| Err("panic".into()))
 }
 
 /// Runs inputs until `limit` is reached, and writes the current iteration to `progress`. Returns the number of inputs,
@@ -139,7 +139,7 @@ pub fn run_inputs(
         if started.elapsed() > INPUT_TIME_MAX {
             let fastest = (0..SLOW_INPUT_RETRIES).map(|_| time_input(target, &bytes)).min().unwrap_or_default();
             if fastest > INPUT_TIME_MAX {
-                return Err((iteration, format!("it takes {:.1} s", fastest.as_secs_f64())));
+                return Err((iteration, format!("the input is too slow: it takes {:.1} s", fastest.as_secs_f64())));
             }
         }
         iteration += 1;
@@ -155,7 +155,7 @@ fn time_input(target: &Target, bytes: &[u8]) -> Duration {
 
 /// Runs one input from a file.
 pub fn run_file(target: &'static Target, file: &Path) -> Result<(), String> {
-    let bytes = std::fs::read(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
+    let bytes = std::fs::read(file).map_err(|e| format!("failed to read {}: {e}", file.display()))?;
     install_panic_hook();
     run_one(&mut (target.start)(), &bytes)
 }
@@ -164,9 +164,9 @@ pub fn run_file(target: &'static Target, file: &Path) -> Result<(), String> {
 pub fn with_resource_limits<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
     let limit = rustix::process::Rlimit { current: Some(MEMORY_MAX), maximum: Some(MEMORY_MAX) };
     rustix::process::setrlimit(rustix::process::Resource::As, limit)
-        .map_err(|e| format!("cannot bound this process's memory: {e}"))?;
+        .map_err(|e| format!("failed to set the memory limit: {e}"))?;
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
-    let thread = thread.map_err(|e| format!("cannot start a thread: {e}"))?;
+    let thread = thread.map_err(|e| format!("failed to start a thread: {e}"))?;
     thread.join().map_err(|_| "the fuzzer itself panicked".to_owned())
 }
 
@@ -183,18 +183,18 @@ fn output_dir() -> PathBuf {
 pub fn supervise(target: &'static Target, seed: u64, limit: RunLimit) -> Result<u64, Failure> {
     let failed = |iteration, reason: String| Failure { target: target.name, seed, iteration, reason, file: None };
     let dir = output_dir();
-    std::fs::create_dir_all(&dir).map_err(|e| failed(0, format!("cannot create {}: {e}", dir.display())))?;
+    std::fs::create_dir_all(&dir).map_err(|e| failed(0, format!("failed to create {}: {e}", dir.display())))?;
     let progress = dir.join(format!("{}-{seed}.progress", target.name));
     let log_path = dir.join(format!("{}-{seed}.log", target.name));
-    let child =
-        start(target, seed, limit, &progress, &log_path).map_err(|e| failed(0, format!("cannot be run: {e}")))?;
+    let child = start(target, seed, limit, &progress, &log_path)
+        .map_err(|e| failed(0, format!("failed to start the child process: {e}")))?;
     let outcome = wait(child, &progress);
     let log = std::fs::read_to_string(&log_path).unwrap_or_default();
     if let ChildOutcome::Exited(status) = &outcome
         && status.success()
     {
         let count = log.lines().rev().find_map(|line| line.strip_prefix("done ")?.parse().ok());
-        return count.ok_or_else(|| failed(0, format!("it did not say how many inputs it took: {log}")));
+        return count.ok_or_else(|| failed(0, format!("the child process did not report its input count: {log}")));
     }
     let iteration = read_progress(&progress).unwrap_or_default();
     let mut failure = failed(iteration, outcome.describe(&log));
@@ -252,11 +252,11 @@ impl ChildOutcome {
     fn describe(self, log: &str) -> String {
         let output = log.trim();
         match self {
-            ChildOutcome::Hung => format!("it takes more than {} s", HANG_TIMEOUT.as_secs()),
-            ChildOutcome::Unknown(error) => format!("its process cannot be watched: {error}"),
+            ChildOutcome::Hung => format!("the input did not finish within {} s", HANG_TIMEOUT.as_secs()),
+            ChildOutcome::Unknown(error) => format!("failed to wait for the child process: {error}"),
             ChildOutcome::Exited(status) => match status.signal() {
                 Some(signal) => format!(
-                    "it killed its process (signal {signal}: 6 is no memory or an abort, 11 a stack overflow): {output}"
+                    "the child process died from signal {signal} (6 is out of memory or an abort, 11 is a stack overflow): {output}"
                 ),
                 None => output.to_owned(),
             },
@@ -284,13 +284,15 @@ mod tests {
     fn failing_input_is_reported_and_replayable() {
         let fragile = target(|| {
             Box::new(|input| {
-                assert!(!input.contains(&b'!'), "it cannot bear exclamation marks");
+                assert!(!input.contains(&b'!'), "unexpected exclamation mark");
                 Ok(())
             })
         });
-        let (iteration, reason) = run_inputs(fragile, 7, 0, RunLimit::Iterations(10_000), None).expect_err("it breaks");
-        assert!(reason.contains("it cannot bear exclamation marks"), "{reason}");
-        let again = run_inputs(fragile, 7, iteration, RunLimit::Iterations(1), None).expect_err("it breaks again");
+        let (iteration, reason) =
+            run_inputs(fragile, 7, 0, RunLimit::Iterations(10_000), None).expect_err("the target should fail");
+        assert!(reason.contains("unexpected exclamation mark"), "{reason}");
+        let again =
+            run_inputs(fragile, 7, iteration, RunLimit::Iterations(1), None).expect_err("the replay should fail");
         assert_eq!(again.0, iteration);
         let sound = target(|| Box::new(|_| Ok(())));
         assert_eq!(run_inputs(sound, 7, 0, RunLimit::Iterations(200), None), Ok(200));

@@ -72,10 +72,10 @@ impl ValueEnum for Bug {
 }
 
 fn parse_range(text: &str) -> Result<Range<u64>, String> {
-    let invalid = || format!("`{text}` is not a range of seeds: write A..B, as in 0..100");
+    let invalid = || format!("invalid seed range `{text}`: expected A..B, for example 0..100");
     let (from, to) = text.split_once("..").ok_or_else(invalid)?;
     let range = from.parse().map_err(|_| invalid())?..to.parse().map_err(|_| invalid())?;
-    if range.is_empty() { Err(format!("`{text}` is an empty range: B must be above A")) } else { Ok(range) }
+    if range.is_empty() { Err(format!("seed range `{text}` is empty: B must be greater than A")) } else { Ok(range) }
 }
 
 // === impl Args ===
@@ -132,7 +132,7 @@ fn spawn_stall_watchdog(seed: u64) {
             last_steps = steps;
         }
         eprintln!(
-            "seed {seed} FAILED: a node does something without end and never waits: step {last_steps} takes more than {STALL_TIMEOUT_S} s"
+            "seed {seed} FAILED: a node is in a busy loop and never yields: step {last_steps} has taken more than {STALL_TIMEOUT_S} s"
         );
         std::process::exit(i32::from(EXIT_FAILED));
     });
@@ -154,7 +154,7 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
         return match layer3::run_expiry_scenario(seed, args.trace) {
             Ok(fingerprint) => {
                 eprintln!(
-                    "seed {seed}: {fingerprint}: the others renewed in time, and who was cut off too long is down"
+                    "seed {seed}: {fingerprint}: the partitioned node is down, and all other nodes renewed their certificates in time"
                 );
                 ExitCode::SUCCESS
             }
@@ -197,7 +197,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
         return crate::layer2::run_seeds(seeds, jobs, args.canary);
     }
     let Ok(executable) = std::env::current_exe() else {
-        eprintln!("cannot find this program's own file to run it again");
+        eprintln!("failed to find the path of the simulator's executable");
         return ExitCode::from(EXIT_FAILED);
     };
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
@@ -220,7 +220,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
                     let output = command.stdin(Stdio::null()).output();
                     let (passed, text) = match output {
                         Ok(o) => (o.status.success(), String::from_utf8_lossy(&o.stderr).into_owned()),
-                        Err(e) => (false, format!("seed {seed}: cannot be run: {e}\n")),
+                        Err(e) => (false, format!("seed {seed}: failed to start the process: {e}\n")),
                     };
                     let mut failed = failed.lock().unwrap_or_else(PoisonError::into_inner);
                     eprint!("{text}");
@@ -238,11 +238,11 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
 fn report_result(seeds: &Range<u64>, failed: &[u64], args: &Args) -> ExitCode {
     match (args.canary, failed) {
         (Some(bug), []) => {
-            eprintln!("canary {} was NOT CAUGHT by {} seeds", bug.name(), seeds.end - seeds.start);
+            eprintln!("injected bug {} was NOT CAUGHT by {} seeds", bug.name(), seeds.end - seeds.start);
             ExitCode::from(EXIT_NOT_CAUGHT)
         }
         (Some(bug), _) => {
-            eprintln!("canary {} was caught by seed {}", bug.name(), failed[0]);
+            eprintln!("injected bug {} was caught by seed {}", bug.name(), failed[0]);
             ExitCode::SUCCESS
         }
         (None, []) => {

@@ -126,7 +126,7 @@ impl History {
 
 impl fmt::Display for NotLinearizable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "no order of the operations on {} explains what was told:", self.object)?;
+        writeln!(f, "the operations on {} are not linearizable:", self.object)?;
         for o in &self.operations {
             let (called, returned) = (o.called.as_secs_f64(), o.returned.as_secs_f64());
             writeln!(f, "  {called:>8.3}..{returned:<8.3} {:<6} {:?} -> {:?}", o.client, o.invocation, o.outcome)?;

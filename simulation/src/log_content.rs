@@ -94,11 +94,11 @@ mod tests {
         assert_eq!(content.bounds(), Some((3, 8)));
         assert_eq!(content.meta(MetaKey::Purged), Some(Bytes::from("mark")));
         assert_eq!(content.read(3..6, usize::MAX), ["3", "4", "5"].map(Bytes::from));
-        assert_eq!(content.read(3..6, 0), [Bytes::from("3")], "one is always given");
-        assert_eq!(content.read(1..6, usize::MAX), Vec::<Bytes>::new(), "a gap ends it");
+        assert_eq!(content.read(3..6, 0), [Bytes::from("3")], "the first entry ignores the byte limit");
+        assert_eq!(content.read(1..6, usize::MAX), Vec::<Bytes>::new(), "a read stops at a gap");
         content.apply(&LogChange::Purge(8, Bytes::from("mark")));
         content.apply(&LogChange::Append(20, vec![Bytes::from("20")]));
-        assert_eq!(content.bounds(), Some((20, 20)), "after a snapshot the log begins anywhere");
+        assert_eq!(content.bounds(), Some((20, 20)), "after a snapshot, the log may start at any index");
     }
 
     #[test]

@@ -74,7 +74,7 @@ impl CommitOracle {
     /// Skips ahead to a manager's state if it contains commits that were never observed.
     pub fn catch_up(&mut self, snapshot: &Snapshot) {
         if snapshot.index() > self.state.snapshot().index() {
-            self.state.restore(&Store::encode(snapshot)).expect("what was just encoded can be decoded");
+            self.state.restore(&Store::encode(snapshot)).expect("an encoded snapshot can be restored");
             self.turns = AddressReuseChecker::default();
             self.volumes = VolumeChecker::default();
         }
@@ -120,7 +120,7 @@ fn commit_hash(commit: &Commit) -> u64 {
     for delta in &commit.deltas {
         add(delta.id().as_str().as_bytes());
         if let Some(object) = &delta.after {
-            add(&rmp_serde::to_vec(object).expect("an object is plain data, which always encodes"));
+            add(&rmp_serde::to_vec(object).expect("objects are serializable"));
         }
     }
     hash
@@ -266,7 +266,7 @@ mod tests {
         let mut tx = Transaction::new(Timestamp(7));
         tx.create(node(1, "a"));
         manager.apply(3, &tx).unwrap();
-        let store::Event::Commit(commit) = changes.try_next().unwrap() else { panic!("a commit") };
+        let store::Event::Commit(commit) = changes.try_next().unwrap() else { panic!("expected a commit") };
         let mut log = CommitOracle::default();
         assert_eq!(log.observe("n1", &commit), (true, vec![]));
         assert_eq!(state_hash(&log.state()), state_hash(&manager.snapshot()));

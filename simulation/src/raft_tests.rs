@@ -133,7 +133,7 @@ async fn write(world: &World, number: u64) -> bool {
         }
         SimRuntime::sleep(Duration::from_millis(10)).await;
     }
-    panic!("nobody acknowledged {number}");
+    panic!("no member acknowledged {number}");
 }
 
 /// Returns the read index of the leader that a majority confirms. A partitioned member may still believe that it is the
@@ -147,7 +147,7 @@ async fn read_index(world: &World) -> u64 {
         }
         SimRuntime::sleep(Duration::from_millis(10)).await;
     }
-    panic!("nobody leads");
+    panic!("there is no leader");
 }
 
 /// Starts a group of three voters.
@@ -206,7 +206,7 @@ fn trace(seed: u64) -> Vec<String> {
 async fn count_stable_samples(world: Arc<World>) -> usize {
     start_group(&world).await;
     let leader = member(&world, 1);
-    let term = leader.leading_term().expect("it has just led");
+    let term = leader.leading_term().expect("member 1 is the leader");
     *world.extra_latency.lock() = Duration::from_millis(140);
     let mut stable = 0;
     for _ in 0..100 {
@@ -241,6 +241,6 @@ fn leader_is_stable_with_intercontinental_latency() {
 #[test]
 fn acknowledged_writes_survive_partitions_reproducibly() {
     let traces: Vec<_> = (0..5).map(trace).collect();
-    assert!(trace(0) == traces[0], "the same seed told another story");
-    assert!(traces[0] != traces[1], "two seeds told the same story");
+    assert!(trace(0) == traces[0], "the same seed produced different traces");
+    assert!(traces[0] != traces[1], "two seeds produced the same trace");
 }

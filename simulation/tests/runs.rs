@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 fn sim(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_swarmlite-sim")).args(args).output().expect("the simulator can be started")
+    Command::new(env!("CARGO_BIN_EXE_swarmlite-sim")).args(args).output().expect("failed to start the simulator")
 }
 
 // Promise: M1
@@ -14,7 +14,7 @@ fn same_seed_gives_identical_trace() {
     assert!(runs.iter().all(|r| r.status.success()), "{errors:?}");
     assert!(runs[0].stdout == runs[1].stdout, "the traces differ");
     assert_eq!(errors[0], errors[1]);
-    let trace = String::from_utf8(runs[0].stdout.clone()).expect("a trace is text");
+    let trace = String::from_utf8(runs[0].stdout.clone()).expect("the trace is UTF-8");
     assert!(trace.lines().count() > 50, "{trace}");
     // Standard output contains only events, and each line starts with its time.
     let times: Vec<f64> =
@@ -33,14 +33,14 @@ fn different_seeds_give_different_traces() {
 fn expired_certificate_affects_only_its_node() {
     let run = sim(&["--expiry", "--seed", "1"]);
     let text = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success() && text.contains("who was cut off too long is down"), "{text}");
+    assert!(run.status.success() && text.contains("the partitioned node is down"), "{text}");
 }
 
 #[test]
 fn invalid_arguments_are_reported() {
     for (args, text) in [
-        (&["--seeds", "5"][..], "is not a range of seeds"),
-        (&["--seeds", "5..5"], "is an empty range"),
+        (&["--seeds", "5"][..], "invalid seed range"),
+        (&["--seeds", "5..5"], "is empty: B must be greater than A"),
         (&["--layer", "1"], "1 is not in 2..=3"),
         (&["--canary", "no-such-bug"], "possible values"),
         (&["--trace"], "--seed"),

@@ -36,7 +36,7 @@ fn main() {
         ["echo", address, clients, seconds] => echo(address, number(clients), number(seconds)),
         ["names", name, seconds] => names(name, number(seconds)),
         ["reach", name] => reach(name),
-        _ => Err(io::Error::other("see the program's first lines")),
+        _ => Err(io::Error::other("invalid arguments: see the usage in tests/image/load.rs")),
     };
     if let Err(error) = done {
         eprintln!("{}: {error}", args.join(" "));
@@ -176,7 +176,7 @@ fn reach(name: &str) -> io::Result<()> {
         }
         thread::sleep(Duration::from_millis(2));
     }
-    Err(io::Error::other("nobody for too long"))
+    Err(io::Error::other("timed out"))
 }
 
 fn resolver() -> io::Result<UdpSocket> {

@@ -22,7 +22,7 @@ pub async fn verify_cluster(cluster: &Cluster, history: &History) -> Outcome<()>
         history.check(&manager.api()).await.map_err(|error| format!("through {}: {error}", manager.name()))?;
     }
     wait::until("all managers have the same state", READY_TIMEOUT, || check_same_state(cluster)).await?;
-    wait::until("services are at their replicas and containers match", CONVERGENCE_TIMEOUT, || {
+    wait::until("services have converged and containers match their tasks", CONVERGENCE_TIMEOUT, || {
         check_converged(cluster)
     })
     .await?;
@@ -30,7 +30,7 @@ pub async fn verify_cluster(cluster: &Cluster, history: &History) -> Outcome<()>
         engine.check_untouched(&cluster.bystanders).await?;
     }
     log_step(&format!(
-        "all is well: {} leads, {} acknowledged writes are all there ({} had an unknown outcome)",
+        "cluster verified: {} is the leader, and all {} acknowledged writes are present ({} had an unknown outcome)",
         cluster.nodes[leader].name(),
         history.acknowledged(),
         history.unknown()
@@ -47,7 +47,7 @@ async fn check_same_state(cluster: &Cluster) -> Outcome<()> {
             Some(other) if *other == services => {}
             Some(other) => {
                 return Err(format!(
-                    "{} has {} services, another manager {}, or they differ",
+                    "the services on {} ({} services) differ from those on another manager ({} services)",
                     manager.name(),
                     services.len(),
                     other.len()
@@ -71,7 +71,7 @@ async fn check_converged(cluster: &Cluster) -> Outcome<()> {
         let running = of_service.iter().filter(|task| task["Status"]["State"] == "running").count();
         if running as u64 != replicas || of_service.len() as u64 != replicas {
             return Err(format!(
-                "{}: {running} of {replicas} run, {} are wanted",
+                "{}: {running} of {replicas} replicas are running, and {} tasks have the desired state running",
                 service["Spec"]["Name"],
                 of_service.len()
             ));
@@ -91,21 +91,21 @@ fn containers_match(
         let task = container.task().to_string();
         if !tasks.contains_key(&task) {
             return Err(format!(
-                "orphan: container {} ({}) is of task {task}, which nobody knows",
+                "orphaned container {} ({}) belongs to the unknown task {task}",
                 container.name, container.state
             ));
         }
         if container.state == "running" {
             if !desired.contains_key(&task) {
-                return Err(format!("container {} runs, but its task {task} should not", container.name));
+                return Err(format!("container {} is running, but its task {task} should not be", container.name));
             }
             if !running.insert(task) {
-                return Err(format!("container {} is the second of its task", container.name));
+                return Err(format!("container {} is a duplicate for its task", container.name));
             }
         }
     }
     match desired.keys().find(|task| !running.contains(**task)) {
-        Some(task) => Err(format!("task {task} runs, it says, but has no running container")),
+        Some(task) => Err(format!("task {task} is reported as running but has no running container")),
         None => Ok(()),
     }
 }
@@ -142,14 +142,14 @@ pub async fn wait_running_tasks(
         &serde_json::json!({ "service": [service], "desired-state": ["running"] }).to_string(),
     );
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    wait::until(&format!("{count} tasks of {service} run"), limit, || async {
+    wait::until(&format!("{count} tasks of {service} are running"), limit, || async {
         let tasks = api.get(&format!("/tasks?filters={filters}")).await?;
         let runs = |task: &&Value| task["Status"]["State"] == "running" && node_filter(&text(&task["NodeID"]));
         let running = tasks.as_array().into_iter().flatten().filter(runs);
         let running: RunningTasks = running
             .map(|task| (text(&task["ID"]), (text(&task["NodeID"]), text(&task["Status"]["Timestamp"]))))
             .collect();
-        if running.len() == count { Ok(running) } else { Err(format!("{} do", running.len())) }
+        if running.len() == count { Ok(running) } else { Err(format!("{} are running", running.len())) }
     })
     .await
 }
@@ -166,7 +166,7 @@ pub async fn wait_replicas(
         &serde_json::json!({ "service": [service], "desired-state": ["running"] }).to_string(),
     );
     let api = cluster.nodes[via].poll_api();
-    wait::until(&format!("{replicas} replicas of {service} run"), limit, || async {
+    wait::until(&format!("{replicas} replicas of {service} are running"), limit, || async {
         let tasks = api.get(&format!("/tasks?filters={filters}")).await?;
         let tasks: Vec<&Value> = tasks.as_array().into_iter().flatten().collect();
         let running = tasks.iter().filter(|task| task["Status"]["State"] == "running").count();
@@ -175,7 +175,7 @@ pub async fn wait_replicas(
         } else {
             let states: Vec<String> =
                 tasks.iter().map(|task| format!("{} {}", task["Status"]["State"], task["Status"]["Err"])).collect();
-            Err(format!("{running} run: {}", states.join(", ")))
+            Err(format!("{running} are running: {}", states.join(", ")))
         }
     })
     .await
@@ -200,9 +200,9 @@ mod tests {
         for (containers, expected) in [
             (vec![running.clone(), container("old", "exited")], None),
             (vec![], Some("has no running container")),
-            (vec![running.clone(), running.clone()], Some("the second of its task")),
+            (vec![running.clone(), running.clone()], Some("a duplicate for its task")),
             (vec![running.clone(), container("old", "running")], Some("should not")),
-            (vec![running.clone(), container("stranger", "exited")], Some("nobody knows")),
+            (vec![running.clone(), container("stranger", "exited")], Some("the unknown task")),
         ] {
             let outcome = containers_match(&containers, &tasks, &desired);
             match expected {

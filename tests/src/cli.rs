@@ -82,7 +82,7 @@ impl Cli {
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let command_line = format!("{} {}", self.name(), args.join(" "));
-        let mut child = command.spawn().map_err(|error| format!("cannot start {command_line}: {error}"))?;
+        let mut child = command.spawn().map_err(|error| format!("failed to start {command_line}: {error}"))?;
         if let Some(mut pipe) = child.stdin.take() {
             // Ignore the error: a command that does not read its input may close the pipe.
             let _ = pipe.write_all(stdin.as_bytes()).await;
@@ -102,19 +102,19 @@ impl Cli {
     /// Runs a command that must succeed, and returns its standard output.
     pub async fn ok(&self, node: &Node, args: &[&str]) -> Outcome<String> {
         let output = self.run(node, args).await?;
-        if output.code == 0 { Ok(output.stdout) } else { Err(output.report("it should succeed")) }
+        if output.code == 0 { Ok(output.stdout) } else { Err(output.report("expected success")) }
     }
 
     /// Runs a command that must exit with `code` and print `expected_error` to standard error.
     pub async fn fails(&self, node: &Node, args: &[&str], code: i32, expected_error: &str) -> Outcome<()> {
         let output = self.run(node, args).await?;
         if output.code != code {
-            return Err(output.report(&format!("its exit code should be {code}")));
+            return Err(output.report(&format!("expected exit code {code}")));
         }
         if output.stderr.contains(expected_error) {
             Ok(())
         } else {
-            Err(output.report(&format!("it should say {expected_error:?}")))
+            Err(output.report(&format!("expected the error {expected_error:?}")))
         }
     }
 
@@ -131,7 +131,7 @@ impl Cli {
             if condition(&output) {
                 Ok(output)
             } else {
-                Err(format!("`{} {}` prints:\n{output}", self.name(), args.join(" ")))
+                Err(format!("`{} {}` printed:\n{output}", self.name(), args.join(" ")))
             }
         })
         .await
@@ -144,7 +144,7 @@ impl CommandOutput {
     /// Formats an error message with the command, the unmet expectation and the output.
     pub fn report(&self, expectation: &str) -> String {
         format!(
-            "`{}`: {expectation}; its code is {}, and it says:\n{}{}",
+            "`{}`: {expectation}; the exit code was {} and the output was:\n{}{}",
             self.command, self.code, self.stdout, self.stderr
         )
     }

@@ -179,7 +179,7 @@ impl Cluster {
     /// Starts an extra daemon on its own address, outside the swarm. Dropping the node stops it.
     pub async fn start_standalone_node(&self) -> Outcome<Node> {
         if self.options.network != NetworkKind::Loopback {
-            return Err("a namespace for it would have to be made first: use Kind::Loopback".into());
+            return Err("an extra node has no network namespace: use NetworkKind::Loopback".into());
         }
         let mut node = self.new_node(self.nodes.len(), "stranger")?;
         self.spawn_node(&mut node)?;
@@ -293,17 +293,20 @@ impl Cluster {
                     return Err(format!("{} sees {} leaders", self.nodes[*index].name(), leaders.len()));
                 };
                 if agreed.get_or_insert_with(|| leader.clone()) != leader {
-                    return Err("the managers name different leaders".into());
+                    return Err("the managers report different leaders".into());
                 }
             }
             let leader = agreed.unwrap_or_default();
-            let leader_index =
-                self.nodes.iter().position(|node| node.id == leader).ok_or("the leader is no node of ours")?;
+            let leader_index = self
+                .nodes
+                .iter()
+                .position(|node| node.id == leader)
+                .ok_or("the leader is not a node of this cluster")?;
             // The managers may still report an old leader that is unreachable.
             if managers.contains(&leader_index) {
                 Ok(leader_index)
             } else {
-                Err(format!("they still name {}", self.nodes[leader_index].name()))
+                Err(format!("the managers still report {} as the leader", self.nodes[leader_index].name()))
             }
         })
         .await
@@ -389,7 +392,7 @@ impl Drop for Cluster {
 fn mount_small_disk(node: &Node, bytes: u64) -> Outcome<()> {
     let mut mount = Command::new("mount");
     mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(node.data_dir());
-    let output = mount.output().map_err(|error| format!("cannot run mount: {error}"))?;
+    let output = mount.output().map_err(|error| format!("failed to run mount: {error}"))?;
     if output.status.success() { Ok(()) } else { Err(format!("mount: {}", String::from_utf8_lossy(&output.stderr))) }
 }
 
@@ -419,13 +422,13 @@ pub async fn update_service(api: &ApiClient, name: &str, change: impl Fn(&mut Va
             outcome => return outcome.map(drop),
         }
     }
-    Err(ApiError::Broken(format!("service {name} is changed by others all the time")))
+    Err(ApiError::Broken(format!("failed to update service {name}: too many version conflicts")))
 }
 
 /// Updates a service's image, and waits until the update completes.
 pub async fn update_image(api: &ApiClient, name: &str, image: &str, limit: Duration) -> Outcome<()> {
     update_service(api, name, |spec| spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.into()).await?;
-    wait::until("the update is over", limit, || async {
+    wait::until("the update completes", limit, || async {
         let service = api.get(&format!("/services/{name}")).await?;
         let state = &service["UpdateStatus"]["State"];
         if state == "completed" { Ok(()) } else { Err(state.to_string()) }

@@ -64,7 +64,7 @@ impl Engine {
 
     /// Connects to the engine at a `unix://` address. Fails if it does not respond.
     pub async fn at(host: &str) -> Outcome<Self> {
-        let socket = host.strip_prefix("unix://").ok_or_else(|| format!("{host} is no unix:// address"))?;
+        let socket = host.strip_prefix("unix://").ok_or_else(|| format!("{host} is not a unix:// address"))?;
         let api = ApiClient::new(socket);
         api.get("/_ping").await.map_err(|error| format!("no Docker Engine at {host}: {error}"))?;
         Ok(Self { api, host: host.to_string() })
@@ -130,10 +130,7 @@ impl Engine {
     async fn inspect_bystander(&self, id: &str) -> Outcome<Bystander> {
         let inspected = self.api.get(&format!("/containers/{id}/json")).await?;
         if inspected["State"]["Running"] != true {
-            return Err(format!(
-                "container {id}, which is none of ours, does not run any more: {}",
-                inspected["State"]
-            ));
+            return Err(format!("the unrelated container {id} is no longer running: {}", inspected["State"]));
         }
         Ok(Bystander {
             id: id.to_string(),
@@ -146,7 +143,7 @@ impl Engine {
         for bystander in bystanders {
             let now = self.inspect_bystander(&bystander.id).await?;
             if now != *bystander {
-                return Err(format!("a container that is none of ours was restarted: {bystander:?} is now {now:?}"));
+                return Err(format!("an unrelated container was restarted: {bystander:?} is now {now:?}"));
             }
         }
         Ok(())

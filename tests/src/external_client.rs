@@ -91,7 +91,7 @@ impl ExternalClient {
     pub async fn stop(self) -> Outcome<RequestStats> {
         self.stop.store(true, Ordering::Relaxed);
         let joined = tokio::task::spawn_blocking(|| self.thread.join()).await.map_err(|error| error.to_string())?;
-        joined.map_err(|_| "a visitor panicked".into())
+        joined.map_err(|_| "the client thread panicked".into())
     }
 }
 
@@ -117,7 +117,7 @@ impl RequestStats {
             return Ok(());
         }
         let (failed, succeeded) = (self.failed, self.succeeded());
-        Err(format!("{during}: {failed} requests failed, {succeeded} were answered:\n{}", self.failures.join("\n")))
+        Err(format!("{during}: {failed} requests failed and {succeeded} succeeded:\n{}", self.failures.join("\n")))
     }
 }
 
@@ -141,7 +141,7 @@ pub async fn fetch_with_host(
         let _ = sender.send(response.map_err(|error| format!("{address}: {error}")));
     });
     spawned.map_err(|error| error.to_string())?;
-    receiver.await.map_err(|_| format!("{address}: nobody asked"))?
+    receiver.await.map_err(|_| format!("{address}: the client thread panicked"))?
 }
 
 fn enter_namespace(namespace: &Path) -> io::Result<()> {

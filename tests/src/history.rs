@@ -131,7 +131,7 @@ impl Writer {
         };
         let outcome = api.delete(&format!("/services/{name}")).await;
         if outcome.as_ref().is_err_and(ApiError::is_not_found) {
-            self.log.violations.push(format!("{name} was acknowledged, and then not found"));
+            self.log.violations.push(format!("{name} was not found although its creation was acknowledged"));
         }
         let expected = match self.record_outcome(outcome) {
             Some(true) => ExpectedState::Absent,
@@ -151,7 +151,7 @@ impl Writer {
         if value < acknowledged || value > attempted {
             self.log
                 .violations
-                .push(format!("{name} reads {value}, with {acknowledged} acknowledged and {attempted} tried"));
+                .push(format!("{name} has the value {value}, but {acknowledged} was acknowledged and at most {attempted} was attempted"));
         }
         let mut spec = service["Spec"].clone();
         spec["Labels"][REGISTER_LABEL] = Value::from((value + 1).to_string());
@@ -231,9 +231,11 @@ impl History {
             violations.extend(log.violations.iter().cloned());
             for (name, expected) in &log.services {
                 match (expected, present.contains_key(name.as_str())) {
-                    (ExpectedState::Present, false) => violations.push(format!("{name} was acknowledged and is lost")),
+                    (ExpectedState::Present, false) => {
+                        violations.push(format!("{name} is missing although its creation was acknowledged"))
+                    }
                     (ExpectedState::Absent, true) => {
-                        violations.push(format!("{name} was removed, acknowledged, and is back"))
+                        violations.push(format!("{name} exists although its removal was acknowledged"))
                     }
                     _ => {}
                 }
@@ -241,15 +243,16 @@ impl History {
             if let Some((name, acknowledged, attempted)) = &log.register {
                 match present.get(name.as_str()).map(|service| register_value(service)) {
                     Some(value) if (*acknowledged..=*attempted).contains(&value) => {}
-                    value => violations
-                        .push(format!("{name} is {value:?}, with {acknowledged} acknowledged and {attempted} tried")),
+                    value => {
+                        violations.push(format!("{name} has the value {value:?}, but {acknowledged} was acknowledged and at most {attempted} was attempted"))
+                    }
                 }
             }
         }
         if violations.is_empty() {
             Ok(())
         } else {
-            Err(format!("{} broken promises:\n  {}", violations.len(), violations.join("\n  ")))
+            Err(format!("{} consistency violations:\n  {}", violations.len(), violations.join("\n  ")))
         }
     }
 }

@@ -134,7 +134,7 @@ impl Connection {
         };
         match tokio::time::timeout(self.timeout, exchange).await {
             Ok(result) => result,
-            Err(_) => Err(broken(&format!("no answer within {:?}", self.timeout))),
+            Err(_) => Err(broken(&format!("no response within {:?}", self.timeout))),
         }
     }
 }
@@ -190,7 +190,7 @@ pub async fn fetch(address: &str) -> Result<String, String> {
     };
     match tokio::time::timeout(FETCH_TIMEOUT, exchange).await {
         Ok(result) => result,
-        Err(_) => Err(failed(&format!("no answer within {FETCH_TIMEOUT:?}"))),
+        Err(_) => Err(failed(&format!("no response within {FETCH_TIMEOUT:?}"))),
     }
 }
 
@@ -231,7 +231,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_socket_is_unreachable() {
-        let error = ApiClient::new("/nonexistent/socket").get("/_ping").await.expect_err("nobody is there");
+        let error = ApiClient::new("/nonexistent/socket").get("/_ping").await.expect_err("the socket does not exist");
         assert!(matches!(error, ApiError::Unreachable(_)), "{error}");
     }
 }

@@ -40,14 +40,14 @@ pub async fn ensure(engine: &ApiClient) -> Outcome<()> {
 
 /// Imports the load generator's image. `program` is the result of [`compile_load_program`].
 pub async fn import_load(engine: &ApiClient, program: &Path) -> Outcome<()> {
-    let directory = program.parent().ok_or("a program has a directory")?;
+    let directory = program.parent().ok_or("the program's path has no parent directory")?;
     import(engine, LOAD, &["ENTRYPOINT [\"/load\"]".to_string()], tar(directory)?).await
 }
 
 /// Imports an image with a third-party program as `/program`, and the host's libraries that it needs.
 pub async fn import_program(engine: &ApiClient, image: &str, program: &Path) -> Outcome<()> {
-    let scratch = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let listed = Command::new("ldd").arg(program).output().map_err(|error| format!("cannot run ldd: {error}"))?;
+    let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let listed = Command::new("ldd").arg(program).output().map_err(|error| format!("failed to run ldd: {error}"))?;
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     let libraries = listed.split_whitespace().filter(|word| word.starts_with('/')).map(|path| (Path::new(path), path));
     for (from, to) in libraries.chain([(program, "/program")]) {
@@ -70,7 +70,7 @@ async fn import(engine: &ApiClient, image: &str, changes: &[String], layer: Vec<
     for change in changes {
         path.push_str(&format!("&changes={}", percent_encode(change)));
     }
-    engine.raw("POST", &path, layer).await.map(drop).map_err(|error| format!("cannot import {image}: {error}"))
+    engine.raw("POST", &path, layer).await.map(drop).map_err(|error| format!("failed to import {image}: {error}"))
 }
 
 async fn is_current(engine: &ApiClient, image: &str) -> bool {
@@ -88,7 +88,7 @@ fn source_hash() -> String {
 
 /// Returns a tar archive of a file system that contains only the web server, which is also its shell.
 fn layer() -> Outcome<Vec<u8>> {
-    let scratch = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
+    let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     compile("web.rs", &scratch.path().join("web"))?;
     for directory in ["etc", "tmp", "data", "bin"] {
         std::fs::create_dir(scratch.path().join(directory)).map_err(|error| error.to_string())?;
@@ -99,7 +99,7 @@ fn layer() -> Outcome<Vec<u8>> {
 
 fn tar(directory: &Path) -> Outcome<Vec<u8>> {
     let tar = Command::new("tar").arg("-C").arg(directory).args(["--owner=0", "--group=0", "-cf", "-", "."]).output();
-    let tar = tar.map_err(|error| format!("cannot run tar: {error}"))?;
+    let tar = tar.map_err(|error| format!("failed to run tar: {error}"))?;
     if tar.status.success() { Ok(tar.stdout) } else { Err(format!("tar: {}", String::from_utf8_lossy(&tar.stderr))) }
 }
 
@@ -122,10 +122,10 @@ fn compile(source: &str, to: &Path) -> Outcome<()> {
         .arg(to)
         .arg(source)
         .output()
-        .map_err(|error| format!("cannot run rustc: {error}"))?;
+        .map_err(|error| format!("failed to run rustc: {error}"))?;
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!("cannot compile a test image's program: {}", String::from_utf8_lossy(&output.stderr)))
+        Err(format!("failed to compile a test image's program: {}", String::from_utf8_lossy(&output.stderr)))
     }
 }

@@ -107,7 +107,7 @@ impl Network {
         if self.kind == NetworkKind::Namespaces {
             Ok(())
         } else {
-            Err("loopback cannot be cut: use Kind::Namespaces".into())
+            Err("a loopback network cannot be partitioned: use NetworkKind::Namespaces".into())
         }
     }
 
@@ -162,7 +162,7 @@ fn ip(args: &[&str]) -> Outcome<()> {
 }
 
 fn run(command: &mut Command) -> Outcome<()> {
-    let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
+    let output = command.output().map_err(|error| format!("failed to run {command:?}: {error}"))?;
     if output.status.success() {
         Ok(())
     } else {

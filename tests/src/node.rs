@@ -53,7 +53,7 @@ impl Node {
     /// Creates a node without starting it.
     pub fn new(index: usize, manager: bool, address: String, dir: PathBuf) -> Outcome<Self> {
         std::fs::create_dir_all(dir.join("data"))
-            .map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+            .map_err(|error| format!("failed to create {}: {error}", dir.display()))?;
         Ok(Self { index, manager, address, id: String::new(), dir, child: None })
     }
 
@@ -98,7 +98,7 @@ impl Node {
 
     /// Returns the node's IP address with a port.
     pub fn socket_addr(&self, port: u16) -> SocketAddr {
-        SocketAddr::new(self.address.parse().expect("an address"), port)
+        SocketAddr::new(self.address.parse().expect("valid IP address"), port)
     }
 
     /// Returns the address of the control port.
@@ -130,7 +130,7 @@ impl Node {
             .stdout(log)
             .stderr(errors)
             .process_group(0);
-        self.child = Some(command.spawn().map_err(|error| format!("cannot start {command:?}: {error}"))?);
+        self.child = Some(command.spawn().map_err(|error| format!("failed to start {command:?}: {error}"))?);
         Ok(())
     }
 
@@ -141,10 +141,10 @@ impl Node {
         loop {
             let Err(error) = api.get("/_ping").await else { return Ok(()) };
             if let Some(status) = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten()) {
-                return Err(format!("{name} ended with {status}:\n{}", self.log_tail(15)));
+                return Err(format!("{name} exited with {status}:\n{}", self.log_tail(15)));
             }
             if tokio::time::Instant::now() >= deadline {
-                return Err(format!("{name} does not answer: {error}\n{}", self.log_tail(15)));
+                return Err(format!("{name} does not respond: {error}\n{}", self.log_tail(15)));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -156,7 +156,7 @@ impl Node {
         self.api()
             .post("/swarm/init", &request)
             .await
-            .map_err(|error| format!("{} cannot init: {error}", self.name()))?;
+            .map_err(|error| format!("{} failed to initialize the swarm: {error}", self.name()))?;
         self.wait_active().await
     }
 
@@ -166,7 +166,7 @@ impl Node {
         self.api()
             .post("/swarm/join", &request)
             .await
-            .map_err(|error| format!("{} cannot join: {error}", self.name()))?;
+            .map_err(|error| format!("{} failed to join: {error}", self.name()))?;
         self.wait_active().await
     }
 
@@ -215,8 +215,9 @@ impl Node {
 
     /// Sends a signal to the daemon.
     pub fn signal(&self, signal: Signal) -> Outcome<()> {
-        let pid = self.pid().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).ok_or("it does not run")?;
-        kill_process(pid, signal).map_err(|error| format!("cannot signal {}: {error}", self.name()))
+        let pid =
+            self.pid().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).ok_or("the daemon is not running")?;
+        kill_process(pid, signal).map_err(|error| format!("failed to signal {}: {error}", self.name()))
     }
 
     /// Kills the daemon with SIGKILL.
@@ -232,7 +233,7 @@ impl Node {
         let Some(mut child) = self.child.take() else { return Ok(()) };
         let ended = wait::until_sync(&format!("{name} stops"), STOP_TIMEOUT, || match child.try_wait() {
             Ok(Some(status)) => Ok(status),
-            _ => Err("it is still there".into()),
+            _ => Err("it is still running".into()),
         })
         .await;
         match ended {

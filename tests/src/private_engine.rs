@@ -110,13 +110,13 @@ impl PrivateEngine {
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors);
-        self.child = Some(command.spawn().map_err(|error| format!("cannot start an engine: {error}"))?);
+        self.child = Some(command.spawn().map_err(|error| format!("failed to start an engine: {error}"))?);
         Ok(())
     }
 
     async fn wait_ready(&self) -> Outcome<()> {
         let api = self.api();
-        let up = wait::until("an engine answers", START_TIMEOUT, || async { Ok(api.get("/_ping").await.map(drop)?) });
+        let up = wait::until("the engine responds", START_TIMEOUT, || async { Ok(api.get("/_ping").await.map(drop)?) });
         up.await.map_err(|error| {
             let log = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
@@ -139,26 +139,26 @@ impl PrivateEngine {
 
     /// Waits until the engine has exited.
     pub async fn wait_stopped(&mut self) -> Outcome<()> {
-        wait::until_sync("the engine is gone", START_TIMEOUT, || {
+        wait::until_sync("the engine exits", START_TIMEOUT, || {
             let running = self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
-            if running { Err("it is still there".into()) } else { Ok(()) }
+            if running { Err("it is still running".into()) } else { Ok(()) }
         })
         .await
     }
 
     /// Returns the PID of `dockerd` in this process's namespace. It is a descendant of `unshare` and `docker-init`.
     pub fn dockerd_pid(&self) -> Outcome<u32> {
-        let mut pid = self.child.as_ref().map(Child::id).ok_or("it does not run")?;
+        let mut pid = self.child.as_ref().map(Child::id).ok_or("the engine is not running")?;
         for _ in 0..4 {
             if fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "dockerd") {
                 return Ok(pid);
             }
             let children =
                 fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).map_err(|error| error.to_string())?;
-            let first = children.split_whitespace().next().ok_or("no dockerd below it")?;
-            pid = first.parse().map_err(|_| "no process number".to_string())?;
+            let first = children.split_whitespace().next().ok_or("the dockerd process was not found")?;
+            pid = first.parse().map_err(|_| "invalid process ID".to_string())?;
         }
-        Err("no dockerd below it".into())
+        Err("the dockerd process was not found".into())
     }
 }
 

@@ -27,7 +27,7 @@ pub fn from_debian(package: &str) -> Outcome<PathBuf> {
         run(Command::new("apt-get").args(["--quiet=2", "download", package]).current_dir(into))?;
         let files = std::fs::read_dir(into).map_err(|error| error.to_string())?.flatten().map(|entry| entry.path());
         let deb = files.into_iter().find(|path| path.extension().is_some_and(|kind| kind == "deb"));
-        run(Command::new("dpkg-deb").arg("--extract").arg(deb.ok_or("apt-get has downloaded nothing")?).arg(into))
+        run(Command::new("dpkg-deb").arg("--extract").arg(deb.ok_or("apt-get did not download a package")?).arg(into))
     })
     .map(|dir| dir.join("usr/bin"))
 }
@@ -37,14 +37,14 @@ fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<Pat
     let test = std::env::current_exe().map_err(|error| error.to_string())?;
     // target/debug/deps/conformance-…, or target/debug/swarmlite-ansible
     let build = test.ancestors().find(|dir| dir.ends_with("debug") || dir.ends_with("release"));
-    let target = build.and_then(Path::parent).ok_or("the test is in no build directory")?;
+    let target = build.and_then(Path::parent).ok_or("the test binary is not in a build directory")?;
     let dir = target.join("programs").join(name);
     if dir.is_dir() {
         return Ok(dir);
     }
     log_step(&format!("fetching {name}"));
-    let failed = |error: String| format!("this test needs {name}, and the machine a way to it: {error}");
-    let parent = dir.parent().ok_or("a directory has one above it")?;
+    let failed = |error: String| format!("failed to download {name}, which this test needs: {error}");
+    let parent = dir.parent().ok_or("the cache directory has no parent")?;
     std::fs::create_dir_all(parent).map_err(|error| failed(error.to_string()))?;
     let partial = tempfile::tempdir_in(parent).map_err(|error| failed(error.to_string()))?;
     download(partial.path()).map_err(failed)?;
@@ -56,7 +56,8 @@ fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<Pat
 }
 
 fn run(command: &mut Command) -> Outcome<()> {
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
+    let output =
+        command.stdin(Stdio::null()).output().map_err(|error| format!("failed to run {command:?}: {error}"))?;
     if output.status.success() {
         Ok(())
     } else {
@@ -79,7 +80,7 @@ impl BackgroundProcess {
         let log = dir.join(format!("{name}.log"));
         let open = || std::fs::File::options().create(true).append(true).open(&log).map_err(|error| error.to_string());
         command.current_dir(dir).stdin(Stdio::null()).stdout(open()?).stderr(open()?);
-        let child = command.spawn().map_err(|error| format!("cannot start {name}: {error}"))?;
+        let child = command.spawn().map_err(|error| format!("failed to start {name}: {error}"))?;
         Ok(BackgroundProcess { name: name.into(), log, child })
     }
 
@@ -92,7 +93,7 @@ impl BackgroundProcess {
     pub fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        format!("{} said last:\n{}", self.name, lines[lines.len().saturating_sub(15)..].join("\n"))
+        format!("last output of {}:\n{}", self.name, lines[lines.len().saturating_sub(15)..].join("\n"))
     }
 }
 

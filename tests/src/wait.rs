@@ -18,7 +18,7 @@ where
             Err(last_error) => last_error,
         };
         if Instant::now() >= deadline {
-            return Err(format!("{condition}: not within {:.0} s: {last_error}", limit.as_secs_f64()));
+            return Err(format!("{condition}: timed out after {:.0} s: {last_error}", limit.as_secs_f64()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -42,6 +42,6 @@ mod tests {
         });
         assert_eq!(third.await, Ok(3));
         let never: Outcome<()> = until_sync("never", Duration::from_secs(1), || Err("nothing".into())).await;
-        assert_eq!(never, Err("never: not within 1 s: nothing".into()));
+        assert_eq!(never, Err("never: timed out after 1 s: nothing".into()));
     }
 }

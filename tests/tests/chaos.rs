@@ -74,15 +74,15 @@ impl ChaosRun {
     }
 
     async fn finish(&mut self) -> Outcome<()> {
-        let history = self.writers.take().ok_or("nobody writes")?.stop().await?;
+        let history = self.writers.take().ok_or("the writers have already stopped")?.stop().await?;
         if history.acknowledged() == 0 {
-            return Err("no write was acknowledged: this proves nothing".into());
+            return Err("no write was acknowledged, so the test proves nothing".into());
         }
         if history.first_ack_after(self.faults_started).is_none() {
             return Err("no write was acknowledged after the fault".into());
         }
         let pause = history.longest_pause(self.faults_started);
-        log_step(&format!("writes paused for {:.2} s at the longest", pause.as_secs_f64()));
+        log_step(&format!("the longest pause in writes was {:.2} s", pause.as_secs_f64()));
         if let Some(max) = self.pause_max.filter(|max| pause > *max) {
             return Err(format!("writes paused for {pause:?}, more than {max:?}"));
         }
@@ -153,7 +153,7 @@ async fn worker_failure_reschedules_its_tasks() -> Outcome<()> {
         let engine = run.cluster.engine.clone().ok_or("no engine")?;
         let killed = engine.kill_containers_of(&id).await?;
         if killed == 0 {
-            return Err("the worker had no containers: this proves nothing".into());
+            return Err("the worker had no containers, so the test proves nothing".into());
         }
         log_step(&format!("killed {} and its {killed} containers", run.cluster.nodes[worker].name()));
         wait::until("its replicas run elsewhere", START_TIMEOUT, || async {
@@ -161,7 +161,7 @@ async fn worker_failure_reschedules_its_tasks() -> Outcome<()> {
             elsewhere.retain(|other| *other != id);
             let running =
                 engine.containers_of(&elsewhere).await?.iter().filter(|container| container.state == "running").count();
-            if running == REPLICAS { Ok(()) } else { Err(format!("{running} containers run")) }
+            if running == REPLICAS { Ok(()) } else { Err(format!("{running} containers are running")) }
         })
         .await?;
         log_step(&format!("its replicas run elsewhere after {:.1} s", run.faults_started.elapsed().as_secs_f64()));
@@ -176,7 +176,7 @@ async fn worker_failure_reschedules_its_tasks() -> Outcome<()> {
 async fn returning_worker_stops_replaced_containers() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         let worker = 4;
-        log_step("kill -9 worker5, whose containers go on running, until others have taken over");
+        log_step("kill -9 worker5; its containers keep running while other nodes take over its tasks");
         run.cluster.nodes[worker].kill()?;
         replicas_run_elsewhere(&run.cluster, worker).await?;
         run.cluster.restart(worker).await?;
@@ -192,7 +192,7 @@ async fn replicas_run_elsewhere(cluster: &Cluster, worker: usize) -> Outcome<()>
     wait::until("all replicas run on the other nodes", START_TIMEOUT, || async {
         let running =
             engine.containers_of(&elsewhere).await?.iter().filter(|container| container.state == "running").count();
-        if running == REPLICAS { Ok(()) } else { Err(format!("{running} containers run there")) }
+        if running == REPLICAS { Ok(()) } else { Err(format!("{running} containers are running on them")) }
     })
     .await
 }
@@ -220,7 +220,7 @@ async fn partitioned_managers_rejoin() -> Outcome<()> {
         let leader = run.cluster.leader().await?;
         let follower = other_managers(leader)[0];
         for (index, role) in [(follower, "a follower"), (leader, "the leader")] {
-            log_step(&format!("cut off {role}, {}", run.cluster.nodes[index].name()));
+            log_step(&format!("partition {role}, {}", run.cluster.nodes[index].name()));
             run.cluster.disconnect(index)?;
             run.cluster.leader_among(&other_managers(index)).await?;
             run.let_writers_run(Duration::from_secs(2)).await;
@@ -271,13 +271,13 @@ async fn engine_crash_replaces_its_containers() -> Outcome<()> {
     engine.up(&network).await?;
     let options = ClusterOptions { docker_host: Some(engine.address()), ..ClusterOptions::default() };
     run_chaos(options, async |run| {
-        log_step("cut the power of the Docker Engine of all nodes, and of its containers");
+        log_step("kill the shared Docker Engine and its containers");
         engine.kill();
         // The unrelated containers die with the engine too.
         run.cluster.bystanders.clear();
         run.let_writers_run(Duration::from_secs(2)).await;
         engine.up(&network).await?;
-        log_step("it is back; what it took along is replaced");
+        log_step("the engine is back; waiting for the lost containers to be replaced");
         wait_replicas(&run.cluster, 0, "web", REPLICAS, START_TIMEOUT).await?;
         run.pause_max = Some(PAUSE_MAX);
         Ok(())
@@ -311,18 +311,18 @@ async fn manager_stops_on_full_disk_and_recovers() -> Outcome<()> {
         let ballast = fill_disk(run.cluster.nodes[1].data_dir())?;
         log_step("filled the disk of manager2");
         run.let_writers_run(Duration::from_secs(5)).await;
-        wait::until_sync("manager2 stops, saying what is wrong and what to do", SHORT_TIMEOUT, || {
+        wait::until_sync("manager2 exits and logs the cause and the remedy", SHORT_TIMEOUT, || {
             let (running, log) = (run.cluster.nodes[1].is_running(), run.cluster.nodes[1].log());
-            let logged = log.contains("No space left on device") && log.contains("Make room on its disk");
-            if logged && !running { Ok(()) } else { Err(format!("running: {running}, says so: {logged}")) }
+            let logged = log.contains("No space left on device") && log.contains("Free up space if its disk is full");
+            if logged && !running { Ok(()) } else { Err(format!("running: {running}, message logged: {logged}")) }
         })
         .await?;
         run.cluster.leader_among(&[0, 2]).await?;
-        log_step("it stopped, the others go on; a start on a disk that is still full says so too");
+        log_step("manager2 stopped and the others continue; restarting it with the disk still full");
         run.cluster.spawn(1)?;
         run.let_writers_run(Duration::from_secs(2)).await;
         std::fs::remove_file(&ballast).map_err(|error| error.to_string())?;
-        log_step("made room again");
+        log_step("freed the disk space");
         if !run.cluster.nodes[1].is_running() {
             run.cluster.spawn(1)?;
         }
@@ -348,5 +348,5 @@ fn fill_disk(dir: PathBuf) -> Outcome<PathBuf> {
             Err(error) => return Err(error.to_string()),
         }
     }
-    if written == 0 { Err("the disk was full before".into()) } else { Ok(path) }
+    if written == 0 { Err("the disk was already full".into()) } else { Ok(path) }
 }

@@ -89,7 +89,7 @@ async fn networks_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 
 async fn membership_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.control_addr()).collect();
-    let [one, two, three] = cluster.nodes.as_slice() else { return Err("three nodes".into()) };
+    let [one, two, three] = cluster.nodes.as_slice() else { return Err("expected three nodes".into()) };
     let program = cli.name();
     let no_swarm = format!(
         "This node is not a swarm manager. Use \"{program} swarm init\" or \"{program} swarm join\" to connect this node to swarm and try again."
@@ -162,13 +162,13 @@ async fn membership_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     cli.until(
         one,
         &["node", "inspect", &second, "--format", "{{.ManagerStatus.Reachability}}"],
-        "the second is a manager",
+        "the second node is a manager",
         |text| text.trim() == "reachable",
     )
     .await?;
-    cli.until(two, &["node", "ls", "-q"], "the second lists nodes", |text| text.lines().count() == 3).await?;
+    cli.until(two, &["node", "ls", "-q"], "the second node can list nodes", |text| text.lines().count() == 3).await?;
     check_contains(&cli.ok(one, &["node", "demote", &second]).await?, "demoted in the swarm.")?;
-    cli.until(two, &["info", "--format", "{{.Swarm.ControlAvailable}}"], "the second is a worker again", |text| {
+    cli.until(two, &["info", "--format", "{{.Swarm.ControlAvailable}}"], "the second node is a worker again", |text| {
         text.trim() == "false"
     })
     .await?;
@@ -179,11 +179,11 @@ async fn membership_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     log_step("rotate a token, leave, remove");
     let rotated = cli.ok(one, &["swarm", "join-token", "-q", "--rotate", "worker"]).await?;
     if rotated.trim() == worker_token {
-        return Err("rotating the token left it as it was".into());
+        return Err("the token did not change after rotation".into());
     }
     cli.fails(one, &["node", "rm", &second], 1, "is not down and can't be removed").await?;
     check_contains(&cli.ok(two, &["swarm", "leave"]).await?, "Node left the swarm.")?;
-    cli.until(one, &["node", "inspect", &second, "--format", "{{.Status.State}}"], "the second is down", |text| {
+    cli.until(one, &["node", "inspect", &second, "--format", "{{.Status.State}}"], "the second node is down", |text| {
         text.trim() == "down"
     })
     .await?;
@@ -199,7 +199,7 @@ async fn membership_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 }
 
 async fn services_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
-    let [one, worker] = cluster.nodes.as_slice() else { return Err("two nodes".into()) };
+    let [one, worker] = cluster.nodes.as_slice() else { return Err("expected two nodes".into()) };
     let created = cli
         .ok(
             one,
@@ -238,7 +238,7 @@ async fn services_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     )?;
     check_contains(&cli.ok(one, &["service", "inspect", "--pretty", "web"]).await?, "Replicas:")?;
     log_step("logs, scale, update, roll out");
-    cli.until(one, &["service", "logs", "web"], "every task's output is there", |text| {
+    cli.until(one, &["service", "logs", "web"], "the logs of all tasks are available", |text| {
         text.matches("web 1 listens on port 80").count() == 3
     })
     .await?;
@@ -260,7 +260,7 @@ async fn services_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     check_contains(&cli.ok(one, &["service", "rm", "web"]).await?, "web")?;
     let engine = cluster.engine.clone().ok_or("no engine")?;
     let ids = cluster.ids();
-    swarmlite_tests::wait::until("no container is left", std::time::Duration::from_secs(60), || async {
+    swarmlite_tests::wait::until("all containers are removed", std::time::Duration::from_secs(60), || async {
         let left = engine.containers_of(&ids).await?;
         if left.is_empty() { Ok(()) } else { Err(format!("{} are left", left.len())) }
     })
@@ -286,11 +286,11 @@ async fn check_engine_proxy(manager: &Node, worker: &Node) -> Outcome<()> {
         let name = name.ok_or_else(|| format!("none of {ours:?} is listed:\n{listed}"))?;
         let done = docker.run_with(node, &["exec", "-i", name, "/web", "cat"], "through and back\n").await?;
         if done.stdout != "through and back\n" {
-            return Err(done.report("it should echo its input"));
+            return Err(done.report("expected the input to be echoed"));
         }
         let done = docker.run(node, &["exec", name, "/web", "fail", "7"]).await?;
         if done.code != 7 {
-            return Err(done.report("its exit code should be 7"));
+            return Err(done.report("expected exit code 7"));
         }
         check_contains(&docker.ok(node, &["run", "--rm", image::WEB_1, "say", "hello"]).await?, "hello")?;
         check_contains(&docker.ok(node, &["images", "--format", "{{.Repository}}:{{.Tag}}"]).await?, image::WEB_1)?;
@@ -323,7 +323,7 @@ async fn rollout_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     .await?;
     wait_response(port, "web 1").await?;
     check_contains(&cli.ok(one, &["service", "ps", "api"]).await?, &format!("*:{port}->80/tcp"))?;
-    log_step("a new image, and back");
+    log_step("update the image and roll back");
     check_contains(
         &cli.ok(one, &["service", "update", "--no-resolve-image", "--image", image::WEB_2, "api"]).await?,
         "converged",
@@ -335,9 +335,9 @@ async fn rollout_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     cli.ok(one, &["service", "update", "--no-resolve-image", "--force", "api"]).await?;
     let after = cli.ok(one, &["service", "ps", "-q", "--filter", "desired-state=running", "api"]).await?;
     if before == after {
-        return Err("update --force left the task as it was".into());
+        return Err("update --force did not replace the task".into());
     }
-    log_step("a task that fails says why, and is tried again");
+    log_step("a failing task reports its error and is restarted");
     let create =
         ["service", "create", "-d", "--no-resolve-image", "--name", "bad", "--restart-delay", "500ms", image::WEB_1];
     cli.ok(one, &[&create[..], &["fail", "7"]].concat()).await?;
@@ -356,9 +356,9 @@ fn free_port() -> Outcome<u16> {
 
 /// Waits until the web server on a local port responds with `expected`.
 async fn wait_response(port: u16, expected: &str) -> Outcome<()> {
-    swarmlite_tests::wait::until("the port answers", std::time::Duration::from_secs(30), || async {
+    swarmlite_tests::wait::until("the port responds", std::time::Duration::from_secs(30), || async {
         let output = swarmlite_tests::http::fetch(&format!("127.0.0.1:{port}")).await?;
-        if output.starts_with(expected) { Ok(()) } else { Err(format!("it says {output:?}, not {expected:?}")) }
+        if output.starts_with(expected) { Ok(()) } else { Err(format!("got {output:?}, expected {expected:?}")) }
     })
     .await
 }
@@ -416,5 +416,5 @@ async fn errors_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 }
 
 fn check_contains(text: &str, part: &str) -> Outcome<()> {
-    if text.contains(part) { Ok(()) } else { Err(format!("{part:?} is missing in:\n{text}")) }
+    if text.contains(part) { Ok(()) } else { Err(format!("{part:?} is missing from:\n{text}")) }
 }

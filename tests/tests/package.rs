@@ -35,8 +35,8 @@ impl DebianHost {
     /// Creates a Debian system and boots it. The package's dependencies are downloaded first, because the system has no
     /// internet access.
     fn boot(root: PathBuf) -> Outcome<DebianHost> {
-        log_step("debootstrap: a Debian that has never seen the project");
-        let at = root.to_str().ok_or("a path that is no text")?;
+        log_step("debootstrap: create a clean Debian system");
+        let at = root.to_str().ok_or("the path is not valid UTF-8")?;
         run(Command::new("debootstrap").args(["--variant=minbase", EXTRA_PACKAGES, &codename()?, at]))?;
         for line in
             ["apt-get update -q", "apt-get install -y -q --no-install-recommends --download-only docker.io nftables"]
@@ -61,14 +61,14 @@ impl DebianHost {
     /// Powers the system off and boots it again.
     fn reboot(&mut self) -> Outcome<()> {
         self.sh("systemctl poweroff")?;
-        until("the machine is down", || self.container.try_wait().ok().flatten())?;
+        until("the host has shut down", || self.container.try_wait().ok().flatten())?;
         self.container = start_container(&self.root)?;
         self.wait_booted()
     }
 
     fn wait_booted(&mut self) -> Outcome<()> {
         let children = format!("/proc/{0}/task/{0}/children", self.container.id());
-        self.init = until("the container has a first process", || {
+        self.init = until("the container has an init process", || {
             fs::read_to_string(&children).ok().and_then(|pids| pids.split_whitespace().next()?.parse().ok())
         })?;
         self.until("systemd is up", "systemctl is-system-running | grep -E 'running|degraded'").map(drop)
@@ -84,12 +84,12 @@ impl DebianHost {
     fn until(&self, condition: &str, line: &str) -> Outcome<String> {
         let mut last_error = String::new();
         let done = until(condition, || self.sh(line).map_err(|error| last_error = error.to_string()).ok());
-        done.map_err(|timeout| format!("{timeout}; the last time: {last_error}").into())
+        done.map_err(|timeout| format!("{timeout}; last error: {last_error}").into())
     }
 
     /// Installs one of the packages, as a user would.
     fn install(&self, package: &Path) -> Outcome<()> {
-        let name = package.file_name().ok_or("a package without a name")?.to_string_lossy().into_owned();
+        let name = package.file_name().ok_or("the package path has no file name")?.to_string_lossy().into_owned();
         fs::copy(package, self.root.join("root").join(&name))?;
         self.sh(&format!("apt-get install -y -q --no-install-recommends /root/{name}")).map(drop)
     }
@@ -114,7 +114,7 @@ impl Drop for DebianHost {
     fn drop(&mut self) {
         // SIGRTMIN+3 makes systemd halt, which also ends the container.
         let _gone = Command::new("kill").args(["-37", &self.init.to_string()]).status();
-        let halted = until("the machine is down", || self.container.try_wait().ok().flatten());
+        let halted = until("the host has shut down", || self.container.try_wait().ok().flatten());
         if halted.is_err() {
             let _gone = self.container.kill();
         }
@@ -131,7 +131,7 @@ fn start_container(root: &Path) -> Outcome<Child> {
     // The engine inside must be able to create containers.
     host.env("SYSTEMD_SECCOMP", "0").stdin(Stdio::null()).stderr(log.try_clone()?).stdout(log);
     host.spawn()
-        .map_err(|error| format!("cannot start systemd-nspawn (Debian's package systemd-container): {error}").into())
+        .map_err(|error| format!("failed to start systemd-nspawn (Debian package systemd-container): {error}").into())
 }
 
 fn run(command: &mut Command) -> Outcome<String> {
@@ -152,7 +152,7 @@ fn until<T>(condition: &str, mut check: impl FnMut() -> Option<T>) -> Outcome<T>
             return Ok(found);
         }
         if started.elapsed() > TIMEOUT {
-            return Err(format!("not within {TIMEOUT:?}: {condition}").into());
+            return Err(format!("timed out after {TIMEOUT:?}: {condition}").into());
         }
         std::thread::sleep(Duration::from_millis(200));
     }
@@ -162,16 +162,16 @@ fn until<T>(condition: &str, mut check: impl FnMut() -> Option<T>) -> Outcome<T>
 fn manual_commands(page: &str, heading: &str) -> Outcome<Vec<String>> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page))?;
     let below = text.split_once(&format!("\n{heading}\n")).ok_or_else(|| format!("{page} has no {heading}"))?.1;
-    let example = below.split("```").nth(1).ok_or_else(|| format!("no example is below {heading}"))?;
+    let example = below.split("```").nth(1).ok_or_else(|| format!("there is no example under {heading}"))?;
     let lines: Vec<String> = example.lines().filter_map(|line| Some(line.strip_prefix("# ")?.to_owned())).collect();
-    if lines.is_empty() { Err(format!("root types nothing below {heading}").into()) } else { Ok(lines) }
+    if lines.is_empty() { Err(format!("the example under {heading} has no root commands").into()) } else { Ok(lines) }
 }
 
 /// Returns the codename of this host's Debian release.
 fn codename() -> Outcome<String> {
     let release = fs::read_to_string("/etc/os-release")?;
     let name = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-    Ok(name.ok_or("/etc/os-release names no release of Debian")?.trim_matches('"').to_owned())
+    Ok(name.ok_or("/etc/os-release has no VERSION_CODENAME")?.trim_matches('"').to_owned())
 }
 
 fn packages() -> Outcome<String> {
@@ -189,9 +189,10 @@ fn package_depends_on_docker_cli_on_debian_13() -> Outcome<()> {
     let choices = choices.ok_or_else(|| format!("docker-cli is not among {depends}"))?;
     for versions in choices.split('|').filter_map(|choice| choice.trim().strip_prefix("docker.io")) {
         let versions = versions.trim_matches([' ', '(', ')']);
-        let (relation, version) = versions.split_once(' ').ok_or("any docker.io would do instead of docker-cli")?;
+        let (relation, version) =
+            versions.split_once(' ').ok_or("any version of docker.io satisfies the dependency on docker-cli")?;
         let compared = Command::new("dpkg").args(["--compare-versions", ENGINE, relation, version]).status()?;
-        assert_eq!(compared.code(), Some(1), "docker.io {ENGINE} would do instead of docker-cli: {choices}");
+        assert_eq!(compared.code(), Some(1), "docker.io {ENGINE} satisfies the dependency on docker-cli: {choices}");
     }
     Ok(())
 }
@@ -204,7 +205,7 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     let directory = tempfile::Builder::new().prefix("swarmlite-package").tempdir()?;
     let mut host = DebianHost::boot(directory.path().join("debian"))?;
 
-    log_step("apt install: the engine comes along, the daemon runs, and a service too");
+    log_step("apt install: the engine is installed, and the daemon runs a service");
     host.install(Path::new(first))?;
     host.sh("systemctl is-active swarmlite.socket swarmlite.service docker.service")?;
     for unit in ["swarmlite", "swarmlite-network"] {
@@ -223,11 +224,11 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     let socket = host.sh("stat -c %i /run/swarmlite.sock")?;
     assert_eq!(host.sh(&inode_in_container)?, socket);
 
-    log_step("an upgrade: another daemon, the same container, the same socket");
+    log_step("upgrade: the daemon restarts, and the container and socket stay the same");
     let daemon = || host.sh("systemctl show --property MainPID swarmlite.service");
     let before = daemon()?;
     host.install(Path::new(second))?;
-    assert_ne!(daemon()?, before, "the new program runs");
+    assert_ne!(daemon()?, before, "the daemon was restarted");
     host.until(
         "the new daemon knows the service",
         "swarmlite service ls --format '{{.Name}} {{.Replicas}}' | grep 'web 1/1'",
@@ -235,9 +236,7 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     assert_eq!(host.running_container()?, container);
     assert_eq!((host.sh("stat -c %i /run/swarmlite.sock")?, host.sh(&inode_in_container)?), (socket.clone(), socket));
 
-    log_step(
-        "switched off and on: the engine comes before the daemon, and what was on a network of the swarm is there again",
-    );
+    log_step("reboot: the engine starts before the daemon, and containers on swarm networks come back");
     host.sh("swarmlite network create --driver overlay --attachable front")?;
     host.sh(&format!("docker run --detach --restart always --name plain --network front {IMAGE} sleep 100000"))?;
     host.reboot()?;
@@ -249,31 +248,34 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     host.until("the container has its address", "docker inspect plain | grep '\"IPAddress\": \"10.0.1'")?;
     host.sh("docker rm --force plain; swarmlite network rm front")?;
 
-    log_step("a daemon that cannot start is tried again for as long as it takes, and the socket waits for it");
+    log_step("a daemon that cannot start is retried indefinitely, and its socket stays open");
     // Mask the engine, or the daemon's unit would start it as a dependency.
     host.sh("systemctl mask --runtime --now docker.socket docker.service")?;
     host.sh("systemctl restart --no-block swarmlite.service")?;
-    host.until("it was tried often", "test $(systemctl show --property NRestarts --value swarmlite.service) -ge 6")?;
+    host.until(
+        "the daemon was restarted six times",
+        "test $(systemctl show --property NRestarts --value swarmlite.service) -ge 6",
+    )?;
     host.sh("systemctl is-active swarmlite.socket")?;
     host.sh("systemctl unmask --runtime docker.socket docker.service && systemctl start docker.service")?;
-    host.until("it is back by itself", "swarmlite service ls --quiet | grep .")?;
+    host.until("the daemon recovers automatically", "swarmlite service ls --quiet | grep .")?;
     let container = host.running_container()?;
 
-    log_step("apt remove: nothing runs, the data stays, and a new installation goes on from there");
+    log_step("apt remove: all processes stop, the data stays, and a reinstall resumes the swarm");
     // A user's own container must survive, even though it has the task's labels.
     host.sh(&format!("docker commit {container} copy && docker run --detach --name copy copy sleep 100000"))?;
     host.sh(&format!("{SET_DOCKER_HOST}; apt-get remove -y -q swarmlite"))?;
     assert_eq!(host.sh("docker ps --format '{{.Names}}'; pgrep -x swarmlite || true")?, "copy\n");
     host.sh("test -d /var/lib/swarmlite")?;
     host.install(Path::new(second))?;
-    host.until("the swarm is there again", "swarmlite service ls --quiet | grep .")?;
+    host.until("the swarm is resumed", "swarmlite service ls --quiet | grep .")?;
     host.running_container()?;
 
-    log_step("a node that starts over, as the manual says, has networks and published ports again");
+    log_step("a node that is reset as the manual describes has working networks and published ports");
     host.sh("ls /run/swarmlite | grep .")?;
     let steps = manual_commands("guides/recovery.md", "## Starting over")?.join("\n");
     host.sh(&format!("{SET_DOCKER_HOST}\n{steps}"))?;
-    assert_eq!(host.sh("ls /run/swarmlite 2>/dev/null || true")?, "", "the old node's secrets");
+    assert_eq!(host.sh("ls /run/swarmlite 2>/dev/null || true")?, "", "the old node's secrets should be removed");
     assert_eq!(host.sh("docker ps --all --format '{{.Names}}'")?, "copy\n");
     host.sh(&format!("swarmlite init --advertise-addr {ADDRESS}"))?;
     host.sh("swarmlite network create --driver overlay front")?;

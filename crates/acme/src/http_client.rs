@@ -57,7 +57,7 @@ async fn system_roots(seams: &Env) -> Result<Bytes, String> {
         }
     }
     Err(format!(
-        "this manager trusts no authorities, as there is no {}: install the package ca-certificates",
+        "this manager has no trusted CA certificates, because {} does not exist: install the package ca-certificates",
         TRUST_STORE_PATHS[0]
     ))
 }
@@ -75,7 +75,8 @@ impl HttpClient for AcmeHttpClient {
             // The body is in memory, so collecting it cannot fail.
             let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let pending = identity::https::send(&*net, tls, Request::from_parts(head, Full::new(body)));
-            let response = timeout(RESPONSE_TIMEOUT, pending).await.unwrap_or_else(|_| Err("no answer in time".into()));
+            let response =
+                timeout(RESPONSE_TIMEOUT, pending).await.unwrap_or_else(|_| Err("the request timed out".into()));
             let mut response = response.map_err(|reason| Error::Other(format!("{url}: {reason}").into()))?;
             retry_after.record(&mut response, clock.unix_now());
             // The library would report a parse error for a load balancer's error page, or for a directory that is an error.

@@ -49,7 +49,7 @@ pub(crate) enum OrderError {
     #[error("{}", describe_problem(.0))]
     Delayed(Problem),
     /// The order became invalid without an error.
-    #[error("the authority has ended the order, and does not say why")]
+    #[error("the ACME server ended the order without giving a reason")]
     Invalidated,
     /// The server wants the next poll later than an attempt may last.
     #[error("the ACME server is still processing the order")]
@@ -58,7 +58,7 @@ pub(crate) enum OrderError {
     #[error("{0}")]
     Other(String),
     /// This manager is no longer the leader or cannot write. The next leader resumes the order.
-    #[error("it cannot be written down: {0}")]
+    #[error("the order cannot be stored: {0}")]
     StoreWrite(#[from] ProposeError),
 }
 
@@ -68,7 +68,7 @@ fn describe_problem(problem: &Problem) -> String {
     let detail = of_host.or(problem.detail.as_ref()).or(problem.r#type.as_ref());
     let detail: String =
         detail.into_iter().flat_map(|text| text.chars()).filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
-    format!("the authority says: {}", if detail.is_empty() { "no" } else { &detail })
+    format!("the ACME server reports: {}", if detail.is_empty() { "an unspecified error" } else { &detail })
 }
 
 impl From<instant_acme::Error> for OrderError {
@@ -124,9 +124,9 @@ impl OrderDriver<'_> {
     pub(crate) async fn drive(&self, host: &str) {
         let retry_after = RetryAfter::default();
         let failure = match self.order(host, &retry_after).await {
-            Ok(()) => return tracing::info!(host, "there is a new certificate"),
+            Ok(()) => return tracing::info!(host, "obtained a new certificate"),
             Err(OrderError::StoreWrite(error)) => {
-                return tracing::debug!(host, %error, "an order is left to the next leader");
+                return tracing::debug!(host, %error, "leaving the order to the next leader");
             }
             Err(failure) => failure,
         };
@@ -135,7 +135,7 @@ impl OrderDriver<'_> {
 
     /// Records a failed attempt and schedules the retry.
     async fn record_failure(&self, host: &str, failure: &OrderError, retry_after: &RetryAfter) {
-        tracing::warn!(host, "no certificate: {failure}");
+        tracing::warn!(host, "failed to obtain a certificate: {failure}");
         let error_type = if let OrderError::Rejected(problem) = failure { problem.r#type.as_deref() } else { None };
         // Let's Encrypt also sheds load with this error type, and then with status 503.
         let backoff =
@@ -158,7 +158,7 @@ impl OrderDriver<'_> {
             cluster
         });
         if let Err(error) = note.await {
-            tracing::debug!(host, %error, "a failed order is not noted");
+            tracing::debug!(host, %error, "failed to record the order's failure");
         }
     }
 
@@ -172,7 +172,9 @@ impl OrderDriver<'_> {
         };
         match &account {
             Ok(()) => {}
-            Err(OrderError::StoreWrite(error)) => tracing::debug!(%error, "an account is left to the next leader"),
+            Err(OrderError::StoreWrite(error)) => {
+                tracing::debug!(%error, "leaving the account creation to the next leader")
+            }
             Err(failure) => {
                 futures::future::join_all(hosts.iter().map(|host| self.record_failure(host, failure, &retry_after)))
                     .await
@@ -228,13 +230,13 @@ impl OrderDriver<'_> {
         let chain = order.poll_certificate(&POLL_POLICY).await?;
         let pem = format!("{}\n{}", chain.trim_end(), open.key_pem);
         ca::WebCertificate::parse(pem.as_bytes())
-            .map_err(|error| OrderError::Other(format!("what it sent: {error}")))?;
+            .map_err(|error| OrderError::Other(format!("the ACME server sent an invalid certificate: {error}")))?;
         Ok(pem)
     }
 
     pub(crate) fn policy(&self) -> Result<AcmePolicy, OrderError> {
         let policy = self.store.local().cluster().and_then(|cluster| cluster.spec.policy.acme.clone());
-        policy.ok_or_else(|| OrderError::Other("no authority is chosen any more".into()))
+        policy.ok_or_else(|| OrderError::Other("no ACME server is configured any more".into()))
     }
 
     /// Returns the swarm's ACME account, creating it if necessary.
@@ -246,8 +248,8 @@ impl OrderDriver<'_> {
         let known = state.cluster().and_then(|cluster| cluster.acme.account.clone());
         if let Some(known) = known.filter(|known| known.directory == policy.directory) {
             let credentials = serde_json::from_str(&known.credentials);
-            let credentials =
-                credentials.map_err(|error| OrderError::Other(format!("its account cannot be read: {error}")))?;
+            let credentials = credentials
+                .map_err(|error| OrderError::Other(format!("the stored ACME account cannot be read: {error}")))?;
             return Ok(Account::builder_with_http(https().await?).from_credentials(credentials).await?);
         }
         let contact = policy.email.as_ref().map(|email| format!("mailto:{email}"));
@@ -317,7 +319,7 @@ impl OrderDriver<'_> {
                 Err(instant_acme::Error::Api(problem)) if is_transient(&problem) => return Err(problem.into()),
                 Err(error) if retry_after.when_busy().is_some() => return Err(error),
                 // The server does not support this, does not know the certificate, or has already replaced it.
-                Err(error) => tracing::debug!(host, %error, "an order does not say what it replaces"),
+                Err(error) => tracing::debug!(host, %error, "ordering without naming the replaced certificate"),
             }
         }
         account.new_order(&NewOrder::new(&hosts)).await
@@ -331,7 +333,8 @@ impl OrderDriver<'_> {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let none = || OrderError::Other("the authority looks at neither port 80 nor port 443 of hosts".into());
+            let none =
+                || OrderError::Other("the ACME server offers neither an HTTP-01 nor a TLS-ALPN-01 challenge".into());
             select_challenge(&mut authorization, prefer_tls).ok_or_else(none)?.set_ready().await?;
         }
         Ok(())

@@ -24,11 +24,7 @@ impl OrderDriver<'_> {
                 Err(failure) => Err(failure.to_string()),
             };
             if let Err(reason) = &response {
-                tracing::debug!(
-                    certificate = renewal.id,
-                    reason,
-                    "the authority does not say when it wants it replaced"
-                );
+                tracing::debug!(certificate = renewal.id, reason, "the ACME server returned no renewal information");
             }
             renewal.with_response(response.ok(), Timestamp::from_unix(self.seams.clock.unix_now()))
         });
@@ -37,12 +33,12 @@ impl OrderDriver<'_> {
 }
 
 async fn suggestion(account: &Account, id: &str) -> Result<RenewalSuggestion, Error> {
-    let id = parse_identifier(id).ok_or(Error::Str("it has no name"))?;
+    let id = parse_identifier(id).ok_or(Error::Str("invalid certificate identifier"))?;
     let (info, ask_after) = account.renewal_info(&id).await?;
     let window = [info.suggested_window.start, info.suggested_window.end]
         .map(|time| Timestamp::from_unix(Duration::from_secs(time.unix_timestamp().try_into().unwrap_or_default())));
     if let Some(reason) = info.explanation_url {
-        tracing::info!(certificate = %id, reason, "the authority explains when it wants a certificate replaced");
+        tracing::info!(certificate = %id, reason, "the ACME server explained its suggested renewal window");
     }
     Ok(RenewalSuggestion { window: window.into(), retry_after: ask_after })
 }

@@ -179,7 +179,7 @@ impl FakeAcmeServer {
             "renewal-info" => {
                 state.ari_requests += 1;
                 let matches = |order: &&Order| order.issued.as_ref().is_some_and(|(_, id)| id == argument);
-                let issued = state.orders.iter().find(matches).expect("one of its own").at;
+                let issued = state.orders.iter().find(matches).expect("a certificate that this server issued").at;
                 let is_revoked = issued < REVOKED && self.0.time.days() >= REVOKED;
                 let (from, until) =
                     if is_revoked { (issued, issued + 1) } else { (issued + WINDOW.0, issued + WINDOW.1) };

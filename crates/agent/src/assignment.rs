@@ -41,21 +41,21 @@ pub(crate) enum AssignmentId {
 pub(crate) enum InvalidUpdate {
     #[error("an assignment message has no position")]
     NoPosition,
-    #[error("an incremental assignment message does not say what it follows")]
+    #[error("an incremental assignment message has no previous position")]
     NoPredecessor,
     #[error("an assignment message has a task that cannot be decoded: {0}")]
     BadTask(String),
     // The decoder's error is omitted, because it could quote the secret.
     #[error("an assignment message has data of a secret or config that cannot be decoded")]
     BadData,
-    #[error("an assignment message has {0} tasks; a node has at most {MAX_TASKS}")]
+    #[error("an assignment message has {0} tasks; the limit per node is {MAX_TASKS}")]
     TooManyTasks(usize),
-    #[error("the secrets and configs of this node take {0} bytes; a node holds at most {MAX_PAYLOAD_BYTES}")]
+    #[error("the secrets and configs of this node total {0} bytes; the limit is {MAX_PAYLOAD_BYTES}")]
     TooLarge(usize),
-    #[error("an assignment message says something of a network that cannot be: {0}")]
+    #[error("an assignment message has invalid network data: {0}")]
     BadNetwork(String),
     #[error(
-        "an assignment message tells of {0} services, containers and nodes on networks; a node is told of at most {MAX_NETWORK_RECORDS}"
+        "an assignment message has {0} service, container and node records on networks; the limit is {MAX_NETWORK_RECORDS}"
     )]
     TooManyRecords(usize),
     #[error("an assignment message does not continue the one before it")]

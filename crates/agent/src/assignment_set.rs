@@ -271,7 +271,7 @@ mod tests {
         assert_eq!(assembler.add(part(2, true)), Ok(None));
         let assembled = assembler.add(part(3, false)).unwrap().unwrap();
         assert_eq!((tasks(&assembled), payloads(&assembled), assembled.more), (3, 3, false));
-        assert_eq!(tasks(&assembler.add(part(4, false)).unwrap().unwrap()), 1, "nothing is left of it");
+        assert_eq!(tasks(&assembler.add(part(4, false)).unwrap().unwrap()), 1, "the assembler starts empty again");
         // Updates must not be interleaved.
         assembler.add(part(1, true)).unwrap();
         assert_eq!(assembler.add(next(at(1, 6), at(1, 5), &[], &[])), Err(InvalidUpdate::NoContinuation));

@@ -139,7 +139,7 @@ impl NodeNetworks {
     pub async fn routes(&self) -> Vec<IpNet> {
         let Some(underlay) = &self.underlay else { return Vec::new() };
         underlay.routes().await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "managers do not learn which subnets this node reaches");
+            tracing::debug!(%error, "failed to read this node's routes, so the managers will not know them");
             Vec::new()
         })
     }
@@ -151,7 +151,7 @@ impl NodeNetworks {
         let (mut outward, mut hosts_dir) = (self.standalone.outward(), self.mapped_hosts_dir.subscribe());
         let (desired, for_data_path) =
             watch::channel(data_path_state(&mut received, &mut unresponsive, &mut outward, &mut hosts_dir));
-        tasks.spawn("silent nodes avoided", async move {
+        tasks.spawn("data path desired state", async move {
             loop {
                 let changed = tokio::select! {
                     biased;
@@ -252,9 +252,7 @@ fn endpoints(
                 requested.insert(id);
                 let at = task.attachments.iter().find(|at| at.network == *id);
                 let found = at.and_then(on_network).ok_or_else(|| {
-                    EngineError::Rejected(format!(
-                        "the task was given no address on the network {id}: update its service"
-                    ))
+                    EngineError::Rejected(format!("the task has no address on network {id}: update its service"))
                 });
                 let (endpoint, network) = found?;
                 (NetworkEndpoint { options: request.options.clone(), ..endpoint }, network)
@@ -378,21 +376,20 @@ async fn create_if_missing(
             if !removed {
                 engine_network.name = format!("{name}.{}", network.id.as_str().get(..SHORT_ID_LEN).unwrap_or_default());
                 tracing::info!(
-                    "the engine of this node still has the network {name} that was removed: there the new one is called {}",
+                    "the engine still has the removed network {name}, so the new one is named {} on this node",
                     engine_network.name
                 );
             }
         }
         NetworkAction::NameConflict => {
             return Err(EngineError::Rejected(format!(
-                "the engine of this node has a network {name} of its own: remove it there with `docker network rm {name}`, or \
-                 give the swarm's another name"
+                "this node's engine already has a local network named {name}: remove it on that node with `docker network rm {name}`, or give the swarm network another name"
             )));
         }
     }
     context.networks.may_have_networks.store(true, Ordering::Relaxed);
     context.networks.names.lock().insert(engine_network_key(network), engine_network.name.clone());
-    let with_context = |reason| format!("the engine of this node cannot make the network {name}: {reason}");
+    let with_context = |reason| format!("failed to create network {name} on this node's engine: {reason}");
     let mut created = engine.network_create(&engine_network).await;
     if created.is_err() && config.shares_engine() && is_created_by_other_node(context, network).await? {
         created = Ok(());
@@ -452,12 +449,12 @@ pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<
         }
         match context.engine.network_remove(&found.id).await {
             Ok(()) => {
-                tracing::info!(network = found.name, "the engine's part of a network that no task needs was removed");
+                tracing::info!(network = found.name, "removed an engine network that no task needs");
                 context.networks.names.lock().retain(|_, name| *name != found.name);
             }
             Err(error) => {
                 any_remaining = true;
-                tracing::debug!(network = found.name, "a network cannot be removed yet: {error}");
+                tracing::debug!(network = found.name, "cannot remove the network yet: {error}");
             }
         }
     }

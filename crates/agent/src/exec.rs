@@ -68,14 +68,14 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
     let mut client = rpc::exec_client(node.channel.clone());
     let mut from_manager = match client.answer(ReceiverStream::new(message_rx)).await {
         Ok(from_manager) => from_manager.into_inner(),
-        Err(status) => return tracing::debug!(call = call.id, "the caller is gone: {status}"),
+        Err(status) => return tracing::debug!(call = call.id, "the exec caller disconnected: {status}"),
     };
     let done = if over_limit {
-        Err(call_error(503, &format!("this node runs {MAX_CALLS} commands for managers already; try again later")))
+        Err(call_error(503, &format!("this node is already running {MAX_CALLS} commands; try again later")))
     } else {
         tokio::select! {
             biased;
-            () = root_ca_changed(&node.context) => Err(call_error(503, "another root signs the swarm's certificates now: begin anew")),
+            () = root_ca_changed(&node.context) => Err(call_error(503, "the swarm's root CA was rotated: run the command again")),
             done = execute(&node, call.what, &mut from_manager, &messages) => done,
         }
     };
@@ -108,7 +108,7 @@ async fn execute(
 ) -> Result<(), CallError> {
     let engine = &node.context.engine;
     let body = match operation {
-        None => return Err(call_error(501, "this node does not know such a call: upgrade it")),
+        None => return Err(call_error(501, "this node does not support the request: upgrade it")),
         Some(What::Inspect(request)) => {
             let container = own_container(node, &request.container_id).await?;
             let json = engine.describe_container(&container.id, MAX_DESCRIPTION_BYTES).await?;
@@ -116,7 +116,7 @@ async fn execute(
         }
         Some(What::Create(request)) => {
             let container = own_container(node, &request.container_id).await?;
-            tracing::info!(container = container.name, "a manager runs a command in it");
+            tracing::info!(container = container.name, "running a command in the container for a manager");
             Body::Created(engine.exec_create(&container.id, &new_exec(request)).await?)
         }
         Some(What::Look(request)) => Body::State(state_to_proto(own_exec(node, &request.exec_id).await?)),
@@ -145,16 +145,16 @@ async fn execute(
 /// Probes the connectivity to other nodes.
 async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallError> {
     let probe_request: ProbeRequest = persisted::decode(request)
-        .map_err(|error| call_error(400, &format!("this node cannot read what it is to try: {error}")))?;
+        .map_err(|error| call_error(400, &format!("this node failed to decode the probe request: {error}")))?;
     if probe_request.peers.len() > ProbeRequest::PEERS_MAX {
-        return Err(call_error(400, &format!("a node tries the ways to {} others at most", ProbeRequest::PEERS_MAX)));
+        return Err(call_error(400, &format!("a node can probe at most {} other nodes", ProbeRequest::PEERS_MAX)));
     }
     let found = node
         .context
         .connector
         .probe(probe_request)
         .await
-        .ok_or_else(|| call_error(501, "this node cannot try ways to others"))?;
+        .ok_or_else(|| call_error(501, "this node cannot probe other nodes"))?;
     rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
 }
 
@@ -188,7 +188,8 @@ async fn forward_io(
     let touch = || *last.lock() = Instant::now();
     let outputs = async {
         while let Some(chunk) = io.output.next().await {
-            let chunk = chunk.map_err(|e| call_error(500, &format!("the engine ended the command's output: {e}")))?;
+            let chunk = chunk
+                .map_err(|e| call_error(500, &format!("failed to read the command's output from the engine: {e}")))?;
             touch();
             if messages.send(message(Body::Output(chunk.into()))).await.is_err() {
                 return Ok(());
@@ -218,7 +219,7 @@ async fn forward_io(
         () = inputs => Ok(()),
         // Detects a disconnect even if the command neither reads nor writes.
         () = messages.closed() => Ok(()),
-        () = idle(&last) => Err(call_error(408, &format!("nothing has come or gone for {} h: closed", IDLE_TIMEOUT.as_secs() / 3600))),
+        () = idle(&last) => Err(call_error(408, &format!("the exec session was closed after {} h of inactivity", IDLE_TIMEOUT.as_secs() / 3600))),
     }
 }
 

@@ -214,8 +214,8 @@ impl Agent {
             "agent attachable networks",
             standalone::maintain_attachable_networks(Arc::clone(&context), handle.clone()),
         );
-        group.spawn("agent plain containers", standalone::report(Arc::clone(&context)));
-        group.spawn("agent containers left out", standalone::restart_failed_containers(Arc::clone(&context)));
+        group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
+        group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
         group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));
         group.spawn_graceful("agent session", session::run(context, handle, info, group.clone()));
         Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle })
@@ -267,7 +267,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     };
     // A leftover file is harmless: it only names tasks that no longer exist.
     if let Err(error) = cleared.and(disk.remove(&networks::file_path(file)).await) {
-        tracing::warn!("cannot forget the assignments in {}: {error}", file.display());
+        tracing::warn!("failed to clear the assignments in {}: {error}", file.display());
     }
     let mut first_error = None;
     let removals = Semaphore::new(runner::MAX_CONCURRENT_CHANGES);
@@ -277,27 +277,27 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     let removed = futures::future::join_all(containers.iter().map(|c| stop_and_remove(engine, c, &removals))).await;
     for (container, removed) in containers.iter().zip(removed) {
         if let Err(error) = removed {
-            tracing::warn!(container = container.name, "cannot remove it: {error}");
+            tracing::warn!(container = container.name, "failed to remove the container: {error}");
             first_error.get_or_insert(error);
         }
     }
     if let Err(error) = attach::remove_all(config, engine).await {
-        tracing::warn!("cannot remove the engine's parts of the swarm's networks: {error}");
+        tracing::warn!("failed to remove the swarm's networks from the engine: {error}");
         first_error.get_or_insert(error);
     }
     for (name, owned) in &plugins.0 {
         if let Err(error) = plugin::remove(engine, name, owned).await {
-            tracing::warn!(plugin = name, "cannot remove it: {error}");
+            tracing::warn!(plugin = name, "failed to remove the plugin: {error}");
             first_error.get_or_insert(error);
         }
     }
     if first_error.is_none()
         && let Err(error) = disk.remove(file).await
     {
-        tracing::warn!("cannot remove {}: {error}", file.display());
+        tracing::warn!("failed to remove {}: {error}", file.display());
     }
     if let Err(error) = engine.files().clear(config.node_id.as_str()).await {
-        tracing::warn!("cannot remove the files of this node's containers: {error}");
+        tracing::warn!("failed to remove the secret and config files of this node's containers: {error}");
         first_error.get_or_insert(error);
     }
     first_error.map_or(Ok(()), Err)

@@ -80,7 +80,7 @@ async fn publish(node: RequestContext, subscription: proto::Subscription, over_l
         () = read => send.await,
     };
     if let Err(status) = sent {
-        tracing::debug!(subscription = subscription.id, "the manager stopped taking output: {status}");
+        tracing::debug!(subscription = subscription.id, "the manager stopped accepting logs: {status}");
     }
 }
 

@@ -111,7 +111,7 @@ impl NetworksDelta {
 
 impl NetworkDelta {
     fn parse(change: &proto::NetworkChange) -> Result<NetworkDelta, InvalidUpdate> {
-        let id: NetworkId = change.network_id.parse().map_err(|_| invalid("no network has such an id"))?;
+        let id: NetworkId = change.network_id.parse().map_err(|_| invalid("invalid network ID"))?;
         let network = (!change.network.is_empty()).then(|| record(&change.network, &id, |n: &Network| &n.id));
         let keys = (!change.keys.is_empty()).then(|| record(&change.keys, &id, |k: &KeysRecord| &k.network));
         Ok(NetworkDelta {
@@ -146,7 +146,11 @@ fn record<T: DeserializeOwned>(
     network_of: impl Fn(&T) -> &NetworkId,
 ) -> Result<Arc<T>, InvalidUpdate> {
     let record: T = persisted::decode(bytes).map_err(invalid)?;
-    if network_of(&record) == network { Ok(Arc::new(record)) } else { Err(invalid("it says something of another one")) }
+    if network_of(&record) == network {
+        Ok(Arc::new(record))
+    } else {
+        Err(invalid("a record belongs to a different network"))
+    }
 }
 
 // === impl ReceivedNetworks ===
@@ -233,7 +237,7 @@ pub(crate) async fn read(disk: &dyn Disk, path: &Path, data_path: Option<SocketA
         Err(error) => return ignore_unreadable(path, &error),
     };
     if saved.version > VERSION {
-        return ignore_unreadable(path, &"a newer release wrote it");
+        return ignore_unreadable(path, &"it was written by a newer release");
     }
     let desired = DesiredNetworks {
         port: saved.port,
@@ -249,7 +253,7 @@ pub(crate) async fn read(disk: &dyn Disk, path: &Path, data_path: Option<SocketA
 
 fn ignore_unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Option<ReceivedNetworks> {
     let path = path.display();
-    tracing::warn!("cannot read what this node was told of networks in {path}: {reason}; managers will tell it again");
+    tracing::warn!("failed to read the saved network state in {path}: {reason}; the managers will send it again");
     None
 }
 
@@ -272,7 +276,7 @@ pub(crate) async fn persist(
         let started_at = Instant::now();
         if !Arc::ptr_eq(&now.desired, &written) {
             if let Err(error) = write(&*disk, &path, &now).await {
-                tracing::error!("cannot write what this node was told of networks to {}: {error}", path.display());
+                tracing::error!("failed to save the network state to {}: {error}", path.display());
             }
             written = now.desired;
         }

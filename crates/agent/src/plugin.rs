@@ -104,7 +104,7 @@ impl PluginRunner {
                         let mut failures = before.map(|(_, failures)| failures).unwrap_or_default();
                         let attempts = failures.add(&error);
                         self.failing = Some((action, failures));
-                        tracing::info!(task = %directive.task.id, ?action, attempts, "the engine failed: {error}");
+                        tracing::info!(task = %directive.task.id, ?action, attempts, "engine call failed: {error}");
                         let outcome = step::on_error(self.view(&directive, spec), action, &error, attempts, self.now());
                         self.handle_failure(&directive.task, outcome).await;
                     }
@@ -123,7 +123,7 @@ impl PluginRunner {
     }
 
     async fn set_status(&mut self, task: &Task, status: TaskStatus) {
-        tracing::debug!(task = %task.id, state = %status.state, err = status.err, "task moved");
+        tracing::debug!(task = %task.id, state = %status.state, err = status.err, "task status changed");
         self.status = status;
         self.worker.send(WorkerMessage::Status(task.id.clone(), self.status.clone())).await;
     }
@@ -301,17 +301,14 @@ async fn upgrade(
     match engine.plugin_upgrade(name, source).await {
         // As with images, use the local copy if the registry is unreachable.
         Err(error @ (EngineError::Failed(_) | EngineError::NotFound(_))) if same => {
-            tracing::warn!(plugin = name, "pulling failed, the plugin that is here is used: {error}");
+            tracing::warn!(plugin = name, "pull failed, using the installed plugin: {error}");
             Ok(())
         }
         Err(error) => {
             if plugin.enabled
                 && let Err(enable_error) = engine.plugin_enable(name).await
             {
-                tracing::warn!(
-                    plugin = name,
-                    "it was to be upgraded, which failed, and cannot be enabled again: {enable_error}"
-                );
+                tracing::warn!(plugin = name, "failed to re-enable the plugin after a failed upgrade: {enable_error}");
             }
             Err(error)
         }
@@ -326,7 +323,7 @@ async fn upgrade(
 pub(crate) async fn remove(engine: &dyn engine::Engine, name: &str, owned: &OwnedPlugin) -> Result<(), EngineError> {
     match engine.plugin(name).await? {
         Some(plugin) if owned.matches(Some(&plugin)) => {
-            tracing::info!(plugin = name, "no task needs this plugin any more: it is removed");
+            tracing::info!(plugin = name, "removing a plugin that no task needs");
             engine.plugin_remove(name).await
         }
         _ => Ok(()),

@@ -143,33 +143,21 @@ mod tests {
         assert!(plugin.matches(Some(&installed("x", "registry/net:1"))) && plugin.matches(None));
         assert!(!plugin.matches(Some(&installed("x", "registry/net:2"))));
         owned.record_install("net:latest", &task_id(1), Some("x".into()));
-        assert!(owned.0["net:latest"].matches(Some(&installed("x", "registry/net:2"))), "an upgrade of it");
+        assert!(owned.0["net:latest"].matches(Some(&installed("x", "registry/net:2"))), "an upgrade keeps the ID");
     }
 
     // Promise: plugin-others
     #[test]
     fn only_the_owning_service_can_claim_a_plugin() {
         let mut owned = OwnedPlugins::default();
-        assert_eq!(claim(&mut owned, 'a', 1, Some("hand")), ClaimOutcome::Taken, "somebody installed it by hand");
+        assert_eq!(claim(&mut owned, 'a', 1, Some("hand")), ClaimOutcome::Taken, "installed manually");
         assert_eq!(claim(&mut owned, 'a', 1, None), ClaimOutcome::Granted);
-        assert_eq!(
-            claim(&mut owned, 'b', 2, None),
-            ClaimOutcome::Taken,
-            "of another service, which is about to install it"
-        );
+        assert_eq!(claim(&mut owned, 'b', 2, None), ClaimOutcome::Taken, "claimed by another service");
         owned.record_install("net:latest", &task_id(1), Some("x".into()));
         assert_eq!(claim(&mut owned, 'a', 3, Some("x")), ClaimOutcome::Granted, "a newer task takes it over");
-        assert_eq!(
-            claim(&mut owned, 'a', 1, Some("x")),
-            ClaimOutcome::Superseded,
-            "and the older does not get it back"
-        );
-        assert_eq!(
-            claim(&mut owned, 'a', 3, Some("y")),
-            ClaimOutcome::Taken,
-            "another was installed by hand in its place"
-        );
-        assert_eq!(claim(&mut owned, 'a', 3, None), ClaimOutcome::Granted, "it was removed by hand");
+        assert_eq!(claim(&mut owned, 'a', 1, Some("x")), ClaimOutcome::Superseded, "the older task cannot reclaim it");
+        assert_eq!(claim(&mut owned, 'a', 3, Some("y")), ClaimOutcome::Taken, "replaced manually");
+        assert_eq!(claim(&mut owned, 'a', 3, None), ClaimOutcome::Granted, "removed manually");
         owned.0.get_mut("net:latest").unwrap().removing = true;
         assert_eq!(claim(&mut owned, 'a', 3, None), ClaimOutcome::Removing);
     }
@@ -187,7 +175,7 @@ mod tests {
         let mut owned = OwnedPlugins::default();
         claim(&mut owned, 'a', 1, None);
         owned.record_install("net:latest", &task_id(2), None);
-        assert_eq!(owned.0.len(), 1, "that was not the task that has it");
+        assert_eq!(owned.0.len(), 1, "a report from another task is ignored");
         owned.record_install("net:latest", &task_id(1), None);
         assert_eq!(owned, OwnedPlugins::default());
         assert_eq!(claim(&mut owned, 'a', 1, Some("hand")), ClaimOutcome::Taken);
@@ -205,6 +193,6 @@ mod tests {
         let renamed = Task { spec: test_plugin_task(1, "other", "registry/net:1").spec, ..task };
         assert_eq!(owned.unneeded([&other, &renamed].into_iter()), ["net:latest"]);
         owned.0.get_mut("net:latest").unwrap().removing = true;
-        assert_eq!(owned.unneeded(std::iter::empty()), Vec::<String>::new(), "once is enough");
+        assert_eq!(owned.unneeded(std::iter::empty()), Vec::<String>::new(), "a removal is not started twice");
     }
 }

@@ -172,7 +172,7 @@ impl Runner {
     }
 
     async fn set_status(&mut self, directive: &TaskDirective, status: TaskStatus) {
-        tracing::debug!(task = %directive.task.id, state = %status.state, err = status.err, "task moved");
+        tracing::debug!(task = %directive.task.id, state = %status.state, err = status.err, "task status changed");
         self.status = status;
         self.worker.send(WorkerMessage::Status(directive.task.id.clone(), self.status.clone())).await;
     }
@@ -257,7 +257,7 @@ impl Runner {
                 () = tokio::time::sleep_until(started_at + next), if !reported => {
                     if permit.take().is_none() {
                         reported = true;
-                        let err = format!("the engine is still {activity}, for more than {} s", SLOW_CALL_THRESHOLD.as_secs());
+                        let err = format!("the engine has been {activity} for more than {} s", SLOW_CALL_THRESHOLD.as_secs());
                         self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
                     }
                 }
@@ -319,7 +319,7 @@ impl Runner {
         let context = Arc::clone(&self.context);
         let AgentContext { engine, config, .. } = &*context;
         let Some(spec) = directive.task.spec.container() else {
-            return Err(EngineError::Rejected("the task is no container".into()));
+            return Err(EngineError::Rejected("the task is not a container task".into()));
         };
         let node = self.node_info(directive).await?;
         let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;
@@ -372,7 +372,7 @@ impl Runner {
 
     async fn handle_failure(&mut self, directive: &TaskDirective, action: Action, error: EngineError) {
         let attempts = self.failures.add(&error);
-        tracing::info!(task = %directive.task.id, ?action, attempts, "the engine failed: {error}");
+        tracing::info!(task = %directive.task.id, ?action, attempts, "engine call failed: {error}");
         match step::on_error(self.step_input(directive), action, &error, attempts, self.now()) {
             ErrorOutcome::SetStatus(status) => {
                 self.failures = FailureCounts::default();

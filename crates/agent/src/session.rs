@@ -53,22 +53,21 @@ enum SessionEnd {
     Connect(#[from] crate::ManagerUnreachable),
     #[error("the manager did not {0} within {RPC_TIMEOUT:?}")]
     Timeout(&'static str),
-    #[error("the manager refused to {0}: {1}")]
+    #[error("the manager failed to {0}: {1}")]
     Rpc(&'static str, #[source] Box<tonic::Status>),
-    #[error("the manager ended the {0}")]
+    #[error("the manager closed the {0} stream")]
     Closed(&'static str),
     #[error("{0}")]
     InvalidUpdate(#[from] crate::assignment::InvalidUpdate),
-    #[error("the manager is behind: what it assigns is older than what this node already has")]
+    #[error("the manager is behind: its assignments are older than this node's")]
     Behind,
-    #[error("the connection is replaced: its certificate was renewed")]
+    #[error("reconnecting because the node's certificate was renewed")]
     Outdated,
     #[error(
-        "the container engine has not answered for a minute: until it does, this node has no session with the managers and \
-         counts as down; is the engine running?"
+        "the container engine has not responded for a minute: until it does, this node has no session with the managers and is marked down; is the engine running?"
     )]
     EngineUnavailable,
-    #[error("the agent stops")]
+    #[error("the agent is stopping")]
     Stopping,
 }
 
@@ -87,7 +86,7 @@ where
 {
     loop {
         if let Err(status) = listen().await {
-            tracing::debug!("no {name}: {status}");
+            tracing::debug!("the stream of {name} failed: {status}");
         }
         tokio::time::sleep(LISTEN_RETRY_DELAY).await;
     }
@@ -169,7 +168,9 @@ impl Session {
                 .map_err(rpc_error("open a session"))?
                 .into_inner();
             let first = timeout(RPC_TIMEOUT, messages.message()).await;
-            let first = first.map_err(|_| SessionEnd::Timeout("greet"))?.map_err(rpc_error("open a session"))?;
+            let first = first
+                .map_err(|_| SessionEnd::Timeout("send the first session message"))?
+                .map_err(rpc_error("open a session"))?;
             let first = first.ok_or(SessionEnd::Closed("session"))?;
             Ok::<_, SessionEnd>((channel, requests, messages, first))
         };
@@ -281,7 +282,7 @@ impl Session {
             match messages.message().await {
                 Ok(Some(message)) => self.apply_session_message(message),
                 Ok(None) => return SessionEnd::Closed("session"),
-                Err(status) => return rpc_error("go on with the session")(status),
+                Err(status) => return rpc_error("continue the session")(status),
             }
         }
     }
@@ -294,7 +295,7 @@ impl Session {
             match timeout(RPC_TIMEOUT, requests.send(request(Body::Heartbeat(proto::Heartbeat {})))).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return SessionEnd::Closed("session"),
-                Err(_) => return SessionEnd::Timeout("take a heartbeat"),
+                Err(_) => return SessionEnd::Timeout("accept a heartbeat"),
             }
             let period = info.borrow_and_update().heartbeat_period;
             tokio::time::sleep(period).await;
@@ -404,14 +405,14 @@ impl Session {
                 Ok(Err(status)) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
                     limit = batch.statuses.len() / 2;
                     if let [(task, _)] = &batch.statuses[..] {
-                        tracing::warn!(%task, "the manager will never take this task's status: {status}");
+                        tracing::warn!(%task, "dropping a task status that the manager rejected: {status}");
                         self.worker.outbox.acknowledge(&batch);
                     }
                 }
-                Ok(Err(status)) if ends_session(status.code()) => return rpc_error("take task statuses")(status),
+                Ok(Err(status)) if ends_session(status.code()) => return rpc_error("accept task statuses")(status),
                 // The leader is missing or slow, but the session is still valid.
-                Ok(Err(status)) => tracing::debug!("task statuses are sent again: {status}"),
-                Err(_) => tracing::debug!("task statuses are sent again: no answer within {RPC_TIMEOUT:?}"),
+                Ok(Err(status)) => tracing::debug!("failed to send task statuses, retrying: {status}"),
+                Err(_) => tracing::debug!("failed to send task statuses, retrying: no response within {RPC_TIMEOUT:?}"),
             }
             failures += 1;
             tokio::time::sleep(BACKOFF.delay(failures)).await;

@@ -93,7 +93,7 @@ enum AddressReply {
 
 impl std::fmt::Debug for StandaloneContainers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PlainContainers").field("given", &self.pending).finish_non_exhaustive()
+        f.debug_struct("StandaloneContainers").field("pending", &self.pending).finish_non_exhaustive()
     }
 }
 
@@ -195,8 +195,8 @@ impl StandaloneContainers {
                         .parse()
                         .map_or(AddressReply::Rejected(response.refusal), AddressReply::Allocated);
                 }
-                Ok(Err(status)) => tracing::debug!("no manager has given an address yet: {status}"),
-                Err(_) => tracing::debug!("no manager has given an address in time"),
+                Ok(Err(status)) => tracing::debug!("address request failed, retrying: {status}"),
+                Err(_) => tracing::debug!("address request timed out, retrying"),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -222,9 +222,8 @@ impl AddressAllocator for StandaloneContainers {
         let allocated = match self.request_address(&address_request, Instant::now() + wait_limit).await {
             AddressReply::Allocated(address) => address,
             AddressReply::Rejected(reason) => return Err(format!("Could not attach to network: {reason}")),
-            AddressReply::Unavailable => {
-                fallback().ok_or_else(|| format!("{NO_MANAGER}: start the container again when one does"))?
-            }
+            AddressReply::Unavailable => fallback()
+                .ok_or_else(|| format!("{NO_MANAGER}: start the container again when a manager is reachable"))?,
         };
         self.allocated_here.lock().insert((address_request.network.clone(), allocated.addr()), Instant::now());
         self.pending.lock().insert((address_request.network, allocated.addr()), Instant::now());
@@ -270,7 +269,7 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
             let is_synced = !std::mem::take(&mut is_first);
             let result = sync_networks(&context, &worker, &attachable, is_synced).await;
             if let Err(error) = &result {
-                tracing::warn!("the engine does not have all networks that containers can join: {error}");
+                tracing::warn!("failed to create all attachable networks on the engine: {error}");
                 delay = RETRY_DELAY;
             }
             created = result.is_ok().then_some(ids);
@@ -304,7 +303,7 @@ pub(crate) async fn restart_failed_containers(context: Arc<AgentContext>) {
     // The context owns the sender, so this cannot fail.
     while session.wait_for(Option::is_some).await.is_ok() {
         if let Err(error) = start_failed_containers(&context).await {
-            tracing::warn!("containers on networks of the swarm may be down that should run: {error}");
+            tracing::warn!("failed to restart standalone containers on swarm networks: {error}");
             tokio::time::sleep(REPORT_INTERVAL).await;
             continue;
         }
@@ -319,7 +318,11 @@ async fn start_failed_containers(context: &AgentContext) -> Result<(), EngineErr
         for container in context.engine.network_failed_starts(name, &[driver::NO_DAEMON, NO_MANAGER]).await? {
             let started = context.engine.start(&container).await;
             if started.is_ok() {
-                tracing::info!(container, network = name, "started, as there is an address for it now");
+                tracing::info!(
+                    container,
+                    network = name,
+                    "started a standalone container that was waiting for an address"
+                );
             }
             outcome = outcome.and(started);
         }
@@ -343,7 +346,7 @@ pub(crate) async fn report(context: Arc<AgentContext>) {
             Ok(true) => REPORT_INTERVAL,
             Ok(false) => POLL_INTERVAL,
             Err(reason) => {
-                tracing::debug!("managers do not know yet which containers are on networks: {reason}");
+                tracing::debug!("failed to report standalone containers to the managers: {reason}");
                 RETRY_DELAY
             }
         };
@@ -409,7 +412,7 @@ impl Reporter {
         match timeout(RPC_TIMEOUT, client.report_places(request)).await {
             Ok(Ok(_)) => self.last_report = Some((Instant::now(), attachments)),
             Ok(Err(status)) => return Err(status.to_string()),
-            Err(_) => return Err(format!("no answer within {RPC_TIMEOUT:?}")),
+            Err(_) => return Err(format!("no response within {RPC_TIMEOUT:?}")),
         }
         Ok(is_complete)
     }

@@ -26,7 +26,7 @@ pub(crate) struct SavedState {
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
     /// The file cannot be read.
-    #[error("cannot read the agent's state file {}: {source}", path.display())]
+    #[error("failed to read the agent's state file {}: {source}", path.display())]
     Unreadable {
         /// The file's path.
         path: PathBuf,
@@ -35,8 +35,7 @@ pub enum StateFileError {
     },
     /// The file cannot be decoded.
     #[error(
-        "the agent's state file {} is damaged ({reason}); remove it and start again: the managers will send the node's \
-         assignments anew, and its containers keep running meanwhile",
+        "the agent's state file {} is damaged ({reason}); remove it and start again: the managers will resend the node's assignments, and its containers keep running meanwhile",
         path.display()
     )]
     Damaged {
@@ -46,7 +45,7 @@ pub enum StateFileError {
         reason: String,
     },
     /// A newer release wrote the file.
-    #[error("the agent's state file {} has version {found}, this release knows {VERSION}: start the newer release", path.display())]
+    #[error("the agent's state file {} has version {found}, but this release supports only up to {VERSION}: start the newer release", path.display())]
     Newer {
         /// The file's path.
         path: PathBuf,

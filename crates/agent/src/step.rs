@@ -290,7 +290,7 @@ fn oom_message(task: &Task) -> String {
     match limit {
         1.. if limit % MIB == 0 => format!("OOMKilled (out of memory: the task's limit is {} MiB)", limit / MIB),
         1.. => format!("OOMKilled (out of memory: the task's limit is {limit} bytes)"),
-        _ => "OOMKilled (out of memory: the task has no limit, the node had no more)".to_owned(),
+        _ => "OOMKilled (out of memory: the task has no limit, and the node ran out)".to_owned(),
     }
 }
 

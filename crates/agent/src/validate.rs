@@ -89,7 +89,7 @@ mod tests {
         ] {
             assert_eq!(hostname(text, 3), Ok(expanded), "{text}");
         }
-        assert_eq!(hostname("{{.Task.Slot}}", 0).as_deref(), Ok("n1"), "without a slot the node says which");
+        assert_eq!(hostname("{{.Task.Slot}}", 0).as_deref(), Ok("n1"), "a task without a slot uses the node ID");
         let missing = hostname("{{.Service.Labels.none}}", 3).unwrap_err();
         assert!(missing.starts_with("expanding hostname failed: map has no entry for key \"none\""), "{missing}");
     }
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(
             validate_task(&task(|c| c.hostname = depends.into())),
             Ok(()),
-            "that is known when the engine was asked"
+            "not decidable until the engine is queried"
         );
         let error = validate_task(&task(|c| c.env = vec!["A={{.Nope}}".into()])).unwrap_err();
         assert!(error.starts_with("expanding env failed: expanding env \"A\": the template uses {{.Nope}}"), "{error}");

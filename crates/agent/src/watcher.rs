@@ -35,7 +35,7 @@ pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
                 true
             }
             Some(Err(error)) => {
-                tracing::info!("the engine does not tell what happens: {error}");
+                tracing::info!("failed to follow the engine's events: {error}");
                 failures += 1;
                 // A busy engine may be slow to list containers, so try another call before considering it unavailable.
                 !error.is_unavailable() || last_response.elapsed() >= UNAVAILABLE_AFTER && is_responsive(&context).await
@@ -94,7 +94,7 @@ async fn list_periodically(context: &AgentContext, worker: &WorkerHandle, label:
             }
             Err(error) if error.is_unavailable() && last_response.elapsed() >= UNAVAILABLE_AFTER => return error,
             Err(error) => {
-                tracing::info!("cannot list the engine's containers: {error}");
+                tracing::info!("failed to list the engine's containers: {error}");
                 RETRY.max
             }
         };

@@ -208,7 +208,7 @@ impl Worker {
         let AgentContext { config, env, .. } = &*self.context;
         let (tasks, plugins) = (self.tasks(), self.plugins.clone());
         if let Err(error) = state_file::write(&*env.disk, &config.state_file, self.set.position, tasks, plugins).await {
-            tracing::error!("cannot write the agent's state file {}: {error}", config.state_file.display());
+            tracing::error!("failed to write the agent's state file {}: {error}", config.state_file.display());
         }
     }
 
@@ -332,7 +332,7 @@ impl Worker {
                 match context.engine.files().list(context.config.node_id.as_str()).await {
                     Ok(tasks) if tasks.is_empty() => {}
                     Ok(tasks) => handle.send(WorkerMessage::FilesListed(tasks)).await,
-                    Err(error) => tracing::warn!("cannot look for files that no task needs: {error}"),
+                    Err(error) => tracing::warn!("failed to list leftover task files: {error}"),
                 }
             });
         }
@@ -342,7 +342,7 @@ impl Worker {
             if self.runners.contains_key(&task) || !self.orphans.insert(container.id.clone()) {
                 continue;
             }
-            tracing::info!(container = container.name, "no task explains this container: it is stopped and removed");
+            tracing::info!(container = container.name, "removing an orphaned container that has no task");
             let (context, handle) = (Arc::clone(&self.context), self.handle.clone());
             self.group.spawn("agent orphan", async move {
                 let removed = async {
@@ -353,7 +353,10 @@ impl Worker {
                     context.engine.remove(&container.id).await
                 };
                 if let Err(error) = removed.await {
-                    tracing::warn!(container = container.name, "cannot remove it yet: {error}");
+                    tracing::warn!(
+                        container = container.name,
+                        "failed to remove the orphaned container, will retry: {error}"
+                    );
                 }
                 handle.send(WorkerMessage::OrphanDone(container.id)).await;
             });
@@ -371,7 +374,7 @@ impl Worker {
         let (context, handle) = (Arc::clone(&self.context), self.handle.clone());
         self.group.spawn("agent networks", async move {
             if let Err(error) = attach::sweep(&context, || handle.networks()).await {
-                tracing::warn!("cannot look for networks that no task needs: {error}");
+                tracing::warn!("failed to clean up unneeded networks: {error}");
             }
         });
     }
@@ -386,8 +389,10 @@ impl Worker {
         self.group.spawn("agent files", async move {
             for set_id in set_ids {
                 match context.engine.files().remove(&set_id).await {
-                    Ok(()) => tracing::info!(task = set_id.owner(), "files that no task needs were removed"),
-                    Err(error) => tracing::warn!(task = set_id.owner(), "cannot remove files no task needs: {error}"),
+                    Ok(()) => tracing::info!(task = set_id.owner(), "removed the files of a deleted task"),
+                    Err(error) => {
+                        tracing::warn!(task = set_id.owner(), "failed to remove the files of a deleted task: {error}")
+                    }
                 }
             }
         });
@@ -427,7 +432,7 @@ impl Worker {
                 let _lock = context.plugins.lock(&name).await;
                 let removed = plugin::remove(&*context.engine, &name, &owned).await;
                 if let Err(error) = &removed {
-                    tracing::warn!(plugin = name, "cannot remove it yet: {error}");
+                    tracing::warn!(plugin = name, "failed to remove the plugin, will retry: {error}");
                 }
                 handle.send(WorkerMessage::PluginRemovalDone { name, removed: removed.is_ok() }).await;
             });

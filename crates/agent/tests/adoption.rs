@@ -204,7 +204,7 @@ async fn two_nodes_share_an_engine_without_interfering() {
     let hostnames = |w: &Fixture| w.manager().state.lock().descriptions.last().map(|d| d.hostname.clone());
     assert_eq!((hostnames(&fixture), hostnames(&other)), (Some("embedded".into()), Some("second".into())));
     other.manager().assign(1, vec![]);
-    fixture.until("the second's is gone", |w| w.running().len() == 1).await;
+    fixture.until("the second node's container is gone", |w| w.running().len() == 1).await;
     assert!(second.stop(Duration::from_secs(5)).await);
 }
 

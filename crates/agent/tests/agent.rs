@@ -188,7 +188,7 @@ async fn killed_or_removed_container_fails_its_task() {
     fixture.engine.faults().remove_container(&task(2, "web").name());
     fixture.until_state(1, TaskState::Failed).await;
     fixture.until_state(2, TaskState::Failed).await;
-    assert!(started_at.elapsed() < Duration::from_secs(1), "events tell it at once");
+    assert!(started_at.elapsed() < Duration::from_secs(1), "events report it immediately");
     assert_eq!(fixture.manager().status(&task_id(1)).err, "task: non-zero exit (9)");
     assert_eq!(fixture.manager().status(&task_id(2)).err, format!("No such container: {}", task(2, "web").name()));
     // The agent restarts nothing. The orchestrator does that with a new task.
@@ -231,7 +231,7 @@ async fn manager_loss_keeps_tasks_and_fails_over_quickly() {
     assert_eq!(fixture.running(), [task(1, "web").name()]);
     fixture.managers[1].set_alive(true);
     let started_at = Instant::now();
-    fixture.until("the failure is told", |w| w.managers[1].status(&task_id(2)).state == TaskState::Failed).await;
+    fixture.until("the failure is reported", |w| w.managers[1].status(&task_id(2)).state == TaskState::Failed).await;
     assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
     assert_eq!(fixture.engine.starts().len(), 2);
 }
@@ -258,7 +258,7 @@ async fn session_carries_info_heartbeats_and_goodbye() {
     assert_eq!(info.session_id, "m0-0");
     assert_eq!(info.managers, [("m0".to_owned(), "10.0.0.1:2377".to_owned())]);
     assert_eq!((info.desired_role, info.heartbeat_period), (Some(Role::Worker), Duration::from_millis(500)));
-    assert_eq!(info.gossip_keys.len(), 1, "a key that is no key is left out");
+    assert_eq!(info.gossip_keys.len(), 1, "an invalid key is skipped");
     assert_eq!(info.root_certificate_pem, "PEM");
     assert_eq!(info.raft_ticks, Some(RaftTicks { heartbeat: 2, election: 30 }));
     assert_eq!(fixture.connector.session_infos.lock().first(), Some(&info));
@@ -283,7 +283,9 @@ async fn stale_manager_is_ignored_and_abandoned() {
     fixture.managers[1].state.lock().position = Position { term: 4, index: 5 };
     fixture.manager().set_alive(false);
     fixture
-        .until("the stale manager is left", |w| w.connector.failures.lock().iter().any(|f| f.contains("behind")))
+        .until("the agent leaves the stale manager", |w| {
+            w.connector.failures.lock().iter().any(|f| f.contains("behind"))
+        })
         .await;
     assert_eq!((fixture.running().len(), fixture.engine.starts().len()), (1, 1));
     // The manager catches up.
@@ -353,7 +355,7 @@ async fn statuses_are_resent_until_acknowledged() {
     assert_in_order(&fixture.manager().states(&task_id(1)));
     let reports = fixture.manager().state.lock().reports;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(fixture.manager().state.lock().reports, reports, "what is acknowledged is not sent again");
+    assert_eq!(fixture.manager().state.lock().reports, reports, "acknowledged statuses are not resent");
 }
 
 #[tokio::test(start_paused = true)]
@@ -384,7 +386,9 @@ async fn engine_restart_fails_only_killed_tasks() {
     fixture.engine.faults().stop_engine(true);
     fixture.manager().assign(1, vec![task(1, "web"), task(2, "web")]);
     fixture
-        .until("it says why", |w| w.manager().status(&task_id(2)).err.starts_with("cannot reach the container engine"))
+        .until("the task reports the reason", |w| {
+            w.manager().status(&task_id(2)).err.starts_with("cannot reach the container engine")
+        })
         .await;
     fixture.engine.faults().start_engine();
     fixture.until_state(2, TaskState::Running).await;
@@ -508,7 +512,7 @@ async fn logs_are_published_to_subscribers() {
         (lines, batches.last().is_some_and(|b| b.end), batches.last().map(|b| b.error.clone()).unwrap_or_default())
     };
     fixture.manager().subscribe(open("all", 1, false, -1));
-    fixture.until("all is there", |w| published(w, "all").1).await;
+    fixture.until("all lines are published", |w| published(w, "all").1).await;
     let (lines, _, error) = published(&fixture, "all");
     assert_eq!((lines.len(), lines[449].as_str(), error.as_str()), (450, "lines:450: line 450\n", ""));
 
@@ -529,15 +533,15 @@ async fn logs_are_published_to_subscribers() {
     let container = fixture.engine.containers()[0].id.clone();
     fixture.engine.remove(&container).await.expect("removed by hand");
     fixture.manager().subscribe(open("removed", 1, false, -1));
-    fixture.until("there is nothing to tell", |w| published(w, "removed").1).await;
+    fixture.until("the empty log ends", |w| published(w, "removed").1).await;
     assert_eq!(published(&fixture, "removed"), (Vec::new(), true, String::new()));
 
     fixture.manager().subscribe(open("silent", 1, true, 0));
     let is_acknowledged =
         |w: &Fixture| w.manager().state.lock().published.iter().any(|p| p.subscription_id == "silent");
-    fixture.until("it is known that somebody answers", is_acknowledged).await;
+    fixture.until("the agent acknowledges the subscription", is_acknowledged).await;
 
     fixture.manager().subscribe(open("none", 9, true, -1));
-    fixture.until("there is none", |w| published(w, "none").1).await;
+    fixture.until("the unknown task is reported", |w| published(w, "none").1).await;
     assert_eq!(published(&fixture, "none").2, format!("task {} is not on this node", task_id(9)));
 }

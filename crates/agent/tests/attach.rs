@@ -42,7 +42,7 @@ async fn networks_are_created_first_and_removed_last() {
     fixture.manager().assign(1, vec![task.clone()]);
     fixture.until_state(1, TaskState::Preparing).await;
     tokio::time::sleep(std::time::Duration::from_secs(30)).await;
-    assert_eq!(fixture.engine.containers(), [], "nobody has told of its networks");
+    assert_eq!(fixture.engine.containers(), [], "the task waits until its networks are known");
     set_networks(&fixture, &[(1, "front"), (2, "back")]);
     fixture.until_state(1, TaskState::Running).await;
 
@@ -77,15 +77,18 @@ async fn network_creation_failure_rejects_the_task() {
     fixture.engine.faults().fail_next(EngineCall::NetworkCreate, 1, odd);
     fixture.manager().assign(1, vec![on_networks(1, &[1]), on_networks(2, &[2])]);
     for (n, expected) in [
-        (1, "the engine of this node has a network taken of its own: remove it there with `docker network rm taken`"),
-        (2, "the engine of this node cannot make the network odd: plugin \"swarmlite\" not found"),
+        (
+            1,
+            "this node's engine already has a local network named taken: remove it on that node with `docker network rm taken`",
+        ),
+        (2, "failed to create network odd on this node's engine: plugin \"swarmlite\" not found"),
     ] {
         fixture.until_state(n, TaskState::Rejected).await;
         let err = fixture.manager().status(&common::task_id(n)).err;
         assert!(err.starts_with(expected), "{err}");
     }
     fixture.stop().await;
-    assert_eq!(networks(&fixture), ["taken"], "what is not the swarm's is left alone");
+    assert_eq!(networks(&fixture), ["taken"], "a local network is left alone");
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,7 +105,7 @@ async fn node_without_networking_runs_other_tasks() {
     fixture.until_state(1, TaskState::Rejected).await;
     fixture.until_state(2, TaskState::Running).await;
     let err = fixture.manager().status(&common::task_id(1)).err;
-    assert_eq!(err, "containers on this node cannot be on networks of the swarm: run the daemon as root");
+    assert_eq!(err, "containers on this node cannot join swarm networks: run the daemon as root");
 }
 
 // Promise: network-anew
@@ -273,8 +276,8 @@ async fn shutdown_delay_applies_only_with_ready_peers() {
     for desired in [TaskState::Shutdown, TaskState::Remove] {
         for (case, service, delay) in [
             ("others are ready", with_others(&[false, true]), default),
-            ("the service says how long", with_delay(second * 5), second * 5),
-            ("the service says not at all", with_delay(Duration::ZERO), Duration::ZERO),
+            ("the service sets a delay", with_delay(second * 5), second * 5),
+            ("the service disables the delay", with_delay(Duration::ZERO), Duration::ZERO),
             ("it is the last one", with_others(&[]), Duration::ZERO),
             ("no other is ready", with_others(&[false, false]), Duration::ZERO),
             ("the service was removed", ServiceSetup { is_removed: true, ..with_others(&[true]) }, Duration::ZERO),
@@ -310,7 +313,7 @@ async fn draining_ends_when_quiet_or_after_two_seconds() {
             () = traffic => {}
         }
         let took = started_at.elapsed().as_millis();
-        assert!((at_least..at_most).contains(&took), "connections come for {traffic_ms} ms: {took} ms");
+        assert!((at_least..at_most).contains(&took), "connections arrive for {traffic_ms} ms: {took} ms");
     }
 }
 
@@ -321,7 +324,7 @@ async fn task_is_running_once_listening_or_timed_out() {
         ("it listens soon", None, Some(300), 300, 500),
         ("it never listens", None, None, 1000, 1200),
         ("it takes long, and will listen", Some(8080), Some(3000), 3000, 3200),
-        ("its port is published, and nobody is there", Some(8080), None, 5000, 5200),
+        ("its port is published, but it never listens", Some(8080), None, 5000, 5200),
     ] {
         let (fixture, _) = assigned(ServiceSetup { published_port, ..ServiceSetup::default() }).await;
         fixture.engine.set_sockets(Sockets::default());

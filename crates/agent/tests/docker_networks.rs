@@ -82,7 +82,7 @@ async fn run_node(dir: &Path) {
         assert!(since.elapsed() < Duration::from_secs(20), "{:?}", docker(&["logs", &name]));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(read("/address"), "10.77.1.2", "the alias of the service is its virtual address");
+    assert_eq!(read("/address"), "10.77.1.2", "the service's alias resolves to its VIP");
     assert!(read("/page").ends_with("from the shop"), "{}", read("/page"));
 
     // The engine's networks are removed with the last container.
@@ -105,8 +105,8 @@ fn task_gets_address_and_reaches_service_by_name() {
         return run_node(Path::new(&dir));
     }
     let lab = Lab::new(1);
-    let test = "docker_networks::a_task_has_its_address_and_reaches_a_service_by_its_name";
+    let test = "docker_networks::task_gets_address_and_reaches_service_by_name";
     let inside = lab.machines[0].this_test(test, INSIDE).status();
-    assert!(inside.unwrap().success(), "what went wrong is said above");
+    assert!(inside.unwrap().success(), "the test failed inside the host; see the output above");
     assert_eq!(lab.machines[0].left(), [""; 0]);
 }

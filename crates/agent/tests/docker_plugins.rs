@@ -48,7 +48,10 @@ async fn plugin_is_installed_upgraded_and_removed() {
     );
     assert!(registry.received_credentials(), "credentials go with the pull");
     let described = engine.describe().await.unwrap().engine.plugins;
-    assert!(described.contains(&("Volume".into(), name.clone())), "the node has a volume driver more: {described:?}");
+    assert!(
+        described.contains(&("Volume".into(), name.clone())),
+        "the node has an additional volume driver: {described:?}"
+    );
 
     // The second version requires a privilege that is not granted, so the first keeps running.
     let greedy = || plugin(2, &name, &second, |_| {});
@@ -65,7 +68,7 @@ async fn plugin_is_installed_upgraded_and_removed() {
     fixture.until_state(3, TaskState::Running).await;
     let now = engine.plugin(&name).await.unwrap().unwrap();
     assert_eq!((now.id, now.enabled, now.remote), (installed.id, true, second.clone()));
-    assert_eq!(now.env, ["LEVEL=low"], "what nobody sets any more is as the plugin has it");
+    assert_eq!(now.env, ["LEVEL=low"], "a setting that is no longer specified returns to its default");
 
     // Disabling the plugin manually fails the task with a clear error.
     sh(&format!("docker plugin disable {name}"));

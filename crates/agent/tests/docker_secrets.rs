@@ -107,7 +107,7 @@ impl TestNode {
     async fn until(&self, description: &str, condition: impl Fn() -> bool) {
         let waited = tokio::time::Instant::now();
         while !condition() {
-            assert!(waited.elapsed() < Duration::from_secs(30), "waited in vain until {description}");
+            assert!(waited.elapsed() < Duration::from_secs(30), "timed out waiting until {description}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -157,7 +157,7 @@ async fn attack_24_secrets_in_real_containers() {
     set_payloads(&node.world, &[secret(1, 2), secret(2, 1), config()]);
     node.assign(secret_task(1, 2));
     let v2 = format!("{MARKER} 1 v2");
-    node.until("it was told", || node.output(1).len() >= 3).await;
+    node.until("the container is signaled", || node.output(1).len() >= 3).await;
     assert_eq!(node.output(1)[1..], [v2.clone(), v2]);
 
     // The secret is nowhere on the engine's disk (except in the container's own logs), nor in `docker inspect`.

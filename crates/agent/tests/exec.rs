@@ -67,7 +67,7 @@ async fn exec_is_created_started_and_inspected() {
     let mut output = Vec::new();
     for n in 0..200_u8 {
         // The total exceeds every buffer, so this exercises backpressure.
-        to.send(input(&[n; 1000])).await.expect("it listens");
+        to.send(input(&[n; 1000])).await.expect("the call is open");
         while output.len() < usize::from(n) * 1000 {
             match replies.recv().await {
                 Some(Body::Output(bytes)) => output.extend(bytes),
@@ -81,7 +81,9 @@ async fn exec_is_created_started_and_inspected() {
     assert_eq!((state.running, state.exit_code, state.container_id.as_str()), (true, None, container.as_str()));
     let resize = What::Resize(Resize { exec_id: exec.clone(), size: Some(Size { height: 3, width: 4 }) });
     assert!(matches!(first_response(&fixture, resize).await, Body::Resized(_)));
-    to.send(ManagerMessage { body: Some(manager_message::Body::InputEnd(InputEnd {})) }).await.expect("it listens");
+    to.send(ManagerMessage { body: Some(manager_message::Body::InputEnd(InputEnd {})) })
+        .await
+        .expect("the call is open");
     let mut ended = false;
     while let Some(body) = replies.recv().await {
         match body {
@@ -171,7 +173,7 @@ async fn disconnect_releases_permit_of_stalled_command() {
         assert!(matches!(replies.recv().await, Some(Body::Started(_))));
         // More than the command's input buffer holds.
         for _ in 0..4 {
-            to.send(input(&[0; 64 << 10])).await.expect("it listens");
+            to.send(input(&[0; 64 << 10])).await.expect("the call is open");
         }
         drop(to);
         let ends = async { while replies.recv().await.is_some() {} };
@@ -237,9 +239,9 @@ async fn exec_outlives_session_and_keeps_its_permit() {
         }
     }
     let full = first_response(&fixture, What::Inspect(Inspect { container_id: container.clone() })).await;
-    assert_eq!(failure_of(&full), (503, "this node runs 64 commands for managers already; try again later"));
+    assert_eq!(failure_of(&full), (503, "this node is already running 64 commands; try again later"));
     for ExecCall { input: to, output: replies } in &mut open {
-        to.send(input(b"x")).await.expect("it listens");
+        to.send(input(b"x")).await.expect("the call is open");
         assert!(matches!(replies.recv().await, Some(Body::Output(bytes)) if bytes == b"x"));
     }
     open.clear();
@@ -250,7 +252,7 @@ async fn exec_outlives_session_and_keeps_its_permit() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), free).await.expect("there is room again");
+    tokio::time::timeout(Duration::from_secs(10), free).await.expect("a permit becomes free");
 }
 
 #[tokio::test(start_paused = true)]
@@ -267,11 +269,11 @@ async fn attack_07_exec_ends_on_ca_rotation() {
     assert!(matches!(replies.recv().await, Some(Body::Started(_))));
     // The new root CA is trusted, but does not sign yet.
     fixture.connector.tls.send_replace(Some(signed_by(1, "one and two")));
-    to.send(input(b"still here")).await.expect("it listens");
+    to.send(input(b"still here")).await.expect("the call is open");
     assert!(matches!(replies.recv().await, Some(Body::Output(_))));
     fixture.connector.tls.send_replace(Some(signed_by(2, "one and two")));
-    let last = replies.recv().await.expect("a word");
-    assert_eq!(failure_of(&last), (503, "another root signs the swarm's certificates now: begin anew"));
+    let last = replies.recv().await.expect("a final message");
+    assert_eq!(failure_of(&last), (503, "the swarm's root CA was rotated: run the command again"));
 }
 
 // Promise: limit-exec
@@ -282,8 +284,11 @@ async fn idle_exec_is_closed() {
     let ExecCall { input: to, output: mut replies } = fixture.manager().call(start(&exec)).await;
     assert!(matches!(replies.recv().await, Some(Body::Started(_))));
     tokio::time::sleep(Duration::from_secs(11 * 3600)).await;
-    to.send(input(b"still here")).await.expect("it listens");
+    to.send(input(b"still here")).await.expect("the call is open");
     assert!(matches!(replies.recv().await, Some(Body::Output(_))));
     let last = tokio::time::timeout(Duration::from_secs(13 * 3600), replies.recv()).await.expect("in time");
-    assert_eq!(failure_of(&last.expect("a word")), (408, "nothing has come or gone for 12 h: closed"));
+    assert_eq!(
+        failure_of(&last.expect("a final message")),
+        (408, "the exec session was closed after 12 h of inactivity")
+    );
 }

@@ -37,15 +37,15 @@ async fn slow_engine_call_is_awaited_and_reported() {
     let fixture = Fixture::started(1).await;
     let faults = fixture.engine.faults();
     for (n, (call, expected)) in (1..).zip([
-        (EngineCall::Pull, "the engine is still pulling the image, for more than 60 s"),
-        (EngineCall::Create, "the engine is still creating the container, for more than 60 s"),
-        (EngineCall::Start, "the engine is still starting the container, for more than 60 s"),
+        (EngineCall::Pull, "the engine has been pulling the image for more than 60 s"),
+        (EngineCall::Create, "the engine has been creating the container for more than 60 s"),
+        (EngineCall::Start, "the engine has been starting the container for more than 60 s"),
     ]) {
         faults.slow(call, Duration::from_secs(600));
         fixture.manager().assign(1, vec![task(n, "web")]);
         tokio::time::sleep(Duration::from_secs(55)).await;
         assert_eq!(fixture.manager().status(&task_id(n)).err, "");
-        fixture.until("it is told", |w| w.manager().status(&task_id(n)).err == expected).await;
+        fixture.until("the status reports the delay", |w| w.manager().status(&task_id(n)).err == expected).await;
         tokio::time::sleep(Duration::from_secs(530)).await;
         fixture.until_state(n, TaskState::Running).await;
         assert_eq!(fixture.manager().status(&task_id(n)).err, "");
@@ -82,7 +82,7 @@ async fn create_retries_while_name_is_reserved() {
     let busy = EngineError::Busy("the engine is still creating the container".into());
     fixture.engine.faults().fail_next(EngineCall::Create, 20, busy.clone());
     fixture.manager().assign(1, vec![task(1, "web")]);
-    fixture.until("it is told", |w| w.manager().status(&task_id(1)).err == busy.to_string()).await;
+    fixture.until("the status reports the delay", |w| w.manager().status(&task_id(1)).err == busy.to_string()).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     fixture.until_state(1, TaskState::Running).await;
 }
@@ -150,7 +150,7 @@ async fn long_engine_outage_suspends_the_session() {
     fixture.manager().assign(1, vec![task(1, "web"), with_desired(task(2, "web"), TaskState::Shutdown)]);
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!((session(&fixture), heartbeats()), ((false, first.clone()), before));
-    assert!(fixture.connector.failures.lock().is_empty(), "it is no manager's fault");
+    assert!(fixture.connector.failures.lock().is_empty(), "no manager failure is reported");
 
     faults.start_engine();
     let started_at = Instant::now();

@@ -69,7 +69,7 @@ async fn plugin_is_installed_enabled_disabled_and_removed() {
     fixture.manager().assign(1, vec![with_desired(new, TaskState::Remove)]);
     fixture.until("it is removed", |w| net_plugin(w).is_none()).await;
     fixture.manager().assign(1, vec![]);
-    fixture.until("the task is forgotten", |w| w.agent.as_ref().unwrap().tasks().is_empty()).await;
+    fixture.until("the task is deleted", |w| w.agent.as_ref().unwrap().tasks().is_empty()).await;
 }
 
 // Promise: plugin-life
@@ -129,7 +129,7 @@ async fn foreign_plugins_are_never_touched() {
     fixture.until_state(3, TaskState::Rejected).await;
     assert_eq!(fixture.manager().status(&task_id(3)).err, "plugin already exists: log:latest");
     fixture.manager().assign(1, vec![]);
-    fixture.until("only the one by hand is left", |w| w.engine.plugins() == [manual.clone()]).await;
+    fixture.until("only the manually installed plugin is left", |w| w.engine.plugins() == [manual.clone()]).await;
 }
 
 // Promise: plugin-update
@@ -152,7 +152,7 @@ async fn update_upgrades_the_plugin_in_place() {
     fixture.until_state(2, TaskState::Running).await;
     assert!(has_plugin(&fixture, "registry/net:2", true));
     let now = &fixture.engine.plugins()[0];
-    assert_eq!((&now.id, &now.env[..]), (&id, &["B=2".to_owned()][..]), "upgraded, not installed anew");
+    assert_eq!((&now.id, &now.env[..]), (&id, &["B=2".to_owned()][..]), "upgraded, not reinstalled");
     // The old task is deleted, and the plugin stays.
     fixture.manager().assign(1, vec![new()]);
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -230,7 +230,7 @@ async fn failed_removal_is_retried_after_restart() {
     fixture.until_state(1, TaskState::Running).await;
     fixture.engine.faults().fail_next(EngineCall::PluginRemove, 2, EngineError::Failed("in use".into()));
     fixture.manager().assign(1, vec![]);
-    fixture.until("the task is forgotten", |w| w.agent.as_ref().unwrap().tasks().is_empty()).await;
+    fixture.until("the task is deleted", |w| w.agent.as_ref().unwrap().tasks().is_empty()).await;
     assert!(net_plugin(&fixture).is_some());
     fixture.stop().await;
     fixture.start().await;
@@ -297,7 +297,7 @@ async fn plugin_installed_manually_during_outage_is_kept() {
     fixture.until_state(1, TaskState::Rejected).await;
     assert_eq!(fixture.manager().status(&task_id(1)).err, format!("plugin already exists: {NET}"));
     fixture.manager().assign(1, vec![]);
-    fixture.until("the task is forgotten", |w| w.agent.as_ref().unwrap().tasks().is_empty()).await;
+    fixture.until("the task is deleted", |w| w.agent.as_ref().unwrap().tasks().is_empty()).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(fixture.engine.plugins(), [manual]);
 }

@@ -125,10 +125,10 @@ async fn in_place_update_is_written_before_the_signal() {
     assert!(fixture.engine.signals().is_empty());
     set_payloads(&fixture, &[secret(2), config()]);
     fixture.manager().assign(1, vec![with_secret(task(1, "web"), 2)]);
-    fixture.until("the container is told", |w| !w.engine.signals().is_empty()).await;
+    fixture.until("the container is signaled", |w| !w.engine.signals().is_empty()).await;
     assert_eq!(files(&fixture), expected(2));
     let container = fixture.manager().status(&task_id(1)).container.unwrap().id;
-    assert_eq!(fixture.engine.signals(), [(container, "SIGUSR1".to_owned())], "of what changed, and once");
+    assert_eq!(fixture.engine.signals(), [(container, "SIGUSR1".to_owned())], "one signal, for the changed secret");
     // A restarted agent does not repeat the signal, but applies updates that it missed.
     fixture.stop().await;
     fixture.start().await;
@@ -138,7 +138,7 @@ async fn in_place_update_is_written_before_the_signal() {
     set_payloads(&fixture, &[secret(3), config()]);
     fixture.manager().assign(1, vec![with_secret(task(1, "web"), 3)]);
     fixture.start().await;
-    fixture.until("the container is told again", |w| w.engine.signals().len() == 2).await;
+    fixture.until("the container is signaled again", |w| w.engine.signals().len() == 2).await;
     assert_eq!((files(&fixture), fixture.engine.starts().len()), (expected(3), 1));
 }
 
@@ -155,11 +155,11 @@ async fn rejected_signal_is_not_retried() {
     fixture.manager().assign(1, vec![with_secret(task(1, "web"), 2)]);
     fixture.until("the file is replaced", |w| files(w) == expected(2)).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(fixture.engine.signals().is_empty(), "refused once is refused");
+    assert!(fixture.engine.signals().is_empty(), "a rejected signal is not retried");
     // Later updates are signaled as usual.
     set_payloads(&fixture, &[secret(3), config()]);
     fixture.manager().assign(1, vec![with_secret(task(1, "web"), 3)]);
-    fixture.until("the container is told", |w| w.engine.signals().len() == 1).await;
+    fixture.until("the container is signaled", |w| w.engine.signals().len() == 1).await;
     assert_eq!(files(&fixture), expected(3));
 }
 
@@ -187,7 +187,7 @@ async fn task_waits_for_payload_and_fails_if_deleted() {
     fixture.manager().assign(1, vec![with_secret(task(2, "web"), 9)]);
     fixture.until_state(2, TaskState::Rejected).await;
     let err = fixture.manager().status(&task_id(2)).err;
-    assert_eq!(err, format!("secret key (secret {}) is not there any more", "s".repeat(25)));
+    assert_eq!(err, format!("secret key (secret {}) no longer exists", "s".repeat(25)));
 }
 
 // Promise: secret-files

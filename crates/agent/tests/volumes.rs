@@ -37,7 +37,7 @@ async fn until_second_waits(fixture: &Fixture) {
         "waiting for volume data-1: container {} of an earlier task still uses it and has to stop first",
         task(1, "").name()
     );
-    fixture.until("it says why it waits", |w| w.manager().status(&task_id(2)).err == expected).await;
+    fixture.until("the task reports why it is waiting", |w| w.manager().status(&task_id(2)).err == expected).await;
 }
 
 /// Waits until task 2 runs, and checks that it never ran at the same time as task 1.

@@ -25,7 +25,7 @@ pub(crate) fn authorize(
         return Err(Failure::new(
             403,
             format_args!(
-                "permission denied: the client certificate or login is a viewer's, and {method} {} takes an administrator's",
+                "permission denied: {method} {} requires administrator access, but the client certificate or login is read-only",
                 route.path
             ),
         ));
@@ -52,7 +52,7 @@ mod tests {
             {
                 assert!(
                     !route.path.contains(word),
-                    "{} shows a viewer too much, or makes the engine fetch",
+                    "{} exposes sensitive data to viewers or makes the engine contact a registry",
                     route.path
                 );
             }
@@ -62,7 +62,7 @@ mod tests {
         assert!(authorize(&caller(Admin), &post, &path, now).is_ok());
         let denied = authorize(&caller(Viewer), &post, &path, now).expect_err("denied");
         assert_eq!(denied.status, 403);
-        assert!(denied.message.contains("POST /services/create takes an administrator's"), "{}", denied.message);
+        assert!(denied.message.contains("POST /services/create requires administrator access"), "{}", denied.message);
     }
 
     #[test]

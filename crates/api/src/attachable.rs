@@ -105,7 +105,7 @@ impl Api {
                 return Err(Failure::new(
                     503,
                     format_args!(
-                        "Could not attach to network {name}: this node's engine does not have it yet; the daemon's log says why"
+                        "Could not attach to network {name}: it has not been set up in this node's engine yet; see the daemon log for the cause"
                     ),
                 ));
             }

@@ -29,7 +29,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     let sent: BackupRequest = request.json().await?;
     let Some(text) = sent.key.filter(|key| !key.0.is_empty()) else {
         return Err(Failure::bad_request(
-            "a backup holds every secret of the cluster and is sealed under a key of yours: send one as Key (SWMBAK-1- and 32 random bytes in base64 without padding); `swarmlite backup create` makes one",
+            "missing backup key: a backup contains every secret of the cluster, so it must be encrypted. Set Key to SWMBAK-1- followed by 32 random bytes in unpadded base64, or use `swarmlite backup create`, which generates a key",
         ));
     };
     let key = Key::parse(KeyFormat::Backup, &text.0).map_err(Failure::bad_request)?;

@@ -23,7 +23,7 @@ pub(crate) async fn task(api: &Api, request: &Request, target: &str) -> Result<R
     let now = api.now();
     let orphaned = Diagnosis {
         service: DiagnosedService { id: task.service_id.to_string(), name: task.service_name.to_string() },
-        lines: vec!["its service is gone: it is stopped and forgotten".into()],
+        lines: vec!["the task's service was removed, so the task will be stopped and deleted".into()],
         ..Diagnosis::default()
     };
     let why = api.compute(move || why::explain_task(&snapshot, &task, now)).await?;
@@ -34,7 +34,7 @@ pub(crate) async fn task(api: &Api, request: &Request, target: &str) -> Result<R
 pub(crate) async fn network_path(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
     let name = request.query.get("to").to_owned();
     if name.is_empty() {
-        return Err(Failure::bad_request("name the service that is connected to, as in ?to=db"));
+        return Err(Failure::bad_request("missing destination: specify the service to connect to, such as ?to=db"));
     }
     let snapshot = api.read(request).await?;
     let from = lookup::service(&snapshot, target)?.clone();

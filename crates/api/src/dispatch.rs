@@ -64,7 +64,7 @@ fn admit(
     let route = access::authorize(caller, &parts.method, &path, api.deps().env.clock.unix_now())?;
     // An upgraded connection can change anything, regardless of its method.
     if caller.expires_at.is_some() && (route.upgrades || !matches!(parts.method, Method::GET | Method::HEAD)) {
-        tracing::info!(caller = caller.name, method = %parts.method, path = path.rest, "a change over the API's TCP port");
+        tracing::info!(caller = caller.name, method = %parts.method, path = path.rest, "write request on the API's TCP port");
     }
     let permit = route.streaming.then(|| api.acquire_stream_permit()).transpose()?;
     Ok((route, path, permit))
@@ -105,7 +105,7 @@ async fn run_to_completion(
         let _client_is_gone = sender.send(reply);
     });
     receiver.await.unwrap_or_else(|_| {
-        let text = "the daemon is stopping; what the request asked for may or may not have been done";
+        let text = "the daemon is stopping, so the outcome of the request is unknown; check the current state before you retry";
         Err(Failure::new(503, text))
     })
 }

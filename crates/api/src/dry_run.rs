@@ -53,8 +53,7 @@ pub(crate) async fn respond(api: &Api, write: WriteFn, request: Request, name: &
 /// Returns the error for a route that does not support dry runs.
 pub(crate) fn not_plannable() -> Failure {
     Failure::bad_request(
-        "this request cannot be planned: plan=1 works on changes of services, nodes, secrets, configs and the swarm's settings; \
-         leave it out to make the change",
+        "this request does not support a dry run: plan=1 works only for changes to services, nodes, secrets, configs and swarm settings; remove it to apply the change",
     )
 }
 
@@ -117,12 +116,12 @@ mod tests {
         });
         tokio::select! {
             biased;
-            _ = first => panic!("it cannot end yet"),
-            begun = &mut begun => begun.expect("it has begun"),
+            _ = first => panic!("the work is still blocked"),
+            begun = &mut begun => begun.expect("the work started"),
         }
         // The caller's future has been dropped, as when a client disconnects.
         assert_eq!(permits.available_permits(), 0);
-        end.send(()).expect("it is still at work");
+        end.send(()).expect("the work is still running");
         assert_eq!(run_bounded(permits.clone(), || 7).await, Ok(7));
         let panicked = run_bounded(permits.clone(), || panic!("on purpose")).await;
         assert!(panicked.map_err(|f| f.status) == Err::<(), _>(500));

@@ -82,7 +82,7 @@ impl Api {
         };
         if refresh {
             let api = self.clone();
-            self.deps().tasks.spawn("ask the engine", async move {
+            self.deps().tasks.spawn("refresh engine info", async move {
                 let info = tokio::time::timeout(QUERY_TIMEOUT, api.query_engine()).await.ok().flatten();
                 api.0.engine_info.put(info);
             });

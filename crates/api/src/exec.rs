@@ -62,7 +62,7 @@ pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Res
     if exec.privileged && !may_be_privileged(api) {
         return Err(Failure::new(
             403,
-            "privileged commands on other nodes are not allowed by the policy of this swarm: leave out --privileged, or allow it with the swarm label swarmlite.policy.privileged=allow",
+            "the swarm's policy does not allow privileged commands on other nodes: remove --privileged, or set the swarm label swarmlite.policy.privileged=allow",
         ));
     }
     match api.exec(node.clone(), ExecCall::Create { container, exec }).await? {
@@ -227,13 +227,11 @@ fn check_strings(sent: &ExecCreateRequest) -> Result<(), Failure> {
     let bytes: usize = texts.clone().map(|s| s.len() + 1).sum();
     if bytes > EXEC_BYTES_MAX {
         return Err(Failure::bad_request(format_args!(
-            "the command with its environment has {bytes} bytes: at most {EXEC_BYTES_MAX} are accepted; send more through its standard input"
+            "the command and its environment are too large ({bytes} bytes): at most {EXEC_BYTES_MAX} are accepted; send large data through standard input"
         )));
     }
     if texts.clone().any(|s| s.contains('\0')) {
-        return Err(Failure::bad_request(
-            "the command or its environment contains a NUL byte, which no process can have",
-        ));
+        return Err(Failure::bad_request("the command or its environment contains a NUL byte, which is not allowed"));
     }
     Ok(())
 }
@@ -255,7 +253,7 @@ fn with_swarm_exec_id(mut e: ExecError, id: &ExecId) -> ExecError {
 }
 
 fn unexpected_response() -> Failure {
-    Failure::new(500, "the node's answer could not be understood: is it of another release?")
+    Failure::new(500, "unexpected response from the node: check whether it runs a different Swarmlite release")
 }
 
 // === impl Api ===

@@ -232,7 +232,7 @@ impl GoCompatStream {
                 (head.bytes, ReadPhase::Body(head.body))
             }
             Err(rejection) => {
-                tracing::debug!(error = %rejection, "a request was refused");
+                tracing::debug!(error = %rejection, "rejected a malformed request");
                 self.exchange.begin_request(Some(rejection));
                 self.input.clear();
                 (PLACEHOLDER_REQUEST, ReadPhase::Discarded)

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json as value};
 
 const TWO_MANAGERS_WARNING: &str = "WARNING: Running Swarm in a two-manager configuration. This configuration provides no fault tolerance, and poses a high risk to lose control over the cluster.";
 
-const NEARLY_FULL_WARNING: &str = "WARNING: The swarm's state is nearly full. Soon nothing can be added: remove services, secrets or configs that nobody needs, or ask for fewer replicas.";
+const NEARLY_FULL_WARNING: &str = "WARNING: The swarm's state is nearly full, and new objects will soon be rejected. Remove unused services, secrets or configs, or reduce the number of replicas.";
 
 /// `GET /info`
 pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure> {
@@ -100,7 +100,7 @@ async fn without_engine(api: &Api, engine_error: Option<String>) -> Map<String, 
     let (system, warning) = match &engine_error {
         None => (
             "embedded engine: no real containers".to_owned(),
-            "WARNING: this node runs the embedded engine, which only pretends to run containers".to_owned(),
+            "WARNING: this node runs the embedded engine, which only simulates containers".to_owned(),
         ),
         Some(error) => (String::new(), format!("WARNING: {error}")),
     };

@@ -136,6 +136,6 @@ mod tests {
             assert!(cache.objects.len() <= 2 * live.len() + 1, "{} after {key}", cache.objects.len());
             assert_eq!(cache.bytes, 2 * cache.objects.len());
         }
-        live.for_each(|key| _ = cache.get(&key, 1, |_| true, || panic!("{key} is rendered again")));
+        live.for_each(|key| _ = cache.get(&key, 1, |_| true, || panic!("{key} was serialized twice")));
     }
 }

@@ -132,7 +132,7 @@ impl Api {
     /// [`Api::serve_authenticated`] or [`Api::serve_connection`].
     pub fn new(deps: ApiDeps) -> Api {
         let event_history = events::EventHistory::default();
-        deps.tasks.spawn("event record", event_history.clone().run(deps.swarm.clone()));
+        deps.tasks.spawn("event history", event_history.clone().run(deps.swarm.clone()));
         let inner = Inner {
             deps,
             json_cache: json_cache::JsonCache::default(),

@@ -63,7 +63,7 @@ fn parse_request(sent: LoginCreateRequest) -> Result<NewLogin, Failure> {
     let name = sent.name.trim();
     if name.is_empty() || name.chars().count() > NAME_CHARS_MAX || name.contains(char::is_control) {
         return Err(Failure::invalid(format_args!(
-            "a login needs a name of at most {NAME_CHARS_MAX} letters, by which events say who has changed something"
+            "invalid login name: it must have 1 to {NAME_CHARS_MAX} characters and no control characters"
         )));
     }
     Ok(NewLogin { name: name.to_owned(), is_viewer: sent.viewer, ttl: ttl(sent.ttl, "login")? })

@@ -24,9 +24,12 @@ pub(crate) async fn check(api: &Api, mut request: Request) -> Result<Reply, Fail
     let state = api.read(&request).await?;
     let selected = sent.nodes.iter().map(|target| Ok(lookup::node(&state, target)?.id.clone()));
     let selected: BTreeSet<NodeId> = selected.collect::<Result<_, Failure>>()?;
-    let _permit = api.0.network_checks.clone().try_acquire_owned().map_err(|_| {
-        Failure::new(503, "the ways between nodes are being tried already: wait some seconds, and try again")
-    })?;
+    let _permit = api
+        .0
+        .network_checks
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| Failure::new(503, "a network check is already running: wait a few seconds and try again"))?;
     let check = connectivity::plan_probes(&state, &selected, &api.deps().env.rand.id25());
     let probes = check.requests.iter().map(|(node, probe)| probe_node(api, node, probe));
     let results: BTreeMap<NodeId, ProbeResponse> = join_all(probes).await.into_iter().collect();
@@ -43,7 +46,7 @@ async fn probe_node(api: &Api, node: &NodeId, probe: &ProbeRequest) -> (NodeId, 
     let report = match result {
         Ok(Ok(report)) => Ok(report),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_elapsed) => Err(format!("it took longer than {} s", PROBE_TIMEOUT.as_secs())),
+        Err(_elapsed) => Err(format!("timed out after {} s", PROBE_TIMEOUT.as_secs())),
     };
     // The report's transit time is negligible compared with the threshold for clock skew.
     let now = i64::try_from(api.deps().env.clock.unix_now().as_millis()).unwrap_or(i64::MAX);

@@ -219,7 +219,7 @@ pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Fail
             };
             match api.change(remove).await {
                 Ok(()) => _ = removed.insert(found.spec.name.to_string()),
-                Err(error) => tracing::debug!(network = %found.spec.name, "it is not removed: {}", error.message),
+                Err(error) => tracing::debug!(network = %found.spec.name, "network was not pruned: {}", error.message),
             }
         }
     }

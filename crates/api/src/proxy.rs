@@ -113,13 +113,13 @@ impl Api {
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, dial.connect()).await;
         let stream = connected
-            .map_err(|_| unreachable(&format_args!("no connection within {CONNECT_TIMEOUT:?}")))?
+            .map_err(|_| unreachable(&format_args!("the connection timed out after {CONNECT_TIMEOUT:?}")))?
             .map_err(|e| unreachable(&e))?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| unreachable(&e))?;
         self.deps().tasks.spawn("engine connection", async move {
             if let Err(e) = connection.with_upgrades().await {
-                tracing::debug!(error = %e, "a connection to the engine ended");
+                tracing::debug!(error = %e, "engine connection failed");
             }
         });
         request.headers_mut().insert(header::HOST, HeaderValue::from_static("docker"));
@@ -138,7 +138,7 @@ impl Api {
         headers: &HeaderMap,
     ) -> Result<Map<String, Value>, Failure> {
         let bad = |reason: String| {
-            Failure::new(502, format_args!("the container engine's answer to {path} is of no use: {reason}"))
+            Failure::new(502, format_args!("invalid response from the container engine for {path}: {reason}"))
         };
         let mut request = http::Request::get(path).body(full("")).map_err(|e| bad(e.to_string()))?;
         request.headers_mut().extend(headers.clone());
@@ -152,7 +152,7 @@ impl Api {
             }
             serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))
         };
-        tokio::time::timeout(JSON_TIMEOUT, fetch).await.unwrap_or_else(|_| Err(bad("it did not come in time".into())))
+        tokio::time::timeout(JSON_TIMEOUT, fetch).await.unwrap_or_else(|_| Err(bad("the request timed out".into())))
     }
 }
 
@@ -179,7 +179,7 @@ pub(crate) async fn rewrite_json<T: DeserializeOwned + Serialize + Send>(
     }
     let (mut head, body) = reply.into_parts();
     let unreadable =
-        |e: &dyn std::fmt::Display| Failure::new(502, format_args!("the container engine's answer is of no use: {e}"));
+        |e: &dyn std::fmt::Display| Failure::new(502, format_args!("invalid response from the container engine: {e}"));
     let bytes = Limited::new(body, LIST_BYTES_MAX).collect().await.map_err(|e| unreadable(&e))?.to_bytes();
     let mut value: T = serde_json::from_slice(&bytes).map_err(|e| unreadable(&e))?;
     change(&mut value);
@@ -192,7 +192,7 @@ pub(crate) async fn rewrite_json<T: DeserializeOwned + Serialize + Send>(
 pub(crate) fn no_engine_api() -> Failure {
     Failure::new(
         501,
-        "this node runs the embedded engine, which has no API of its own: it only pretends to run containers. Start the daemon with --engine docker for containers, images, volumes, exec and attach",
+        "this node runs the embedded engine, which only simulates containers and has no API. Start the daemon with --engine docker to use containers, images, volumes, exec and attach",
     )
 }
 
@@ -220,11 +220,11 @@ async fn splice(client: OnUpgrade, engine: OnUpgrade) {
     let (client, engine) = match tokio::join!(client, engine) {
         (Ok(client), Ok(engine)) => (client, engine),
         (Err(e), _) | (_, Err(e)) => {
-            tracing::debug!(error = %e, "an upgrade was not completed");
+            tracing::debug!(error = %e, "connection upgrade failed");
             return;
         }
     };
     if let Err(e) = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(engine)).await {
-        tracing::debug!(error = %e, "an upgraded connection broke");
+        tracing::debug!(error = %e, "upgraded connection failed");
     }
 }

@@ -51,7 +51,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
         Rejection::NoPreviousSpec(service) => Failure::no_previous_spec(service.as_str()),
         Rejection::NoPreviousAuth => Failure::bad_request("service does not have a previous spec"),
         Rejection::NotReplicated { service, mode } => Failure::bad_request(format_args!(
-            "service {service} cannot be rebalanced: its mode is {mode}; only replicated services can"
+            "service {service} cannot be rebalanced: its mode is {mode}, and only replicated services support rebalancing"
         )),
         Rejection::LastManager => Failure::last_manager(),
         Rejection::QuorumLoss => Failure::quorum_loss(),
@@ -62,8 +62,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
         Rejection::OwnedByAnotherStack { kind, name, stack } => {
             let owner = stack.map_or("no stack".to_owned(), |stack| format!("stack {stack}"));
             Failure::invalid(format_args!(
-                "only updates to Labels are allowed: {kind} {name} belongs to {owner}, and would get other data; give yours another \
-                 name, or declare it as external"
+                "only updates to Labels are allowed: cannot change the data of {kind} {name}, which belongs to {owner}; use another name, or declare it as external"
             ))
         }
         Rejection::DataQuotaExceeded(reason) => Failure::rpc(Code::FailedPrecondition, reason),
@@ -84,7 +83,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
         )),
         Rejection::PortTaken(reason) => Failure::invalid(reason),
         Rejection::PortReserved(port) => Failure::invalid(format_args!(
-            "port '{port}' cannot be published on every node: the nodes of the swarm speak to each other there"
+            "port '{port}' cannot be published in ingress mode: the swarm uses it for communication between nodes"
         )),
         Rejection::NetworkInUse { network, by, container } => {
             let name = container.map(|(name, node)| format!(" (container {name} on node {node})")).unwrap_or_default();
@@ -92,7 +91,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
         }
         Rejection::OldManager(node) => Failure::rpc(
             Code::FailedPrecondition,
-            format_args!("manager {node} runs an older release that knows no networks; upgrade it first"),
+            format_args!("manager {node} runs an older release that does not support networks; upgrade it first"),
         ),
         Rejection::HostIpUnsupported(node) => Failure::rpc(
             Code::FailedPrecondition,
@@ -108,24 +107,20 @@ fn to_docker_error(reason: Rejection) -> Failure {
         ),
         Rejection::TooManyTokens => Failure::rpc(
             Code::FailedPrecondition,
-            format_args!(
-                "there are {JOIN_TOKENS_MAX} join tokens already, the most there can be; revoke one that is not needed any more"
-            ),
+            format_args!("the limit of {JOIN_TOKENS_MAX} join tokens has been reached; revoke an unused token first"),
         ),
         Rejection::LoginExists(name) => {
-            Failure::new(409, format_args!("there is a login {name}: revoke it first, or name this one otherwise"))
+            Failure::new(409, format_args!("login {name} already exists: revoke it first, or choose another name"))
         }
         Rejection::TooManyLogins => Failure::rpc(
             Code::FailedPrecondition,
-            format_args!(
-                "there are {LOGINS_MAX} logins already, the most there can be; revoke one that is not needed any more"
-            ),
+            format_args!("the limit of {LOGINS_MAX} logins has been reached; revoke an unused login first"),
         ),
         Rejection::RootKeyWithoutCert => {
             Failure::invalid("if a signing CA key is provided, the signing CA cert must also be provided")
         }
         Rejection::RootTooLong { max } => {
-            Failure::invalid(format_args!("a CA certificate or key has at most {max} bytes"))
+            Failure::invalid(format_args!("a CA certificate or key must not exceed {max} bytes"))
         }
     }
 }

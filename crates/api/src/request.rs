@@ -272,7 +272,7 @@ impl Request {
             Ok(Ok(collected)) => Ok(collected.to_bytes()),
             Ok(Err(e)) if e.is::<LengthLimitError>() => Err(too_large()),
             Ok(Err(e)) => Err(Failure::bad_request(format_args!("cannot read the request body: {e}"))),
-            Err(_) => Err(Failure::new(408, format_args!("the request body did not come within {BODY_TIMEOUT:?}"))),
+            Err(_) => Err(Failure::new(408, format_args!("the request body was not received within {BODY_TIMEOUT:?}"))),
         }
     }
 }
@@ -341,7 +341,8 @@ pub(crate) fn parse_json<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<
         return Err(Failure::invalid_json("got EOF while reading request body"));
     }
     if bytes.starts_with(b"\xef\xbb\xbf") {
-        let text = "invalid character 'ï' looking for beginning of value: the body begins with a byte-order mark; leave it out";
+        let text =
+            "invalid character 'ï' looking for beginning of value: the body begins with a byte-order mark; remove it";
         return Err(Failure::invalid_json(text));
     }
     let mut reader = serde_json::Deserializer::from_slice(bytes);

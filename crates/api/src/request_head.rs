@@ -99,7 +99,7 @@ impl RequestHead {
         let mut storage = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let headers = match httparse::parse_headers(rest, &mut storage) {
             Ok(Status::Complete((_, headers))) => headers,
-            Ok(Status::Partial) => return Err(malformed("its headers do not end")),
+            Ok(Status::Partial) => return Err(malformed("the headers are incomplete")),
             Err(httparse::Error::TooManyHeaders) => return Err(too_large()),
             Err(e) => return Err(malformed(format_args!("invalid header: {e}"))),
         };
@@ -127,7 +127,7 @@ fn end_of_head(read: &[u8], scanned: usize) -> Option<usize> {
 fn request_line(line: &[u8]) -> Result<[&[u8]; 3], Failure> {
     let mut parts = line.splitn(3, |b| *b == b' ');
     let (Some(method), Some(url), Some(version)) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(malformed("its first line is not METHOD URL HTTP/1.1"));
+        return Err(malformed("the request line must be METHOD URL HTTP/1.1"));
     };
     if Method::from_bytes(method).is_err() {
         return Err(malformed(format_args!("invalid method {:?}", excerpt(method))));
@@ -135,9 +135,9 @@ fn request_line(line: &[u8]) -> Result<[&[u8]; 3], Failure> {
     match version {
         b"HTTP/1.1" | b"HTTP/1.0" => Ok([method, url, version]),
         [b'H', b'T', b'T', b'P', b'/', b'0'..=b'9', b'.', b'0'..=b'9'] => {
-            Err(Failure::new(505, format_args!("unsupported protocol version {}: speak HTTP/1.1", excerpt(version))))
+            Err(Failure::new(505, format_args!("unsupported protocol version {}: use HTTP/1.1", excerpt(version))))
         }
-        _ if version.contains(&b' ') => Err(malformed("there is a space in its URL: write it as %20")),
+        _ if version.contains(&b' ') => Err(malformed("the URL contains a space: encode it as %20")),
         _ => Err(malformed(format_args!("malformed HTTP version {:?}", excerpt(version)))),
     }
 }
@@ -159,7 +159,7 @@ fn encode_url(url: &[u8], is_connect: bool) -> Result<String, Failure> {
         |uri: &http::Uri| is_connect || uri.scheme().is_some() || encoded.starts_with('/') || encoded == "*";
     match encoded.parse::<http::Uri>() {
         Ok(uri) if is_valid_target(&uri) => Ok(encoded),
-        _ => Err(malformed(format_args!("invalid URL {:?}: it is like /v1.41/services", excerpt(url)))),
+        _ => Err(malformed(format_args!("invalid URL {:?}: expected a path such as /v1.41/services", excerpt(url)))),
     }
 }
 
@@ -180,14 +180,14 @@ fn body_length(headers: &[httparse::Header<'_>]) -> Result<BodyLength, Failure> 
             return Ok(BodyLength::Chunked(ChunkState::Size(0)));
         }
         (Some(other), _) => {
-            let text = format_args!("unsupported transfer encoding {:?}: only chunked is", excerpt(other));
+            let text = format_args!("unsupported transfer encoding {:?}: only chunked is supported", excerpt(other));
             return Err(Failure::new(501, text));
         }
     }
     let mut lengths = values("content-length");
     let Some(first) = lengths.next() else { return Ok(BodyLength::Known(0)) };
     if lengths.any(|other| other != first) {
-        return Err(malformed("it has several Content-Length headers"));
+        return Err(malformed("conflicting Content-Length headers"));
     }
     let digits = std::str::from_utf8(first).ok().filter(|s| s.bytes().all(|b| b.is_ascii_digit()));
     let length = digits.and_then(|s| s.parse::<i64>().ok()).and_then(|n| u64::try_from(n).ok());
@@ -205,7 +205,7 @@ fn malformed(reason: impl std::fmt::Display) -> Failure {
 
 fn too_large() -> Failure {
     let text = format_args!(
-        "the request's head is too large: at most {HEAD_BYTES_MAX} bytes and {HEADERS_MAX} header lines are accepted"
+        "the request headers are too large: at most {HEAD_BYTES_MAX} bytes and {HEADERS_MAX} header lines are accepted"
     );
     Failure::new(431, text)
 }
@@ -282,7 +282,7 @@ mod tests {
         let bytes = head.map_err(|e| (e.status, e.message))?.expect("a whole head").bytes;
         let text = String::from_utf8(bytes.to_vec()).expect("ASCII");
         let url = text.strip_suffix(" HTTP/1.1\r\nHost: x\r\n\r\n").and_then(|t| t.strip_prefix("GET "));
-        Ok(url.expect("the rest as it was").to_owned())
+        Ok(url.expect("the rest is unchanged").to_owned())
     }
 
     // Promise: api-go
@@ -306,18 +306,18 @@ mod tests {
     #[test]
     fn malformed_requests_are_rejected_with_reason() {
         for (sent, status, expected) in [
-            (&b"GET /a b HTTP/1.1\r\n\r\n"[..], 400, "there is a space in its URL: write it as %20"),
+            (&b"GET /a b HTTP/1.1\r\n\r\n"[..], 400, "the URL contains a space: encode it as %20"),
             (b"GET /a\tb HTTP/1.1\r\n\r\n", 400, "invalid control character in URL"),
             (b"GET /%zz HTTP/1.1\r\n\r\n", 400, "invalid URL escape \"%zz\""),
             (b"GET /a%2 HTTP/1.1\r\n\r\n", 400, "invalid URL escape \"%2\""),
             (b"GET services HTTP/1.1\r\n\r\n", 400, "invalid URL \"services\""),
-            (b"GET /services\r\n\r\n", 400, "its first line is not METHOD URL HTTP/1.1"),
+            (b"GET /services\r\n\r\n", 400, "the request line must be METHOD URL HTTP/1.1"),
             (b"G@T / HTTP/1.1\r\n\r\n", 400, "invalid method \"G@T\""),
             (b"GET / HTTP/2.0\r\n\r\n", 505, "unsupported protocol version HTTP/2.0"),
             (b"GET / HTTP/x\r\n\r\n", 400, "malformed HTTP version \"HTTP/x\""),
             (b"GET / HTTP/1.1\r\nBad header: x\r\n\r\n", 400, "invalid header"),
             (b"GET / HTTP/1.1\r\nTransfer-Encoding: gzip\r\n\r\n", 501, "unsupported transfer encoding \"gzip\""),
-            (b"GET / HTTP/1.1\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n", 400, "several Content-Length"),
+            (b"GET / HTTP/1.1\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n", 400, "conflicting Content-Length"),
             (b"GET / HTTP/1.1\r\nContent-Length: -1\r\n\r\n", 400, "bad Content-Length \"-1\""),
             (b"\x16\x03\x01", 400, "such as TLS"),
         ] {

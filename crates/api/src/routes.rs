@@ -381,8 +381,12 @@ mod tests {
             assert!(!row.upgrades || (row.uses_engine() && row.access == Admin && row.streaming), "{}", row.path);
             let is_read = matches!(row.method, "GET" | "HEAD");
             match row.handler {
-                Handler::Read(_) => assert!(is_read, "{} {} does something", row.method, row.path),
-                Handler::Write(_) => assert!(!is_read, "{} {} only looks", row.method, row.path),
+                Handler::Read(_) => {
+                    assert!(is_read, "{} {} has a read handler but a write method", row.method, row.path)
+                }
+                Handler::Write(_) => {
+                    assert!(!is_read, "{} {} has a write handler but a read method", row.method, row.path)
+                }
                 Handler::Engine | Handler::Both(_) => assert!(!row.plannable, "{}", row.path),
             }
         }

@@ -58,7 +58,7 @@ fn check_driver(kind: DependencyKind, driver: Option<&Driver>) -> Result<(), Fai
         None => Ok(()),
         Some(d) if d.name.is_empty() => Err(Failure::invalid("secret driver must have a name")),
         Some(_) => Err(Failure::bad_request(
-            "Driver is not supported by this release of Swarmlite: secrets are kept by the swarm itself; leave it out, and give the secret its data",
+            "Driver is not supported by this release of Swarmlite: the swarm stores secrets itself; remove the driver and provide the secret's data",
         )),
     }
 }
@@ -176,19 +176,19 @@ fn check_certificate(
         (_, None, _) | (DependencyId::Secret(_), _, None) => Ok(()),
         (DependencyId::Secret(_), _, Some(data)) => {
             let reject = |reason: &dyn std::fmt::Display| {
-                Err(Failure::invalid(format_args!("the secret has the label {label}, and {reason}")))
+                Err(Failure::invalid(format_args!("invalid certificate in a secret with the label {label}: {reason}")))
             };
             match ca::WebCertificate::parse(data.expose()) {
                 Err(error) => reject(&error),
                 Ok(read) if Timestamp::from_unix(read.validity.1) <= now => {
-                    reject(&format_args!("its certificate ended at {}", ca::format_utc(read.validity.1)))
+                    reject(&format_args!("the certificate expired at {}", ca::format_utc(read.validity.1)))
                 }
                 Ok(_) => Ok(()),
             }
         }
-        (DependencyId::Config(_), ..) => {
-            Err(Failure::invalid(format_args!("a private key is no config: make a secret with the label {label}")))
-        }
+        (DependencyId::Config(_), ..) => Err(Failure::invalid(format_args!(
+            "a config must not hold a private key: create a secret with the label {label} instead"
+        ))),
     }
 }
 

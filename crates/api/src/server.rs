@@ -115,7 +115,7 @@ impl Api {
             let (Some(connection_slot), Some(waiting)) =
                 (slots.try_acquire(remote.ip()), waiting.try_acquire(remote.ip()))
             else {
-                tracing::debug!(%remote, "API connection refused: too many");
+                tracing::debug!(%remote, "API connection refused: too many connections");
                 continue;
             };
             let (api, authenticator, slots) = (self.clone(), authenticator.clone(), slots.clone());
@@ -205,7 +205,7 @@ impl Api {
             }
         };
         if let Err(e) = ended {
-            tracing::debug!(error = %e, "an API connection ended");
+            tracing::debug!(error = %e, "API connection failed");
         }
     }
 }

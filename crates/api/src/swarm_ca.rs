@@ -37,7 +37,6 @@ pub(crate) fn reject_custom_root(sent: &CaConfig) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::bad_request(
-        "CAConfig.SigningCACert and SigningCAKey are not taken by init: a new swarm makes its own root; rotate it \
-         afterwards (`swarm ca --rotate --ca-cert --ca-key`)",
+        "init does not accept CAConfig.SigningCACert and SigningCAKey: a new swarm generates its own root CA; rotate it afterward with `swarm ca --rotate --ca-cert --ca-key`",
     ))
 }

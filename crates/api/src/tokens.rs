@@ -68,9 +68,8 @@ fn parse_request(sent: TokenCreateRequest) -> Result<NewToken, Failure> {
         Failure::invalid(format_args!("unknown role {shown:?}: must be worker or manager"))
     })?;
     let ttl = ttl(sent.ttl, "token")?;
-    let uses = u32::try_from(sent.uses).map_err(|_| {
-        Failure::invalid(format_args!("Uses must be at most {}; leave it out for any number", u32::MAX))
-    })?;
+    let uses = u32::try_from(sent.uses)
+        .map_err(|_| Failure::invalid(format_args!("Uses must be at most {}; omit it for unlimited uses", u32::MAX)))?;
     check_labels(&sent.labels)?;
     Ok(NewToken { role, ttl, uses: Some(uses).filter(|n| *n > 0), labels: sent.labels })
 }
@@ -79,7 +78,7 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
     let bytes: usize = labels.iter().map(|(k, v)| k.len() + v.len()).sum();
     if labels.len() > limits::JOIN_TOKEN_LABELS_MAX || bytes > limits::JOIN_TOKEN_LABEL_BYTES_MAX {
         return Err(Failure::invalid(format_args!(
-            "a join token gives at most {} labels of {} bytes together, these are {} of {bytes} bytes",
+            "a join token can have at most {} labels and {} bytes of labels, but the request has {} labels and {bytes} bytes",
             limits::JOIN_TOKEN_LABELS_MAX,
             limits::JOIN_TOKEN_LABEL_BYTES_MAX,
             labels.len()
@@ -89,9 +88,9 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
         .iter()
         .find(|(k, v)| k.trim().is_empty() || k.contains(char::is_control) || v.contains(char::is_control))
     {
-        Some((key, _)) => {
-            Err(Failure::invalid(format_args!("invalid label {key:?}: it needs a name, and no control characters")))
-        }
+        Some((key, _)) => Err(Failure::invalid(format_args!(
+            "invalid label {key:?}: a label needs a name and must not contain control characters"
+        ))),
         None => Ok(()),
     }
 }
@@ -99,7 +98,7 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
 /// Validates a lifetime. `None` means no expiry.
 pub(crate) fn ttl(sent: GoDuration, kind: &str) -> Result<Option<Duration>, Failure> {
     let ttl = sent.to_std().ok_or_else(|| {
-        Failure::invalid(format_args!("TTL must not be negative; leave it out for a {kind} without an end"))
+        Failure::invalid(format_args!("TTL must not be negative; omit it for a {kind} that never expires"))
     })?;
     Ok(Some(ttl).filter(|ttl| !ttl.is_zero()))
 }
@@ -129,7 +128,7 @@ pub(crate) async fn change_cluster(
 ) -> Result<(), Failure> {
     let result = api.change(|state, now| build(state.cluster().ok_or(Rejection::NoCluster)?, now)).await;
     result.map_err(|error| match error == Failure::out_of_sequence() {
-        true => Failure::rpc(Code::Unavailable, "the swarm is being changed too often at the moment; try again"),
+        true => Failure::rpc(Code::Unavailable, "the swarm is receiving too many concurrent changes; try again"),
         false => error,
     })
 }

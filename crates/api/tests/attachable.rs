@@ -103,7 +103,7 @@ pub(crate) async fn swarm() -> (World, Arc<FakeEngine>) {
         let network = network(name, attachable);
         let labels = [("com.swarmlite.network".to_owned(), network.id.to_string())].into();
         let part = NewNetwork { name: name.into(), labels, ..NewNetwork::default() };
-        world.engine.network_create(&part).await.expect("it has room");
+        world.engine.network_create(&part).await.expect("the network is created");
         world.put(network).await;
     }
     (world, engine)
@@ -329,7 +329,7 @@ async fn prune_removes_unused_swarm_networks() {
         .lock()
         .iter()
         .any(|(path, _)| path.contains("label%21") && path.contains("com.swarmlite.network"));
-    assert!(requests, "the engine's parts stay");
+    assert!(requests, "backing networks are excluded from the prune");
     // Backing networks are hidden from users.
     world.get("/networks/closed").await.is(404, "network closed not found");
     world.delete("/networks/closed").await.is(404, "network closed not found");
@@ -352,7 +352,7 @@ async fn local_networks_work_without_a_leader() {
     let get = async |path: &str| assert_prompt(world.get(path)).await;
     let all = get("/networks").await.ok(200).json();
     let names: Vec<&str> = all.as_array().expect("a list").iter().filter_map(|n| n["Name"].as_str()).collect();
-    assert_eq!(names, ["closed", "open", "own"], "the swarm's as this manager knows them");
+    assert_eq!(names, ["closed", "open", "own"], "swarm networks come from the local state");
     assert_eq!(get("/networks/own").await.ok(200).json(), own);
     assert_eq!(get("/networks/open").await.ok(200).json()["Scope"], "swarm");
     let unknown = get("/networks/unknown?scope=swarm").await.ok(500).message();
@@ -388,7 +388,11 @@ async fn local_network_name_wins_over_swarm_id_prefix() {
     let (world, engine) = swarm().await;
     let id = network("open", true).id;
     let name = &id.as_str()[..id.as_str().len() - 1];
-    world.engine.network_create(&NewNetwork { name: name.into(), ..NewNetwork::default() }).await.expect("it has room");
+    world
+        .engine
+        .network_create(&NewNetwork { name: name.into(), ..NewNetwork::default() })
+        .await
+        .expect("the network is created");
     world.delete(&format!("/networks/{name}")).await.ok(200);
     sent(&engine, &format!("/networks/{name}"));
     assert!(world.store.local().network(&id).is_some());

@@ -125,7 +125,7 @@ async fn every_swarm_route_has_a_handler() {
         let body = json!({});
         let response = world.call(route.method, &sample_path(route), (route.method == "POST").then_some(&body)).await;
         let not_found = response.status == 404 && response.body.starts_with(b"{\"message\":\"page not found\"");
-        assert!(!not_found, "{} {}: nobody answers", route.method, route.path);
+        assert!(!not_found, "{} {} has no handler", route.method, route.path);
     }
 }
 
@@ -156,7 +156,7 @@ async fn attack_14_oversized_or_endless_bodies_are_rejected() {
         post("/services/create", "Transfer-Encoding: chunked\r\n", "ffffffffffffffffff\r\n{}\r\n0\r\n\r\n");
     let (status, text) = raw(&world, overflowing.as_bytes()).await;
     assert!((400..500).contains(&status), "{text}");
-    assert_eq!(world.store.local().index(), before, "nothing was done");
+    assert_eq!(world.store.local().index(), before, "the state is unchanged");
 }
 
 // Promise: limit-body, limit-depth
@@ -195,7 +195,7 @@ async fn attack_16_json_bombs_are_rejected() {
     assert!(status == 400 && text.contains("recursion limit exceeded"), "{text}");
     let filters = support::escape(&format!("{{\"name\":{}1{}}}", "[".repeat(200), "]".repeat(200)));
     assert_eq!(world.get(&format!("/services?filters={filters}")).await.status, 400);
-    assert_eq!(world.store.local().index(), before, "nothing was done");
+    assert_eq!(world.store.local().index(), before, "the state is unchanged");
 }
 
 // Promise: limit-compressed
@@ -222,9 +222,9 @@ async fn attack_18_connections_are_limited_per_source() {
     let start = Instant::now();
     let mut silent: Vec<_> = (0..1000).map(|_| port.connect(1)).collect();
     let (status, _) = port.request(2, "GET", "/_ping").await;
-    assert_eq!(status, 200, "another address is served");
+    assert_eq!(status, 200, "another address is still served");
     let (status, _) = port.request(1, "GET", "/_ping").await;
-    assert_eq!(status, 0, "this one is not");
+    assert_eq!(status, 0, "this address is over its limit");
     for stream in &mut silent {
         assert_eq!(stream.read_to_end(&mut Vec::new()).await.expect("closed"), 0);
     }
@@ -246,7 +246,7 @@ async fn attack_18_connections_are_limited_per_source() {
             closed += 1;
         }
     }
-    assert_eq!(closed, 72, "200 less 128");
+    assert_eq!(closed, 72, "200 minus 128");
     assert_eq!(port.request(2, "GET", "/_ping").await.0, 200);
     // Idle connections are closed to admit others from the same address.
     tokio::time::sleep(Duration::from_secs(31)).await;
@@ -271,7 +271,7 @@ async fn attack_18_full_socket_evicts_idle_connections() {
     late.write_all(b"GET /_ping HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.expect("sent");
     let mut first = [0; 12];
     let waited = tokio::time::timeout(Duration::from_secs(20), late.read_exact(&mut first)).await;
-    assert!(waited.is_err(), "there is no room yet");
+    assert!(waited.is_err(), "the connection limit is reached");
     let start = Instant::now();
     late.read_exact(&mut first).await.expect("an answer");
     assert_eq!(&first, b"HTTP/1.1 200");
@@ -292,7 +292,7 @@ async fn attack_08_connection_closes_at_certificate_expiry() {
     assert_eq!(&head, b"HTTP/1.1 200 OK");
     tokio::time::sleep(Duration::from_secs(99)).await;
     let seen = tokio::time::timeout(Duration::from_millis(500), events.read_to_end(&mut Vec::new())).await;
-    assert!(seen.is_err(), "it is good until its end");
+    assert!(seen.is_err(), "the stream stays open until the certificate expires");
     tokio::time::timeout(Duration::from_secs(2), events.read_to_end(&mut Vec::new()))
         .await
         .expect("cut")
@@ -382,7 +382,7 @@ async fn attack_19_removed_node_list_is_bounded() {
     let is_recorded = |id: &model::NodeId| cluster.removed_nodes.contains_key(id);
     assert!(
         is_recorded(&support::node_id(2)) && is_recorded(&gone(9_999)) && !is_recorded(&gone(0)),
-        "who expires first is forgotten first"
+        "the earliest to expire is evicted first"
     );
 }
 
@@ -452,7 +452,7 @@ async fn attack_27_proxy_ignores_host_and_redirects() {
     let request =
         "GET http://169.254.169.254/containers/json HTTP/1.1\r\nHost: 169.254.169.254\r\nConnection: close\r\n\r\n";
     let (status, text) = raw(&engine.world, request.as_bytes()).await;
-    assert_eq!(status, 307, "the redirect is the client's to follow: {text}");
+    assert_eq!(status, 307, "the redirect is passed to the client: {text}");
     assert_eq!(engine.requests(), ["GET /containers/json host=docker upgrade=false "]);
     // The API is not an HTTP proxy.
     let (status, _) =
@@ -570,7 +570,7 @@ async fn attack_28_credentials_and_tokens_never_reach_the_log() {
     let token = created["Token"].as_str().expect("a token").to_owned();
     world.get("/swarmlite/tokens").await.ok(200);
     let text = log.text();
-    assert!(text.contains("a change over the API's TCP port"), "the log is there: {text}");
+    assert!(text.contains("write request on the API's TCP port"), "the log was captured: {text}");
     assert!(!text.contains("c2VjcmV0LW1hcmtlcg") && !text.contains(&token), "{text}");
 }
 
@@ -618,10 +618,13 @@ async fn tokens_are_created_listed_and_revoked() {
     let body = json!({"Role": "worker", "TTL": ttl_ns, "Uses": 2, "Labels": {"zone": "a"}});
     let created = world.post("/swarmlite/tokens", &body).await.ok(201).json();
     let (id, token) = (created["ID"].as_str().expect("an id"), created["Token"].as_str().expect("a token"));
-    assert!(token.starts_with("SWMTKN-1-digest-"), "it names the root that the standing tokens name: {token}");
+    assert!(
+        token.starts_with("SWMTKN-1-digest-"),
+        "the token has the same root digest as the standard tokens: {token}"
+    );
     let kept = cluster().security.tokens[id].clone();
     assert_eq!((kept.role, kept.uses_left, kept.root_digest.as_str()), (Role::Worker, Some(2), "digest"));
-    assert!(!format!("{:?}", cluster()).contains(token), "the text is kept nowhere");
+    assert!(!format!("{:?}", cluster()).contains(token), "the token is not stored");
     let endless = world.post("/swarmlite/tokens", &json!({"Role": "manager"})).await.ok(201).json();
     let list = world.get("/swarmlite/tokens").await.ok(200).json();
     let of = |token_id: &str| {
@@ -662,9 +665,9 @@ async fn invalid_and_excess_tokens_are_rejected() {
         (json!({"Role": "worker", "TTL": -1}), "TTL must not be negative"),
         (json!({"Role": "worker", "Uses": 1_u64 << 32}), "Uses must be at most 4294967295"),
         (json!({"Role": "worker", "Labels": {"": "x"}}), "invalid label \"\""),
-        (json!({"Role": "worker", "Labels": {"a": "x\ny"}}), "no control characters"),
+        (json!({"Role": "worker", "Labels": {"a": "x\ny"}}), "must not contain control characters"),
         (json!({"Role": "worker", "Labels": labels(33, 1)}), "at most 32 labels"),
-        (json!({"Role": "worker", "Labels": labels(1, 3000)}), "of 2048 bytes together"),
+        (json!({"Role": "worker", "Labels": labels(1, 3000)}), "2048 bytes of labels"),
     ] {
         let response = world.post("/swarmlite/tokens", &body).await;
         assert!(response.status == 400 && response.message().contains(part), "{body}: {}", response.message());
@@ -675,7 +678,11 @@ async fn invalid_and_excess_tokens_are_rejected() {
         world.post("/swarmlite/tokens", &json!({"Role": "worker"})).await.ok(201);
     }
     let full = world.post("/swarmlite/tokens", &json!({"Role": "worker"})).await;
-    assert!(full.status == 400 && full.message().contains("there are 256 join tokens already"), "{}", full.message());
+    assert!(
+        full.status == 400 && full.message().contains("the limit of 256 join tokens has been reached"),
+        "{}",
+        full.message()
+    );
     let mut cluster = model::Cluster::clone(world.store.local().cluster().expect("a cluster"));
     cluster.security.tokens.values_mut().take(5).for_each(|t| t.uses_left = Some(0));
     let mut tx = store::Transaction::new(model::Timestamp(1));

@@ -10,7 +10,7 @@ async fn change(world: &World, id: &NodeId, f: impl FnOnce(&mut Node)) {
     f(&mut node);
     let mut tx = Transaction::default();
     tx.update(node);
-    world.store.propose(tx).await.expect("nobody else writes");
+    world.store.propose(tx).await.expect("no other client writes");
 }
 
 #[tokio::test]
@@ -21,22 +21,22 @@ async fn info_reports_autopilot_advice() {
     }
     world.add_node(4, Role::Worker).await;
     let advice = async || world.get("/info").await.ok(200).json()["Swarm"]["Autopilot"].clone();
-    assert!(advice().await.is_null(), "nobody has anything to do with it");
+    assert!(advice().await.is_null(), "there is no advice");
     change(&world, &node_id(4), |n| drop(n.spec.labels.insert(SPARE_MANAGER_LABEL.into(), "true".into()))).await;
     // Down since 1970.
     change(&world, &node_id(3), |n| n.status.state = NodeState::Down).await;
     assert_eq!(
         advice().await,
         json!([
-            "autopilot is off: nothing of this happens by itself",
-            "manager host3 is lost; would promote host4, and demote host3 then"
+            "autopilot is off: these actions are not taken automatically",
+            "manager host3 is lost; would promote host4, then demote host3"
         ])
     );
     let swarm = world.get("/swarm").await.ok(200).json();
     let mut spec = swarm["Spec"].clone();
     spec["Labels"] = json!({"swarmlite.autopilot": "on"});
     world.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await.ok(200);
-    assert_eq!(advice().await, json!(["manager host3 is lost; promotes host4, and demotes host3 then"]));
+    assert_eq!(advice().await, json!(["manager host3 is lost; promoting host4, then demoting host3"]));
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ async fn invalid_backup_key_is_rejected_and_not_echoed() {
     let world = manager().await;
     for none in [json!({}), json!({"Key": ""}), json!({"Key": null})] {
         let rejected = world.post("/swarmlite/backup", &none).await.ok(400);
-        assert!(rejected.message().contains("is sealed under a key of yours"), "{}", rejected.message());
+        assert!(rejected.message().contains("missing backup key"), "{}", rejected.message());
     }
     for bad in ["SWMKEY-1-AAAA", "SWMBAK-1-half-a-secret"] {
         let rejected = world.post("/swarmlite/backup", &json!({ "Key": bad })).await.ok(400);
@@ -53,5 +53,5 @@ async fn gossip_rotation_request_is_idempotent() {
     let (first, version) = rotation().unwrap();
     assert!(first);
     world.call("POST", "/swarmlite/gossip/rotate", None).await.ok(200);
-    assert_eq!(rotation(), Some((true, version)), "it is on its way already");
+    assert_eq!(rotation(), Some((true, version)), "a rotation is already pending");
 }

@@ -224,7 +224,7 @@ async fn swarm_inspect_update_and_token_rotation_work() {
         (
             "SnapshotInterval",
             100_001,
-            "rpc error: code = InvalidArgument desc = Raft.SnapshotInterval is 100001: at most",
+            "rpc error: code = InvalidArgument desc = invalid Raft.SnapshotInterval 100001: it must be at most",
         ),
     ] {
         let mut spec = spec.clone();
@@ -392,7 +392,7 @@ async fn node_removal_requires_a_down_worker() {
     // The node's certificate may still be valid, so it is revoked.
     let cluster = world.store.local().cluster().expect("the cluster").clone();
     assert!(cluster.removed_nodes.contains_key(&two));
-    assert!(cluster.security.gossip_rotation.asked, "it has the key of all nodes");
+    assert!(cluster.security.gossip_rotation.asked, "the removed node knows the gossip key");
     world.add_node(3, Role::Worker).await;
     world.delete("/nodes/host3?force=true").await.ok(200);
 }
@@ -418,12 +418,12 @@ fn long_task_list_does_not_block_other_requests() {
         for _ in 0..10 {
             tokio::select! {
                 biased;
-                _ = &mut long => panic!("the long list was written on the thread that answers everybody"),
+                _ = &mut long => panic!("the long list was serialized on the async runtime's thread"),
                 nodes = world.get("/nodes") => drop(nodes.ok(200)),
             }
         }
         release.send(()).expect("the thread waits");
-        held.await.expect("no panic").expect("it was told");
+        held.await.expect("no panic").expect("the thread was released");
         assert_eq!(long.await.ok(200).json().as_array().map(Vec::len), Some(TASKS));
     });
 }

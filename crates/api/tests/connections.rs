@@ -29,7 +29,7 @@ async fn incomplete_body_returns_408() {
     let head = "POST /services/create HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: 10\r\n\r\n{";
     raw.write_all(head.as_bytes()).await.expect("sent");
     let reply = read_to_end(raw).await;
-    assert!(reply.starts_with("HTTP/1.1 408") && reply.contains("did not come within 30s"), "{reply}");
+    assert!(reply.starts_with("HTTP/1.1 408") && reply.contains("was not received within 30s"), "{reply}");
 }
 
 // Promise: limit-head
@@ -72,7 +72,7 @@ async fn socket_is_served_until_shutdown() {
     let mut reply = vec![0; 4096];
     let n = raw.read(&mut reply).await.expect("a reply");
     assert!(reply[..n].starts_with(b"HTTP/1.1 200"));
-    assert!(world.tasks.shutdown(Duration::from_secs(5)).await, "an idle connection holds nothing up");
+    assert!(world.tasks.shutdown(Duration::from_secs(5)).await, "an idle connection does not delay shutdown");
     assert!(matches!(raw.read(&mut reply).await, Ok(0) | Err(_)));
     assert!(tokio::net::UnixStream::connect(&path).await.is_err());
 }

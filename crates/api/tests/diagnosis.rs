@@ -83,7 +83,7 @@ async fn task_of_removed_service_is_explained() {
     let id = world.store.local().tasks().next().expect("a task").id.clone();
     world.delete("/services/web").await.ok(200);
     let diagnosis = world.get(&format!("/swarmlite/tasks/{id}/why")).await.ok(200).json();
-    assert_eq!(diagnosis["Lines"], json!(["its service is gone: it is stopped and forgotten"]));
+    assert_eq!(diagnosis["Lines"], json!(["the task's service was removed, so the task will be stopped and deleted"]));
     assert_eq!((&diagnosis["Service"]["Name"], &diagnosis["Tasks"]), (&json!("web"), &json!([])));
 }
 
@@ -100,5 +100,5 @@ async fn diagnosis_limits_tasks_and_counts_the_rest() {
     let diagnosis = world.get("/swarmlite/services/web/why").await.ok(200).json();
     assert_eq!(diagnosis["Tasks"].as_array().expect("a list").len(), 200);
     let last = diagnosis["Lines"].as_array().and_then(|l| l.last()).and_then(Value::as_str).expect("a line");
-    assert_eq!(last, "and 50 more tasks are not where they should be");
+    assert_eq!(last, "and 50 more tasks have not reached their desired state");
 }

@@ -161,7 +161,7 @@ async fn swarm_init_join_and_update_flags_are_applied() {
     }
     for (args, expected_text) in [
         ("swarm update --max-snapshots 101", "Raft.KeepOldSnapshots is 101: a manager keeps at most 100"),
-        ("swarm update --external-ca protocol=cfssl,url=http://ca.example.org", "is not one like https://HOST"),
+        ("swarm update --external-ca protocol=cfssl,url=http://ca.example.org", "use https://HOST"),
     ] {
         let (ok, text) = cli.run(args).await;
         assert!(!ok && text.contains(expected_text), "{args}: {text}");

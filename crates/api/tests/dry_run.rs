@@ -106,7 +106,7 @@ async fn only_state_changes_support_dry_run() {
         ("POST", "/swarmlite/tokens?plan=true"),
     ] {
         let reply = world.call(method, path, Some(&json!({}))).await.ok(400);
-        assert!(reply.message().starts_with("this request cannot be planned"), "{path}: {}", reply.message());
+        assert!(reply.message().starts_with("this request does not support a dry run"), "{path}: {}", reply.message());
     }
     assert_eq!(state(&world), before);
     assert!(world.swarm.leaves.lock().is_empty() && world.swarm.inits.lock().is_empty());
@@ -151,5 +151,5 @@ async fn simulate_predicts_node_failure_without_effect() {
     world
         .post("/swarmlite/simulate", &too_many)
         .await
-        .is(400, "service web cannot have 100001 replicas: at most 100000");
+        .is(400, "service web cannot have 100001 replicas: the limit is 100000");
 }

@@ -200,7 +200,7 @@ async fn ping_version_and_info_include_engine_details() {
     assert_eq!((&info["Name"], &info["Asked"]), (&json!("real"), &json!("/v1.44/info")));
     *world.swarm.hostname.lock() = Some("db-1".into());
     assert_eq!(world.get("/info").await.ok(200).json()["Name"], "db-1", "as `node ls` shows it");
-    assert!(info["Swarm"].get("RemoteManagers").is_some(), "our block, not the engine's: {info}");
+    assert!(info["Swarm"].get("RemoteManagers").is_some(), "the Swarm block is Swarmlite's: {info}");
     engine.tasks.stop();
 }
 
@@ -316,7 +316,7 @@ async fn events_are_merged_until_engine_restarts() {
     world.service("web", 1).await;
     assert_eq!(events.next().await.as_deref(), Some("service create"));
     engine.restarts.notify_waiters();
-    assert_eq!(events.next().await, None, "silence would be taken for peace");
+    assert_eq!(events.next().await, None, "the stream ends, so that the client reconnects");
     engine.tasks.stop();
 }
 
@@ -362,7 +362,7 @@ async fn container_list_supports_is_task_filter() {
         let ids = list.as_array().expect("a list").iter().map(|c| c["Id"].as_str().unwrap_or("").to_owned());
         (ids.collect::<Vec<_>>(), list[0]["Asked"].as_str().unwrap_or("").to_owned())
     };
-    assert_eq!(list("", r#"{"name":["x"]}"#).await.0, ["a", "b", "c", "d"], "as the engine has it");
+    assert_eq!(list("", r#"{"name":["x"]}"#).await.0, ["a", "b", "c", "d"], "the engine's list is unchanged");
     let (tasks, uri) = list("limit=2&", r#"{"is-task":["true"]}"#).await;
     assert!(tasks == ["b"] && uri.contains("limit=2") && !uri.contains("is-task"), "{uri}");
     let (others, uri) = list("limit=2&", r#"{"is-task":{"false":true}}"#).await;

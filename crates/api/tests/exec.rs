@@ -146,7 +146,7 @@ async fn remote_inspect_shows_swarm_network_ids() {
     });
     let mut tx = Transaction::new(Timestamp(1));
     tx.update(task);
-    world.store.propose(tx).await.expect("nobody else writes");
+    world.store.propose(tx).await.expect("no other client writes");
     for network in networks.clone() {
         world.put(network).await;
     }
@@ -209,7 +209,7 @@ async fn invalid_exec_requests_return_docker_errors() {
     let (two, _) = container(&world, 2, 3).await;
     let path = |target: &str| format!("/containers/{target}/exec");
     // This node has no engine API, so it knows no local containers.
-    let none = "this node runs the embedded engine, which has no API of its own";
+    let none = "this node runs the embedded engine, which only simulates containers";
     for target in ["0000", "nosuch", "web.1", &format!("x{name}")] {
         let reply = world.post(&path(target), &attached(&["true"])).await;
         assert!(reply.status == 501 && reply.message().starts_with(none), "{target}: {}", reply.message());

@@ -40,30 +40,26 @@ async fn attack_26_host_access_requires_swarm_policy() {
         (
             json!({"swarmlite.privileged": "true"}),
             json!({"swarmlite.policy.privileged": "allow"}),
-            "does not let services be privileged",
+            "does not allow privileged services",
         ),
         (
             json!({"swarmlite.devices": "/dev/fuse"}),
             json!({"swarmlite.policy.devices": "/dev/kvm,/dev/fuse"}),
-            "does not let services have the device /dev/fuse",
+            "does not allow the device /dev/fuse",
         ),
         (
             json!({"swarmlite.shm-size": "64m"}),
             json!({"swarmlite.policy.shm-size": "64m"}),
-            "does not let services choose the size of /dev/shm",
+            "does not allow setting the size of /dev/shm",
         ),
-        (
-            json!({"swarmlite.gpus": "all"}),
-            json!({"swarmlite.policy.gpus": "allow"}),
-            "does not let services have GPUs",
-        ),
+        (json!({"swarmlite.gpus": "all"}), json!({"swarmlite.policy.gpus": "allow"}), "does not allow GPUs"),
     ] {
         let spec = labeled("web", service_labels.clone());
         let assert_denied = |reply: TestResponse| {
             let text = reply.ok(403).message();
             assert!(text.starts_with(&format!("{DENIED}{denied}")), "{text}");
             let (label, _) = policy_labels.as_object().and_then(|o| o.iter().next()).expect("a label");
-            assert!(text.contains(label.as_str()), "it says which label opens it: {text}");
+            assert!(text.contains(label.as_str()), "the error names the label that allows it: {text}");
         };
         assert_denied(world.post("/services/create", &spec).await);
         label_swarm(&world, policy_labels.clone()).await.ok(200);
@@ -165,11 +161,11 @@ async fn service_labels_are_parsed_into_the_spec() {
     assert_eq!(spec.after, after.map(|(name, until)| (name.parse().unwrap(), until)).into());
     let too_much = labeled("db", json!({"swarmlite.shm-size": "2g"}));
     let text = world.post("/services/create", &too_much).await.ok(403).message();
-    let at_most = "lets services have a /dev/shm of at most 1073741824 bytes, and this one wants 2147483648";
+    let at_most = "limits /dev/shm to at most 1073741824 bytes, but the service requests 2147483648";
     assert!(text.starts_with(&format!("{DENIED}{at_most}")), "{text}");
     let typo = labeled("db", json!({"swarmlite.privilegd": "true"}));
     let text = world.post("/services/create", &typo).await.ok(400).message();
-    assert!(text.contains("the service label swarmlite.privilegd is not known"), "{text}");
+    assert!(text.contains("unknown service label swarmlite.privilegd"), "{text}");
 }
 
 #[tokio::test]
@@ -186,13 +182,13 @@ async fn swarm_labels_set_the_policy() {
     assert_eq!((set.rebalance, set.autopilot.on), (RebalancePolicy::OnJoin, true));
     assert_eq!(set.autopilot.after.as_secs(), 120);
     for (label, value, part) in [
-        ("swarmlite.policy.privileged", "yes", "give allow or deny"),
-        ("swarmlite.policy.privilegd", "allow", "the swarm label swarmlite.policy.privilegd is not known"),
-        ("swarmlite.autopilot", "true", "give on or off"),
+        ("swarmlite.policy.privileged", "yes", "expected allow or deny"),
+        ("swarmlite.policy.privilegd", "allow", "unknown swarm label swarmlite.policy.privilegd"),
+        ("swarmlite.autopilot", "true", "expected on or off"),
     ] {
         let text = label_swarm(&world, json!({label: value})).await.ok(400).message();
         assert!(text.contains(part), "{text}");
-        assert_eq!(policy(), set, "what is refused changes nothing");
+        assert_eq!(policy(), set, "a rejected update changes nothing");
     }
     label_swarm(&world, json!({})).await.ok(200);
     assert_eq!(policy(), Default::default());
@@ -211,7 +207,7 @@ async fn spare_manager_label_must_be_boolean() {
     label("false").await.ok(200);
     label("yes").await.is(
         400,
-        "rpc error: code = InvalidArgument desc = invalid value \"yes\" of the node label swarmlite.spare-manager: give true or false",
+        "rpc error: code = InvalidArgument desc = invalid value \"yes\" for the node label swarmlite.spare-manager: expected true or false",
     );
 }
 
@@ -251,9 +247,9 @@ async fn rebalance_request_is_stored_in_services() {
     all.as_array_mut().expect("a list").sort_by_key(|v| v.to_string());
     assert_eq!(all, json!(["db", "web"]));
     assert_eq!((rebalance_of("db").is_some(), rebalance_of("agent")), (true, None));
-    world
-        .post("/swarmlite/rebalance", &json!({"Services": ["agent"]}))
-        .await
-        .is(400, "service agent cannot be rebalanced: its mode is global; only replicated services can");
+    world.post("/swarmlite/rebalance", &json!({"Services": ["agent"]})).await.is(
+        400,
+        "service agent cannot be rebalanced: its mode is global, and only replicated services support rebalancing",
+    );
     world.post("/swarmlite/rebalance", &json!({"Services": ["none"]})).await.is(404, "service none not found");
 }

@@ -137,19 +137,19 @@ async fn invalid_fields_return_docker_errors() {
         (
             with("/TaskTemplate/Placement", json!({"Constraints": vec!["node.id==a"; 65]})),
             400,
-            format!("{INVALID}65 placement constraints are too many: at most 64 are accepted for one service"),
+            format!("{INVALID}too many placement constraints (65): a service can have at most 64"),
         ),
         (
             generic(json!({"DiscreteResourceSpec": {"Kind": "GPU", "Value": -1}})),
             400,
             format!(
-                "{INVALID}invalid generic-resource request `GPU=-1`: it needs a kind, and a number that is not negative"
+                "{INVALID}invalid generic-resource request `GPU=-1`: it requires a kind and a non-negative amount"
             ),
         ),
         (
             with("/TaskTemplate/Resources", json!({"SwapBytes": 1})),
             400,
-            format!("{INVALID}a swap limit works together with a memory limit only: give Limits.MemoryBytes"),
+            format!("{INVALID}a swap limit requires a memory limit: set Limits.MemoryBytes"),
         ),
         (
             with("/TaskTemplate/Resources", json!({"MemorySwappiness": 101})),
@@ -220,14 +220,17 @@ async fn templates_are_validated_at_creation() {
         world.delete("/services/web").await.ok(200);
     }
     for (spec, prefix) in [
-        (in_container("Hostname", json!("{{.Task.Slot")), "expanding hostname failed: the template has an action"),
+        (
+            in_container("Hostname", json!("{{.Task.Slot")),
+            "expanding hostname failed: the template has an unclosed action",
+        ),
         (
             in_container("Hostname", json!("{{.Task.Foo}}")),
             "expanding hostname failed: the template uses {{.Task.Foo}}",
         ),
         (
             in_container("Env", json!(["A={{secret \"x\"}}"])),
-            "expanding env failed: expanding env \"A\": {{secret \"x\"}} is for the data of secrets",
+            "expanding env failed: expanding env \"A\": {{secret \"x\"}} can only be used in secret",
         ),
         (
             in_container("Mounts", json!([{"Type": "volume", "Source": "{{.X}}", "Target": "/a"}])),
@@ -288,6 +291,6 @@ async fn newer_fields_are_ignored_for_old_clients() {
         let old = round_trip(&world, &format!("/v{version}"), &spec, &path).await;
         assert_eq!(old, back, "{version} {path}");
         let new = round_trip(&world, "/v1.52", &spec, &path).await;
-        assert_ne!(new, back, "{path} is there for those who know it");
+        assert_ne!(new, back, "{path} is kept for newer clients");
     }
 }

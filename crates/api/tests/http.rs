@@ -71,7 +71,7 @@ async fn unencoded_urls_are_handled_like_go() {
     assert!(found.starts_with("HTTP/1.1 200") && found.ends_with("[]\n"), "{found}");
     assert!(get("/services/grün|^").await.contains("service grün|^ not found"));
     let rejected = get(r#"/services?filters={"name": ["web"]}"#).await;
-    assert!(rejected.starts_with("HTTP/1.1 400") && rejected.contains("write it as %20"), "{rejected}");
+    assert!(rejected.starts_with("HTTP/1.1 400") && rejected.contains("encode it as %20"), "{rejected}");
     assert!(rejected.contains("connection: close") && rejected.contains("application/json"), "{rejected}");
 }
 
@@ -128,7 +128,7 @@ async fn stream_survives_half_close_but_not_disconnect() {
     while let Some(events) = open().await {
         held.push(events);
     }
-    assert_eq!(held.len(), 511, "there is room for 512");
+    assert_eq!(held.len(), 511, "the limit is 512 streams");
     // Wait until the server has checked for a disconnect.
     tokio::time::sleep(Duration::from_millis(1200)).await;
     socket.world.service("web", 1).await;
@@ -139,7 +139,7 @@ async fn stream_survives_half_close_but_not_disconnect() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), free).await.expect("its place is free again");
+    tokio::time::timeout(Duration::from_secs(30), free).await.expect("the permit is released");
 }
 
 // Promise: api-go

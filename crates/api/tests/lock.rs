@@ -105,7 +105,7 @@ async fn unlock_responses_match_docker() {
         let response = world.post("/swarm/unlock", &json!({"UnlockKey": bad})).await.ok(400);
         assert!(response.message().starts_with("invalid key string"), "{}", response.message());
     }
-    assert!(world.swarm.unlocks.lock().is_empty(), "what is no key reaches no disk");
+    assert!(world.swarm.unlocks.lock().is_empty(), "a malformed key is never tried");
     *world.swarm.outcome.lock() = Err(SwarmError::WrongUnlockKey);
     world.post("/swarm/unlock", &body).await.is(401, "swarm could not be unlocked: invalid key provided");
     *world.swarm.outcome.lock() = Ok(());

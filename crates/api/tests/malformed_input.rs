@@ -34,7 +34,7 @@ fn mutated_spec() -> impl Strategy<Value = Value> {
     ];
     (proptest::sample::select(pointers), values).prop_map(|(pointer, value)| {
         let mut spec = support::minimal("web", 1);
-        *spec.pointer_mut(pointer).expect("a place in the spec") = value;
+        *spec.pointer_mut(pointer).expect("a field of the spec") = value;
         spec
     })
 }

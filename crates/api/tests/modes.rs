@@ -148,7 +148,7 @@ async fn updating_a_scheduled_job_does_not_run_it() {
     spec["Labels"] = json!({"swarmlite.cron.schedule": "@daily"});
     spec["Mode"] = json!({"Global": {}});
     let reply = world.post("/services/create", &spec).await.ok(400);
-    assert!(reply.message().contains("only a job runs by a schedule"), "{}", reply.message());
+    assert!(reply.message().contains("only jobs can have a schedule"), "{}", reply.message());
 }
 
 #[tokio::test]

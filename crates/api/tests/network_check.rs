@@ -23,7 +23,7 @@ async fn network_check_probes_only_swarm_nodes() {
         world.swarm.reports.lock().insert(node_id(n), report);
     }
     let found = world.post("/swarmlite/networks/check", &json!({})).await.ok(200).json();
-    let line = "host2 hears no other node's packets of the swarm's networks: open 4789/udp on host2 for all nodes";
+    let line = "host2 receives no overlay network traffic from any node: open 4789/udp on host2 for all nodes";
     assert_eq!(found["Faults"], json!([line]));
     assert_eq!(found["Nodes"][0]["Hostname"], "host2");
     assert_eq!(found["Nodes"][0]["DataPath"], json!({"Open": 0, "Tried": 2}));
@@ -46,7 +46,7 @@ async fn network_check_probes_only_swarm_nodes() {
     let found = world.post("/swarmlite/networks/check", &json!({"Nodes": ["host3", "host1"]})).await.ok(200).json();
     let line = found["Faults"][0].as_str().expect("a line").to_owned();
     let expected_message =
-        format!("host3 does not answer (node {} is not available): see whether its daemon runs", node_id(3));
+        format!("host3 does not respond (node {} is not available): check that its daemon is running", node_id(3));
     assert!(line.starts_with(&expected_message), "{line}");
 }
 

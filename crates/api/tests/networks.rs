@@ -27,7 +27,7 @@ fn network(name: &str, id: &str, subnet: &str, vni: u32) -> Network {
 pub(crate) async fn with_networks() -> World {
     let world = manager().await;
     let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-    node.description.as_mut().expect("it says what it is").reads_format = FORMAT_WITH_NETWORKS;
+    node.description.as_mut().expect("a description").reads_format = FORMAT_WITH_NETWORKS;
     change(&world, |tx| _ = tx.update(node)).await;
     world.put(network("ingress", "r4f2vs99whvgfqxlnzukaoh7e", "10.0.0.0/24", 4096)).await;
     world.put(network("private", PRIVATE, "10.0.5.0/24", 4104)).await;
@@ -38,7 +38,7 @@ pub(crate) async fn with_networks() -> World {
 pub(crate) async fn change(world: &World, f: impl FnOnce(&mut Transaction)) {
     let mut tx = Transaction::new(model::Timestamp(1));
     f(&mut tx);
-    world.store.propose(tx).await.expect("nobody else writes");
+    world.store.propose(tx).await.expect("no other client writes");
 }
 
 pub(crate) fn on(name: &str, networks: Value) -> Value {
@@ -161,7 +161,7 @@ async fn invalid_attachments_and_ports_return_docker_errors() {
             publishing("web", json!([{"TargetPort": 53, "PublishedPort": 7946, "Protocol": "udp"}])),
             400,
             format!(
-                "{INVALID}port '7946' cannot be published on every node: the nodes of the swarm speak to each other there"
+                "{INVALID}port '7946' cannot be published in ingress mode: the swarm uses it for communication between nodes"
             ),
         ),
         (dnsrr, 400, format!("{INVALID}EndpointSpec: port published with ingress mode can't be used with dnsrr mode")),
@@ -221,7 +221,8 @@ async fn invalid_network_returns_docker_error() {
         (
             json!({"Name": "n", "Driver": "overlay", "Options": {"encryptd": ""}}),
             400,
-            "unknown option \"encryptd\": a network of the swarm has \"encrypted\" and \"com.docker.network.driver.mtu\"".to_owned(),
+            "unknown option \"encryptd\": swarm networks support \"encrypted\" and \"com.docker.network.driver.mtu\""
+                .to_owned(),
         ),
         (ipam(json!({"Subnet": "x"})), 400, "Invalid subnet x : invalid CIDR address: x".to_owned()),
         (
@@ -244,7 +245,7 @@ async fn networks_require_all_managers_upgraded() {
     let world = with_networks().await;
     world.add_node(2, Role::Manager).await;
     let expected_message = format!(
-        "rpc error: code = FailedPrecondition desc = manager {} runs an older release that knows no networks; upgrade it first",
+        "rpc error: code = FailedPrecondition desc = manager {} runs an older release that does not support networks; upgrade it first",
         node_id(2)
     );
     world.post("/services/create", &on("web", json!([{"Target": "private"}]))).await.is(400, &expected_message);

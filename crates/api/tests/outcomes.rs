@@ -106,7 +106,7 @@ async fn unknown_outcome_is_reported_as_unknown() {
     let reply = world.post("/services/create", &minimal("web", 1)).await.ok(500);
     assert_eq!(
         reply.message(),
-        "the outcome of the change is unknown: the leader was lost; it may have been applied or may yet be: look before you try again"
+        "the outcome of the change is unknown: the leader was lost; it may have been applied or may still be applied, so check before you retry"
     );
     store.proposals.lock().push(ProposeError::NoLeader { waited: Duration::from_secs(5) });
     world.post("/services/create", &minimal("web", 1)).await.is(500, NO_LEADER);

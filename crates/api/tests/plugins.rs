@@ -99,7 +99,7 @@ async fn invalid_plugin_specs_return_docker_errors() {
         ),
         (
             with("/EndpointSpec", json!({"Ports": [{"TargetPort": 80, "PublishMode": "host"}]})),
-            format!("{INVALID}EndpointSpec: a plugin publishes no ports: leave them out"),
+            format!("{INVALID}EndpointSpec: a plugin cannot publish ports: remove the ports"),
         ),
     ] {
         world.post("/services/create", &spec).await.is(400, &expected);
@@ -135,7 +135,7 @@ async fn plugins_are_listed_only_with_runtime_filter() {
     assert_eq!(names(&format!("/tasks?{}", only("plugin"))).await, [id("net")]);
     let task = world.get(&format!("/tasks?{}", only("plugin"))).await.json();
     assert!(task[0]["Spec"]["PluginSpec"].is_object() && task[0]["Spec"].get("ContainerSpec").is_none());
-    assert!(task[0]["Spec"].get("Runtime").is_none(), "that is said of services only");
+    assert!(task[0]["Spec"].get("Runtime").is_none(), "only services report a runtime");
     let no_logs = "error making log selector: logs only supported on container tasks";
     world.get("/services/net/logs?stdout=1").await.is(500, no_logs);
 }
@@ -156,7 +156,7 @@ async fn plugin_credentials_are_stored_but_hidden() {
     let kept = || world.store.local().services().next().expect("it").spec.task.registry_auth().cloned();
     assert_eq!(kept(), Some(RegistryAuth(auth.clone())));
     update(&world, &with("/TaskTemplate/PluginSpec/Remote", json!("registry:5000/net:2"))).await.ok(200);
-    assert_eq!(kept(), Some(RegistryAuth(auth.clone())), "they stay when none are sent");
+    assert_eq!(kept(), Some(RegistryAuth(auth.clone())), "credentials are kept when none are sent");
     let shown = world.get("/services/net").await.body;
     let shown = String::from_utf8_lossy(&shown);
     assert!(!shown.contains(&auth) && !shown.contains("hunter2"), "{shown}");

@@ -43,7 +43,7 @@ async fn why_and_watch_follow_route_faults() {
             None => assert_eq!(*message, Value::Null),
         }
     };
-    expect(Some("routes are switched off")).await;
+    expect(Some("routing is turned off")).await;
 
     let mut cluster = cluster(&world);
     cluster.spec.policy.route_nodes = Some(Vec::new());

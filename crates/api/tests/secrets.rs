@@ -104,7 +104,7 @@ async fn invalid_create_requests_return_docker_errors() {
             (
                 label("explode"),
                 format!(
-                    "{RPC} invalid value \"explode\" of the label swarmlite.update: give roll, keep, signal, or signal:<name> such as signal:SIGUSR1"
+                    "{RPC} invalid value \"explode\" of the label swarmlite.update: use roll, keep, signal, or signal:<name> such as signal:SIGUSR1"
                 ),
             ),
         ] {
@@ -288,8 +288,7 @@ async fn total_data_size_is_bounded() {
         let tx = secret::create(&world.store.local(), new, data, model::Timestamp(1)).expect("room");
         world.store.propose(tx).await.expect("a new config");
     }
-    let expected = "rpc error: code = FailedPrecondition desc = the secrets and configs of the swarm hold 134143870 bytes, and can \
-                hold 134217728 together: remove some that no service uses";
+    let expected = "rpc error: code = FailedPrecondition desc = the swarm's secrets and configs already hold 134143870 bytes, and their total limit is 134217728 bytes: remove unused secrets or configs";
     let large = "y".repeat(100_000);
     world.post("/secrets/create", &spec("more", &large)).await.is(400, expected);
     let now = world.version_of("/secrets/db").await;

@@ -175,7 +175,7 @@ async fn invalid_specs_return_docker_errors() {
         (
             with("/Mode", json!({"Replicated": {"Replicas": 100_001}})),
             400,
-            format!("{invalid}100001 replicas are too many: at most 100000 are accepted for one service"),
+            format!("{invalid}too many replicas (100001): a service can have at most 100000"),
         ),
     ] {
         world.post("/services/create", &spec).await.is(status, &message);
@@ -304,9 +304,9 @@ async fn resumed_update_keeps_its_rollback_target() {
         assert_eq!(update_to(2, force).await, 1, "--force {force}");
     }
     pause().await;
-    assert_eq!(update_to(3, 2).await, 2, "it is another update");
+    assert_eq!(update_to(3, 2).await, 2, "a different update");
     pause().await;
-    assert_eq!(update_to(4, 2).await, 4, "it is the same, and was scaled");
+    assert_eq!(update_to(4, 2).await, 4, "the same update, only scaled");
 }
 
 // Promise: update-policy

@@ -157,7 +157,7 @@ async fn follow_logs_includes_new_tasks() {
         }
     }
     let requests = world.swarm.log_requests.lock().clone();
-    let later = requests.iter().find(|r| r.task.as_str() == id('t', 2)).expect("asked for");
+    let later = requests.iter().find(|r| r.task.as_str() == id('t', 2)).expect("a log request");
     assert_eq!(later.options.tail, None);
 }
 
@@ -239,7 +239,7 @@ async fn follow_resumes_after_each_tasks_last_line() {
     }
     let requests = world.swarm.log_requests.lock().clone();
     let of = |task: &TaskId, follow: bool| {
-        let request = requests.iter().find(|r| r.task == *task && r.options.follow == follow).expect("asked for");
+        let request = requests.iter().find(|r| r.task == *task && r.options.follow == follow).expect("a log request");
         (request.options.tail, request.options.since_unix_ns)
     };
     assert_eq!((of(&one, false), of(&one, true)), ((Some(1), 999_999_999), (None, 4_000_000_000)));
@@ -364,7 +364,7 @@ async fn reconnecting_client_replays_missed_events() {
         assert_eq!(describe(&event(&mut again).await), expected);
     }
     world.delete("/services/b").await.ok(200);
-    assert_eq!(describe(&event(&mut again).await), "remove b", "what comes is told after what was");
+    assert_eq!(describe(&event(&mut again).await), "remove b", "live events follow the replay");
     // A time range in the past is replayed completely.
     let past = world.get(&format!("/events?filters={filters}&since=1&until={since}")).await.ok(200);
     assert_eq!(past.body.split(|b| *b == b'\n').filter(|l| !l.is_empty()).count(), 4);

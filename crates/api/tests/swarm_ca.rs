@@ -42,7 +42,7 @@ async fn only_increased_force_rotate_starts_a_rotation() {
     for same in [json!(1), json!(0), Value::Null] {
         update(&world, |ca| ca["ForceRotate"] = same).await.ok(200);
     }
-    assert_eq!(world.swarm.rotations.lock().len(), 1, "what is sent back, or left out, asks for nothing");
+    assert_eq!(world.swarm.rotations.lock().len(), 1, "an unchanged or omitted value starts no rotation");
     update(&world, |ca| ca["ForceRotate"] = json!(2)).await.ok(200);
     assert_eq!(world.swarm.rotations.lock().len(), 2);
 }
@@ -56,7 +56,7 @@ async fn custom_root_is_accepted_and_never_returned() {
         .await
         .is(400, &format!("{invalid}if a signing CA key is provided, the signing CA cert must also be provided"));
     let long = update(&world, |ca| (ca["SigningCACert"], ca["SigningCAKey"]) = (json!("C".repeat(70_000)), json!("K")));
-    assert!(long.await.ok(400).message().contains("at most 65536 bytes"));
+    assert!(long.await.ok(400).message().contains("must not exceed 65536 bytes"));
     assert!(world.swarm.rotations.lock().is_empty());
 
     update(&world, |ca| (ca["SigningCACert"], ca["SigningCAKey"]) = (json!("CERT\n"), json!("KEY\n"))).await.ok(200);
@@ -91,7 +91,7 @@ async fn external_cas_are_stored_and_checked_on_change() {
     }
     let urls = || vec!["https://ca:8888/sign".to_owned(), "https://[::1]".to_owned()];
     assert_eq!(*world.swarm.checked_cas.lock(), [urls()]);
-    let grants = cluster(&world).await.security.attestation.expect("certificates are marked from now on");
+    let grants = cluster(&world).await.security.attestation.expect("certificates now carry an attestation");
     assert!(!grants.required && !format!("{grants:?}").contains(&format!("{:?}", grants.key)));
     // Unchanged external CAs are not contacted.
     *world.swarm.outcome.lock() = Err(SwarmError::Invalid("there is none".into()));
@@ -115,15 +115,15 @@ async fn invalid_external_cas_are_rejected() {
     for (cas, expected_message) in [
         (ca("acme", "https://ca", ""), "invalid protocol: \"acme\"".to_owned()),
         (ca("", "https://ca", ""), "invalid protocol: \"\"".to_owned()),
-        (ca("cfssl", "http://ca", ""), format!("{INVALID}external CA URL \"http://ca\" is not one like")),
-        (ca("cfssl", "https://me:secret@ca", ""), format!("{INVALID}external CA URL")),
-        (ca("cfssl", "https://too:many:colons:1", ""), format!("{INVALID}external CA URL")),
-        (ca("cfssl", "https://ca:88888/sign", ""), format!("{INVALID}external CA URL")),
-        (ca("cfssl", "", ""), format!("{INVALID}external CA URL \"\" is not one like https://HOST[:PORT]/PATH")),
+        (ca("cfssl", "http://ca", ""), format!("{INVALID}invalid external CA URL \"http://ca\": use")),
+        (ca("cfssl", "https://me:secret@ca", ""), format!("{INVALID}invalid external CA URL")),
+        (ca("cfssl", "https://too:many:colons:1", ""), format!("{INVALID}invalid external CA URL")),
+        (ca("cfssl", "https://ca:88888/sign", ""), format!("{INVALID}invalid external CA URL")),
+        (ca("cfssl", "", ""), format!("{INVALID}invalid external CA URL \"\": use https://HOST[:PORT]/PATH")),
         (ca("cfssl", "https://ca", "junk"), format!("{INVALID}CA cert for external CA must be in PEM format")),
         (
             ca("cfssl", "https://ca", &too_long),
-            format!("{INVALID}an external CA's URL, options and certificate have at most"),
+            format!("{INVALID}an external CA's URL, options and certificate must not exceed"),
         ),
         (json!(vec![&ca("cfssl", "https://ca", "")[0]; 17]), format!("{INVALID}at most 16 external CAs are accepted")),
     ] {
@@ -138,7 +138,7 @@ async fn init_rejects_custom_root_but_keeps_force_rotate() {
     let world = World::new(None);
     let config = json!({"SigningCACert": "C", "SigningCAKey": "K"});
     let rejected = world.post("/swarm/init", &json!({"Spec": {"CAConfig": config}})).await.ok(400);
-    assert!(rejected.message().contains("are not taken by init"), "{}", rejected.message());
+    assert!(rejected.message().contains("init does not accept"), "{}", rejected.message());
     assert!(world.swarm.inits.lock().is_empty());
     world.post("/swarm/init", &json!({"Spec": {"CAConfig": {"ForceRotate": 7}}})).await.ok(200);
     assert_eq!(world.swarm.inits.lock().remove(0).force_rotate, 7);
@@ -185,7 +185,7 @@ async fn attack_08_promotion_invalidates_older_certificates() {
 async fn node_shows_its_reported_tls_info() {
     let world = manager().await;
     let shown = world.get("/nodes").await.ok(200).json();
-    assert_eq!(shown[0]["Description"]["TLSInfo"], json!({}), "it has said nothing");
+    assert_eq!(shown[0]["Description"]["TLSInfo"], json!({}), "the node has not reported its certificate");
     let state = world.store.current().await.expect("a state");
     let mut node = model::Node::clone(state.node(&node_id(1)).expect("a node"));
     node.description.as_mut().expect("a description").tls = Some(NodeTls {

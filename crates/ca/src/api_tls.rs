@@ -41,7 +41,7 @@ pub struct ApiCertificate {
 pub enum InvalidApiCertificate {
     /// The certificate identifies a swarm node, not a user.
     #[error(
-        "the client certificate is a swarm node's (organisational unit {0}); sign certificates for the API with an authority of its own"
+        "the client certificate belongs to a swarm node (organizational unit {0}); sign API certificates with a separate CA"
     )]
     NodeCertificate(&'static str),
     /// The certificate cannot be parsed.
@@ -113,15 +113,15 @@ fn server_config(
 
 /// Returns the reason why clients will reject this server certificate, if any.
 pub fn server_certificate_problem(certificate: &CertificateDer<'_>, now: Duration) -> Option<String> {
-    let Ok(certificate) = parse(certificate) else { return Some("it cannot be read".into()) };
+    let Ok(certificate) = parse(certificate) else { return Some("it cannot be parsed".into()) };
     let names = certificate.subject_alternative_name().ok().flatten();
     let usage = certificate.extended_key_usage().ok().flatten();
     if let Some(problem) = validity_error("this server", validity(&certificate), now) {
         Some(problem)
     } else if names.is_none_or(|names| names.value.general_names.is_empty()) {
-        Some("it names no host: clients look for one among its subject alternative names".into())
+        Some("it has no subject alternative name, which clients need to verify the host".into())
     } else if usage.is_some_and(|usage| !usage.value.server_auth && !usage.value.any) {
-        Some("it is for clients only, by its extended key usage".into())
+        Some("its extended key usage does not allow server authentication".into())
     } else {
         None
     }
@@ -130,7 +130,7 @@ pub fn server_certificate_problem(certificate: &CertificateDer<'_>, now: Duratio
 /// Returns the reason why this certificate cannot serve as a client CA, if any.
 pub fn ca_certificate_problem(certificate: &CertificateDer<'_>) -> Option<&'static str> {
     let is_ca = parse(certificate).is_ok_and(|certificate| certificate.is_ca());
-    (!is_ca).then_some("it is no authority's: it can sign nothing")
+    (!is_ca).then_some("it is not a CA certificate, so it cannot sign client certificates")
 }
 
 /// Parses an API client certificate. The caller must have verified its chain.

@@ -136,7 +136,7 @@ impl IssuanceClaim {
         };
         let (state_index, code) = parse_attestation_name(attestation)
             .filter(|_| attestations.next().is_none())
-            .ok_or_else(|| InvalidPeer::new("its mark cannot be read"))?;
+            .ok_or_else(|| InvalidPeer::new("its attestation is malformed"))?;
         let claims = AttestedClaims {
             cluster_id: &peer.cluster_id,
             node_id: &peer.node_id,
@@ -179,7 +179,10 @@ impl IssuanceClaim {
 
 impl fmt::Debug for IssuanceClaim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issued").field("index", &self.index).field("marked", &self.attestation.is_some()).finish()
+        f.debug_struct("IssuanceClaim")
+            .field("index", &self.index)
+            .field("marked", &self.attestation.is_some())
+            .finish()
     }
 }
 
@@ -244,12 +247,12 @@ mod tests {
         };
         let required = |key: AttestationKey| AttestationKey { required: true, ..key };
         for (case, issued, known, index) in [
-            ("no marks yet", &unattested, None, Some(5)),
-            ("marks, and not everybody has one", &unattested, Some(key(1)), Some(5)),
-            ("everybody has one", &unattested, Some(required(key(1))), None),
+            ("no attestation key", &unattested, None, Some(5)),
+            ("attestations are optional", &unattested, Some(key(1)), Some(5)),
+            ("attestations are required", &unattested, Some(required(key(1))), None),
             ("newer than this manager", &attested(&key(1)), None, Some(9)),
             ("right", &attested(&key(1)), Some(key(1)), Some(9)),
-            ("right, and needed", &attested(&key(1)), Some(required(key(1))), Some(9)),
+            ("valid and required", &attested(&key(1)), Some(required(key(1))), Some(9)),
             ("wrong", &attested(&key(2)), Some(key(1)), None),
         ] {
             assert_eq!(issued.verified_index(known.as_ref()), index, "{case}");

@@ -59,16 +59,16 @@ pub struct InvalidRoot(pub(crate) String);
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     /// The clock is outside the range that a certificate can express.
-    #[error("cannot make a certificate: the system clock shows {0} seconds since 1970; set it right")]
+    #[error("cannot create a certificate: the system clock shows {0} seconds since 1970; correct the clock")]
     Clock(u64),
     /// The validity is too short.
     #[error("a node certificate must be valid for at least 1h, not {} s", .0.as_secs())]
     Expiry(Duration),
     /// Signing failed.
-    #[error("cannot make a certificate")]
+    #[error("cannot create a certificate")]
     Signing(#[source] rcgen::Error),
     /// The generated key could not be loaded.
-    #[error("cannot use a new key")]
+    #[error("cannot load the generated key")]
     Key(#[source] rustls::Error),
 }
 
@@ -161,13 +161,13 @@ impl LocalCa {
     pub fn new(root: &RootCa, cluster_id: ClusterId) -> Result<LocalCa, InvalidRoot> {
         let cert = root_certificate(&root.cert_pem)?;
         if !root.has_key() {
-            return Err(InvalidRoot("its key is not in this swarm: an authority elsewhere signs with it".into()));
+            return Err(InvalidRoot("its key is held by an external CA, not by this swarm".into()));
         }
         let key = KeyPair::from_pem(&root.key_pem).map_err(|_| InvalidRoot("the key cannot be read".into()))?;
         let (_, parsed) =
             X509Certificate::from_der(&cert).map_err(|_| InvalidRoot("it is not a certificate".into()))?;
         if parsed.public_key().subject_public_key.data.as_ref() != key.der_bytes() {
-            return Err(InvalidRoot("the key is not the certificate's".into()));
+            return Err(InvalidRoot("the key does not match the certificate".into()));
         }
         let issuer = Issuer::from_ca_cert_der(&cert, key).map_err(|e| InvalidRoot(e.to_string()))?;
         Ok(LocalCa { chain_pem: root.cert_pem.clone(), cluster_id, issuer, attestation_key: None })
@@ -251,6 +251,6 @@ impl LocalCa {
 
 impl fmt::Debug for LocalCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Authority").field("cluster_id", &self.cluster_id).finish_non_exhaustive()
+        f.debug_struct("LocalCa").field("cluster_id", &self.cluster_id).finish_non_exhaustive()
     }
 }

@@ -31,7 +31,7 @@ pub struct NodeKey {
 
 /// An error from generating a key or CSR.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot make a private key or a certificate request; the system's random source may be broken")]
+#[error("cannot generate a private key or a certificate request; the system's random source may be broken")]
 pub struct KeyError(#[source] rcgen::Error);
 
 // === impl Csr ===

@@ -16,7 +16,7 @@ pub(crate) enum PemError {
     NotPem,
     #[error("it has {found} PEM blocks, not {expected}")]
     Blocks { found: usize, expected: &'static str },
-    #[error("a PEM block of another kind is in it")]
+    #[error("it contains a PEM block of an unexpected type")]
     OtherKind,
     #[error("there is text before or after the PEM block")]
     SurroundingText,

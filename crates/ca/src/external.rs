@@ -63,10 +63,10 @@ pub struct SigningRequest<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExternalCaError {
     /// The CA rejected the request.
-    #[error("it refused: {0}")]
+    #[error("it rejected the request: {0}")]
     Rejected(String),
     /// The response does not follow the cfssl protocol.
-    #[error("its answer (HTTP status {status}) is none of cfssl's signing service: {reason}; is the URL right?")]
+    #[error("its response (HTTP status {status}) is not from a cfssl signing service: {reason}; check the URL")]
     InvalidResponse {
         /// The HTTP status.
         status: u16,
@@ -74,7 +74,7 @@ pub enum ExternalCaError {
         reason: String,
     },
     /// The certificate differs from the requested one.
-    #[error("the certificate that it sent is not used: {0}")]
+    #[error("it returned an unusable certificate: {0}")]
     Certificate(String),
 }
 
@@ -161,10 +161,8 @@ pub fn external_client_config(
 
 /// Extracts the PEM certificate from a response.
 pub(crate) fn parse_response(status: u16, body: &[u8]) -> Result<String, ExternalCaError> {
-    let response: CfsslResponse = serde_json::from_slice(body).map_err(|_| ExternalCaError::InvalidResponse {
-        status,
-        reason: "it is not the JSON of such an answer".into(),
-    })?;
+    let response: CfsslResponse = serde_json::from_slice(body)
+        .map_err(|_| ExternalCaError::InvalidResponse { status, reason: "the body is not the expected JSON".into() })?;
     match response.result {
         Some(signed) if response.success && status == 200 => Ok(signed.certificate),
         _ => Err(ExternalCaError::Rejected(format_errors(response.errors.unwrap_or_default(), status))),
@@ -175,7 +173,7 @@ pub(crate) fn parse_response(status: u16, body: &[u8]) -> Result<String, Externa
 fn format_errors(errors: Vec<CfsslError>, status: u16) -> String {
     let message: Vec<String> = errors.iter().map(|e| format!("{} (code {})", e.message, e.code)).collect();
     let message: String = message.join("; ").chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
-    if message.is_empty() { format!("it does not say why (HTTP status {status})") } else { message }
+    if message.is_empty() { format!("no reason given (HTTP status {status})") } else { message }
 }
 
 fn unusable(reason: impl Into<String>) -> ExternalCaError {
@@ -218,7 +216,7 @@ impl ExternalSigner {
             root_pem: root.cert_pem.clone(),
             chain_pem: issuer_chain_pem(cluster).to_owned(),
             attestation_key: attestation_key
-                .ok_or_else(|| InvalidRoot("there is no key to mark certificates with".into()))?,
+                .ok_or_else(|| InvalidRoot("the cluster has no key for certificate attestations".into()))?,
         }))
     }
 
@@ -301,7 +299,7 @@ impl SigningRequest<'_> {
             Peer { node_id: self.grant.node_id.clone(), role: self.grant.role, cluster_id: self.ca.cluster_id.clone() };
         let actual = Peer::from_certificate(leaf).map_err(|e| unusable(e.to_string()))?;
         if actual != expected {
-            return Err(unusable("it names another node, role or swarm than the one that was asked for"));
+            return Err(unusable("its node, role or swarm differs from the request"));
         }
         let dns = dns_names(&cert).map_err(|e| unusable(e.to_string()))?;
         // Count all names, including IP addresses: the CSR comes from the joining node, and the CA may copy names from
@@ -309,7 +307,7 @@ impl SigningRequest<'_> {
         let all = alt_names(&cert).map_err(|e| unusable(e.to_string()))?.len();
         if all != self.names.len() || !self.names.iter().all(|name| dns.contains(&name.as_str())) {
             return Err(unusable(format!(
-                "its names are not the ones that were asked for ({}); the authority's policy must allow them",
+                "its names differ from the requested ones ({}); the CA's policy must allow them",
                 self.names.join(", ")
             )));
         }
@@ -323,7 +321,7 @@ impl SigningRequest<'_> {
             rejected => rejected,
         };
         verified.map_err(|e| {
-            unusable(format!("it is none that the swarm's root signed for clients and servers of its own kind: {e}"))
+            unusable(format!("it is not a client and server certificate signed by the swarm's root CA: {e}"))
         })
     }
 }
@@ -338,7 +336,7 @@ fn validate_times((from, until): (Duration, Duration), now: Duration) -> Result<
     }
     if until < now + NODE_CERT_EXPIRY_MIN {
         return Err(unusable(format!(
-            "it is valid until {} only, for less than an hour; this node's clock shows {}",
+            "it expires at {}, in less than an hour; this node's clock shows {}",
             format_utc(until),
             format_utc(now)
         )));

@@ -92,7 +92,7 @@ impl Identity {
         parse_single_block(&key_pem, "PRIVATE KEY").map_err(|e| invalid("key", &e))?;
         let key = KeyPair::from_pem(&key_pem).map_err(|_| invalid("key", &"it is not a PKCS#8 key"))?;
         if leaf.public_key().subject_public_key.data.as_ref() != key.der_bytes() {
-            return Err(invalid("key", &"it is not the certificate's"));
+            return Err(invalid("key", &"it does not match the certificate"));
         }
         let issuer = issuer_of(&leaf, &chain[1..], &roots)
             .ok_or_else(|| invalid("certificate", &"it was not signed by the root certificate"))?;
@@ -251,7 +251,7 @@ async fn read(disk: &dyn Disk, data_dir: &Path, file: &str) -> Result<Option<Str
         Ok(None) => Ok(None),
         Ok(Some(bytes)) => String::from_utf8(bytes.to_vec())
             .map(Some)
-            .map_err(|_| IdentityError::Invalid(format!("{} is not a text", path.display()))),
+            .map_err(|_| IdentityError::Invalid(format!("{} is not valid UTF-8", path.display()))),
         Err(source) => Err(IdentityError::Disk { operation: "read", path, source }),
     }
 }

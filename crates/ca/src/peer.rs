@@ -62,10 +62,10 @@ fn single_attribute<'a, T: FromStr>(
 ) -> Result<T, InvalidPeer> {
     match (values.next(), values.next()) {
         (Some(value), None) => {
-            let text = value.as_str().map_err(|_| InvalidPeer(format!("its {attribute} is not a text")))?;
-            text.parse().map_err(|_| InvalidPeer(format!("its {attribute} is not one of ours")))
+            let text = value.as_str().map_err(|_| InvalidPeer(format!("its {attribute} is not a string")))?;
+            text.parse().map_err(|_| InvalidPeer(format!("its {attribute} is invalid")))
         }
-        _ => Err(InvalidPeer(format!("it has not exactly one {attribute}"))),
+        _ => Err(InvalidPeer(format!("it must have exactly one {attribute}"))),
     }
 }
 
@@ -109,11 +109,11 @@ impl Peer {
     pub fn from_certificate(cert: &CertificateDer<'_>) -> Result<Peer, InvalidPeer> {
         let cert = parse(cert)?;
         let subject: &X509Name<'_> = cert.subject();
-        let RoleOu(role) = single_attribute("organisational unit (role)", subject.iter_organizational_unit())?;
+        let RoleOu(role) = single_attribute("organizational unit (role)", subject.iter_organizational_unit())?;
         Ok(Peer {
             node_id: single_attribute("common name (node id)", subject.iter_common_name())?,
             role,
-            cluster_id: single_attribute("organisation (cluster id)", subject.iter_organization())?,
+            cluster_id: single_attribute("organization (cluster id)", subject.iter_organization())?,
         })
     }
 }

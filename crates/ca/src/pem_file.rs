@@ -40,7 +40,7 @@ impl PemFile {
         // The start of a DER SEQUENCE longer than 127 bytes.
         if matches!(bytes, [0x30, 0x80..=0xff, ..]) {
             return invalid(
-                "it is binary and has to be PEM: write it anew with `openssl x509 -inform der` (a certificate), `openssl pkey -inform der` (a key) or `openssl pkcs12 -nodes` (a .pfx or .p12)"
+                "it is binary but must be PEM: convert it with `openssl x509 -inform der` (a certificate), `openssl pkey -inform der` (a key) or `openssl pkcs12 -nodes` (a .pfx or .p12)"
                     .into(),
             );
         }
@@ -51,7 +51,9 @@ impl PemFile {
             let (kind, data) = match block {
                 Ok(block) => block,
                 Err(_) if has_encrypted_key => break,
-                Err(_) => return invalid(format!("its PEM block {} is damaged: is the file whole?", at + 1)),
+                Err(_) => {
+                    return invalid(format!("its PEM block {} is damaged; check that the file is complete", at + 1));
+                }
             };
             if kind == SectionKind::Certificate {
                 let certificate = CertificateDer::from(data);
@@ -89,7 +91,7 @@ impl PemFile {
         let certificates = self.certificates()?;
         let key = other.key.as_ref().ok_or_else(|| {
             InvalidPemFile(match other.has_encrypted_key {
-                true => "its private key has a password: `openssl pkey -in FILE` writes it without".into(),
+                true => "its private key has a password; remove it with `openssl pkey -in FILE`".into(),
                 false => "it holds no private key in PEM (PKCS#8, PKCS#1 or SEC 1)".into(),
             })
         })?;
@@ -99,7 +101,7 @@ impl PemFile {
             match CertifiedKey::from_der(chain, key.clone_key(), &provider()) {
                 Err(rustls::Error::InconsistentKeys(_)) => {}
                 result => {
-                    return result.map_err(|error| InvalidPemFile(format!("its private key is of no use: {error}")));
+                    return result.map_err(|error| InvalidPemFile(format!("its private key is unusable: {error}")));
                 }
             }
         }

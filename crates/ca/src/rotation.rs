@@ -40,14 +40,14 @@ pub enum RejectedRoot {
     /// The key cannot be read.
     #[error(
         "the CA key cannot be used: it must be one unencrypted PKCS#8 key (`-----BEGIN PRIVATE KEY-----`), ECDSA P-256 or \
-         P-384, Ed25519 or RSA; `openssl pkcs8 -topk8 -nocrypt -in KEY` makes one of other forms"
+         P-384, Ed25519 or RSA; `openssl pkcs8 -topk8 -nocrypt -in KEY` converts other formats"
     )]
     Key,
     /// The certificate expires within a year.
     #[error("CA certificate expires too soon")]
     ExpiresTooSoon,
     /// The certificate is not valid yet.
-    #[error("the CA certificate is valid from {from} on only; this node's clock shows {now}")]
+    #[error("the CA certificate is not valid before {from}; this node's clock shows {now}")]
     NotYetValid {
         /// The start of its validity.
         from: String,
@@ -59,8 +59,7 @@ pub enum RejectedRoot {
     Root(#[from] InvalidRoot),
     /// The subject cannot be reproduced byte for byte in other certificates.
     #[error(
-        "the CA certificate's subject cannot be used: each part of it must be there once, alone, and in UTF-8, printable or \
-         IA5 characters"
+        "the CA certificate's subject cannot be used: each attribute must appear once, in its own RDN, and be a UTF-8, printable or IA5 string"
     )]
     Subject,
     /// A certificate that the root signed failed verification.
@@ -193,12 +192,12 @@ pub fn parse_cross_sign_response(
         && crossed.public_key().raw == new_cert.public_key().raw;
     if !same {
         return Err(RejectedRoot::Unusable(
-            "the certificate that vouches for the new root has another subject or key".into(),
+            "the cross-signed certificate has a different subject or key than the new root".into(),
         ));
     }
     if !crossed.is_ca() {
         return Err(RejectedRoot::Unusable(format!(
-            "the certificate that vouches for the new root is none of an authority; cfssl's signing profile \
+            "the cross-signed certificate is not a CA certificate; cfssl's signing profile \
              {CROSS_SIGN_PROFILE:?} needs `\"ca_constraint\": {{\"is_ca\": true}}`"
         )));
     }
@@ -218,7 +217,7 @@ fn verify_test_certificate(
     // The IDs do not matter, because the certificate is discarded.
     let (cluster, node): (ClusterId, NodeId) = match ("0".repeat(25).parse(), "0".repeat(25).parse()) {
         (Ok(cluster), Ok(node)) => (cluster, node),
-        _ => return Err(RejectedRoot::Unusable("no trial is possible".into())),
+        _ => return Err(RejectedRoot::Unusable("cannot create a test certificate".into())),
     };
     let csr = Csr::parse(&NodeKey::generate()?.csr_pem()?)?;
     let grant = CertificateGrant { node_id: node, role: Role::Manager, expiry: crate::NODE_CERT_EXPIRY_MIN };

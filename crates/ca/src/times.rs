@@ -59,14 +59,13 @@ pub fn time_error(error: &rustls::Error, owner: &str) -> Option<String> {
 /// Describes the peer's rejection of this node's certificate as expired or not yet valid.
 fn rejected_as_expired(owner: &str) -> String {
     format!(
-        "{owner} says that this node's certificate has expired, or is not valid yet; compare the clocks of the two, and if \
-         they agree, let this node leave the swarm and join again"
+        "{owner} reports that this node's certificate has expired or is not valid yet; compare the two clocks, and if they agree, make this node leave the swarm and join again"
     )
 }
 
 fn expired(owner: &str, until: Duration, now: Duration) -> String {
     format!(
-        "the certificate of {owner} has expired at {}; this node's clock shows {} (is it right?)",
+        "the certificate of {owner} has expired at {}; this node's clock shows {} (check that it is correct)",
         format_utc(until),
         format_utc(now)
     )
@@ -74,8 +73,7 @@ fn expired(owner: &str, until: Duration, now: Duration) -> String {
 
 fn not_yet_valid(owner: &str, from: Duration, now: Duration) -> String {
     format!(
-        "the certificate of {owner} is not valid before {}; this node's clock shows {} (is it right? and that of the manager \
-         that issued the certificate?)",
+        "the certificate of {owner} is not valid before {}; this node's clock shows {} (check this clock and that of the manager that issued the certificate)",
         format_utc(from),
         format_utc(now)
     )
@@ -95,7 +93,7 @@ mod tests {
         assert_eq!((at(100), at(200)), (None, None));
         assert_eq!(
             at(201).unwrap(),
-            "the certificate of node x has expired at 1970-01-01T00:03:20Z; this node's clock shows 1970-01-01T00:03:21Z (is it right?)"
+            "the certificate of node x has expired at 1970-01-01T00:03:20Z; this node's clock shows 1970-01-01T00:03:21Z (check that it is correct)"
         );
         assert!(at(99).unwrap().starts_with("the certificate of node x is not valid before 1970-01-01T00:01:40Z;"));
     }

@@ -47,15 +47,15 @@ pub enum TlsError {
 /// The error for a server certificate that has a valid chain but is not the expected one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum WrongServer {
-    #[error("the other end is not a manager")]
+    #[error("the peer is not a manager")]
     NotManager,
-    #[error("the other end belongs to cluster {0}, not to ours")]
+    #[error("the peer belongs to a different cluster, {0}")]
     Cluster(ClusterId),
-    #[error("the other end is node {0}, not the one that was wanted")]
+    #[error("the peer is node {0}, not the expected node")]
     Node(NodeId),
-    #[error("the other end's certificate was signed, but not granted by the swarm")]
+    #[error("the peer's certificate is signed but has no valid attestation from the swarm")]
     NotGranted,
-    #[error("the other end's certificate is {0}")]
+    #[error("the peer's certificate is {0}")]
     Invalid(#[from] crate::InvalidPeer),
 }
 

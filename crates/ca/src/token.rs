@@ -26,11 +26,11 @@ pub struct JoinToken {
 pub enum InvalidToken {
     /// The token does not have four parts.
     #[error(
-        "invalid join token: a token has the form SWMTKN-1-<digest>-<secret>; copy it whole from `swarm join-token`"
+        "invalid join token: a token has the form SWMTKN-1-<digest>-<secret>; copy the whole token from `swarm join-token`"
     )]
     Malformed,
     /// The version is unsupported.
-    #[error("invalid join token: its version is not 1, the only one that this release knows")]
+    #[error("invalid join token: its version is not 1, the only version that this release supports")]
     Version,
     /// The digest is malformed.
     #[error("invalid join token: its digest is not {DIGEST_CHARS} characters of 0-9 and a-z")]
@@ -43,8 +43,7 @@ pub enum InvalidToken {
 /// The manager's root certificate does not match the token. Nothing was sent to the manager.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "remote CA does not match fingerprint. Expected: {expected}, got: {got}. The token belongs to another cluster, or \
-     somebody is between this node and the manager; nothing was sent"
+    "remote CA does not match fingerprint. Expected: {expected}, got: {got}. The token belongs to another cluster, or the connection to the manager is being intercepted; nothing was sent"
 )]
 pub struct RootMismatch {
     /// The digest in the token.
@@ -79,10 +78,10 @@ pub enum TokenRejection {
     #[error("A valid join token is necessary to join this cluster")]
     Unknown,
     /// The token has expired. Only a client that knows the whole token gets this error.
-    #[error("the join token has expired; ask a manager for a new one (`swarm join-token`)")]
+    #[error("the join token has expired; get a new one on a manager with `swarm join-token`")]
     Expired,
     /// The token has no uses left. Only a client that knows the whole token gets this error.
-    #[error("the join token has been used as often as it may be; ask a manager for a new one (`swarm join-token`)")]
+    #[error("the join token has no uses left; get a new one on a manager with `swarm join-token`")]
     UsedUp,
 }
 

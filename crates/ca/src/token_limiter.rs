@@ -33,7 +33,7 @@ pub struct JoinTokenLimiter {
 /// The error for too many invalid join tokens, from one source or in total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "too many wrong join tokens came {}; try again in {} s",
+    "too many invalid join tokens {}; try again in {} s",
     match .source_addr { Some(_) => "from this address", None => "from many addresses" },
     .retry_after.as_secs().max(1)
 )]
@@ -120,12 +120,12 @@ mod tests {
         }
         let rejected = limiter.check(ip(1), at(0)).unwrap_err();
         assert_eq!((rejected.source_addr, rejected.retry_after), (Some(ip(1)), Duration::from_secs(6)));
-        assert_eq!(rejected.to_string(), "too many wrong join tokens came from this address; try again in 6 s");
-        assert_eq!(limiter.check(ip(2), at(0)), Ok(()), "others are not held up");
+        assert_eq!(rejected.to_string(), "too many invalid join tokens from this address; try again in 6 s");
+        assert_eq!(limiter.check(ip(2), at(0)), Ok(()), "other sources are not limited");
         assert_eq!(limiter.check(ip(1), at(6)), Ok(()));
         limiter.record_failure(ip(1), at(6));
         assert!(limiter.check(ip(1), at(6)).is_err());
-        assert_eq!(limiter.check(ip(1), at(1000)), Ok(()), "it is forgotten with time");
+        assert_eq!(limiter.check(ip(1), at(1000)), Ok(()), "the limit recovers over time");
         assert_eq!(limiter.counts(), (11, 2));
     }
 

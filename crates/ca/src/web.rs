@@ -52,7 +52,7 @@ pub struct WebCertificate {
 
 /// An error from parsing a web site's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}: give the certificate, those that lead to its authority, and the private key in one file, all in PEM")]
+#[error("{0}: provide the certificate, its intermediate certificates and the private key in one PEM file")]
 pub struct InvalidWebCertificate(String);
 
 /// TLS server configurations for browsers: TLS 1.2 or 1.3, with HTTP/2 or HTTP/1.1.
@@ -115,7 +115,7 @@ pub fn web_client_config(roots_pem: &[u8], clock: Arc<dyn Clock>) -> Result<Arc<
     let roots_pem = normalize_markers(&String::from_utf8_lossy(roots_pem));
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(roots_pem.as_bytes()).flatten());
     if roots.is_empty() {
-        return Err(rustls::Error::General("there is no certificate of an authority to trust".into()));
+        return Err(rustls::Error::General("no trusted CA certificate was found".into()));
     }
     let config = ClientConfig::builder_with_details(provider(), Arc::new(ClockTime(clock)))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?;
@@ -193,7 +193,7 @@ impl WebCertificate {
         });
         let names: Vec<String> = names.collect();
         if names.is_empty() {
-            return Err(invalid("its first certificate is for no host".into()));
+            return Err(invalid("its first certificate has no DNS name".into()));
         }
         // Let's Encrypt puts this in the issuer names of its staging environment.
         let is_staging = leaf.issuer().to_string().contains("(STAGING)");

@@ -216,7 +216,7 @@ async fn attack_29_api_rejects_node_certificates() {
         let chain = ca.issue(&csr, &grant, NOW, &OsRand).unwrap();
         let leaf = CertificateDer::from_pem_slice(chain.as_bytes()).unwrap();
         let rejected = parse_api_certificate(&leaf).unwrap_err().to_string();
-        assert!(rejected.contains("is a swarm node's"), "{rejected}");
+        assert!(rejected.contains("belongs to a swarm node"), "{rejected}");
     }
 }
 
@@ -230,8 +230,8 @@ fn unusable_certificates_are_detected_early() {
     let year = Duration::from_secs(366 * 24 * 3600);
     assert_eq!(problem(&own, NOW), None);
     assert!(problem(&own, NOW + 30 * year).unwrap().contains("expired"));
-    assert!(problem(&operator.pem, NOW).unwrap().contains("it names no host"));
+    assert!(problem(&operator.pem, NOW).unwrap().contains("it has no subject alternative name"));
     let ca = |text: &str| ca_certificate_problem(&PemFile::parse(text.as_bytes()).unwrap().certificates().unwrap()[0]);
     assert_eq!(ca(&operator.pem), None);
-    assert!(ca(&own).unwrap().contains("it can sign nothing"));
+    assert!(ca(&own).unwrap().contains("it is not a CA certificate"));
 }

@@ -88,7 +88,7 @@ fn issuance(identity: &Identity) -> IssuanceClaim {
 #[test]
 fn cfssl_request_and_response_yield_an_identity() {
     let cluster = cluster(root());
-    let Signer::External(ca) = Signer::for_cluster(&cluster).unwrap() else { panic!("an authority elsewhere") };
+    let Signer::External(ca) = Signer::for_cluster(&cluster).unwrap() else { panic!("expected an external CA") };
     for role in [Role::Worker, Role::Manager] {
         let NodeRequest { key, csr_pem, csr, grant } = node_request(role);
         let request = ca.request(77, &csr, &grant).unwrap();
@@ -150,9 +150,9 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
     };
     let unattested = |request: &mut Value| drop(request["hosts"].as_array_mut().unwrap().pop());
     for (case, identity) in [
-        ("another key under a manager's mark", forged(&own.key, &|_| {}, &nothing)),
-        ("no mark", forged(&own.key, &unattested, &nothing)),
-        ("no mark, and a serial number like ours", forged(&own.key, &unattested, &serial)),
+        ("another key with a manager's attestation", forged(&own.key, &|_| {}, &nothing)),
+        ("no attestation", forged(&own.key, &unattested, &nothing)),
+        ("no attestation, and an indexed serial number", forged(&own.key, &unattested, &serial)),
         ("a later state", forged(&manager.key, &later, &nothing)),
         ("another node", forged(&manager.key, &|r| r["subject"]["CN"] = json!("m".repeat(25)), &nothing)),
     ] {
@@ -181,7 +181,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
         &|r| r["hosts"][1] = json!(format!("swarm-grant-{:016x}-{}", 1, "0".repeat(32))),
         &nothing,
     );
-    assert!(two.unwrap_err().to_string().contains("mark"));
+    assert!(two.unwrap_err().to_string().contains("attestation"));
 }
 
 // Promise: ca-answers
@@ -201,18 +201,18 @@ fn responses_that_differ_from_request_are_rejected() {
         body.to_string()
     };
     for (case, status, body, expected) in [
-        ("no JSON", 404, b"<html>".to_vec(), "its answer (HTTP status 404) is none of cfssl's"),
-        ("nothing", 200, Vec::new(), "is none of cfssl's signing service"),
+        ("no JSON", 404, b"<html>".to_vec(), "its response (HTTP status 404) is not from a cfssl"),
+        ("nothing", 200, Vec::new(), "is not from a cfssl signing service"),
         (
             "a refusal",
             200,
             json!({"success": false, "result": null, "errors": [{"code": 5200, "message": "policy\u{1b}[31m"}]})
                 .to_string()
                 .into(),
-            "it refused: policy[31m (code 5200)",
+            "it rejected the request: policy[31m (code 5200)",
         ),
-        ("no reason", 500, b"{}".to_vec(), "it does not say why (HTTP status 500)"),
-        ("another status", 500, signed(&|_| {}), "it does not say why (HTTP status 500)"),
+        ("no reason", 500, b"{}".to_vec(), "no reason given (HTTP status 500)"),
+        ("another status", 500, signed(&|_| {}), "no reason given (HTTP status 500)"),
         ("no certificate", 200, response("junk"), "1 to 4"),
         ("too many", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "1 to 4"),
         ("another key", 200, signed_for(&other_key), "for another key"),
@@ -220,55 +220,55 @@ fn responses_that_differ_from_request_are_rejected() {
             "another role",
             200,
             signed_for(&request.body().replace("swarm-worker", "swarm-manager")),
-            "another node, role or swarm",
+            "node, role or swarm differs",
         ),
         (
             "another swarm",
             200,
             signed_for(&request.body().replace(&"c".repeat(25), &"d".repeat(25))),
-            "another node, role or swarm",
+            "node, role or swarm differs",
         ),
         ("the root itself", 200, response(&cluster.root_ca.cert_pem), "for another key"),
-        ("no mark", 200, signed_for(&name(2, "swarm-grant")), "its names are not the ones"),
+        ("no attestation", 200, signed_for(&name(2, "swarm-grant")), "its names differ from the requested ones"),
         (
             "one name more",
             200,
             signed(&|p| p.subject_alt_names.push(SanType::DnsName("swarm-manager".try_into().unwrap()))),
-            "its names are not",
+            "its names differ",
         ),
         (
             "an address",
             200,
             signed(&|p| p.subject_alt_names.push(SanType::IpAddress([10, 0, 0, 1].into()))),
-            "its names are not",
+            "its names differ",
         ),
         (
             "a URI in a name's place",
             200,
             signed(&|p| p.subject_alt_names[1] = SanType::URI("spiffe://other".try_into().unwrap())),
-            "its names are not",
+            "its names differ",
         ),
-        ("another root", 200, response(&sign(&root(), request.body(), |_| {})), "none that the swarm's root signed"),
+        ("another root", 200, response(&sign(&root(), request.body(), |_| {})), "not a client and server certificate"),
         (
             "for clients only",
             200,
             signed(&|p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
-            "none that the swarm's root signed",
+            "not a client and server certificate",
         ),
         (
             "for servers only",
             200,
             signed(&|p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]),
-            "none that the swarm's root signed",
+            "not a client and server certificate",
         ),
         (
             "an authority",
             200,
             signed(&|p| p.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained)),
-            "none that the swarm's root signed",
+            "not a client and server certificate",
         ),
-        ("too short", 200, signed(&|p| p.not_after = at(NOW + HOUR / 2)), "for less than an hour"),
-        ("over", 200, signed(&|p| p.not_after = at(NOW - HOUR / 2)), "for less than an hour"),
+        ("too short", 200, signed(&|p| p.not_after = at(NOW + HOUR / 2)), "in less than an hour"),
+        ("over", 200, signed(&|p| p.not_after = at(NOW - HOUR / 2)), "in less than an hour"),
         ("not yet", 200, signed(&|p| p.not_before = at(NOW + HOUR)), "it is not valid before"),
     ] {
         let rejected = request.validate_response(status, &body, NOW).expect_err(case).to_string();
@@ -297,7 +297,7 @@ fn signer_is_derived_from_cluster_state() {
     assert!(is_local(&cluster));
     cluster.root_ca.key_pem.clear();
     let error = Signer::for_cluster(&cluster).unwrap_err().to_string();
-    assert!(error.contains("an authority elsewhere signs with it"), "{error}");
+    assert!(error.contains("its key is held by an external CA"), "{error}");
 }
 
 // Promise: ca-moves

@@ -71,7 +71,7 @@ fn invalid_grants_clocks_and_roots_are_rejected() {
 
     let other = generate_root(NOW, &OsRand).unwrap();
     let mixed = RootCa { cert_pem: root.cert_pem.clone(), key_pem: other.key_pem.clone() };
-    assert!(LocalCa::new(&mixed, id('c')).unwrap_err().to_string().contains("not the certificate's"));
+    assert!(LocalCa::new(&mixed, id('c')).unwrap_err().to_string().contains("does not match the certificate"));
     let leaf = issue(&root, 'c', 'w', Role::Worker);
     for cert_pem in [String::new(), leaf.cert_chain_pem.clone(), format!("{0}{0}", root.cert_pem)] {
         assert!(LocalCa::new(&RootCa { cert_pem, key_pem: root.key_pem.clone() }, id('c')).is_err());

@@ -57,17 +57,17 @@ async fn nodes_in_adjacent_rotation_phases_can_connect() {
     let done = renewed.with_trust(after.trusted_roots_pem()).unwrap();
     let newcomer = identity_of(&after, 'x', Role::Manager);
     for (case, a, b, expected) in [
-        ("nobody has heard of it", &old, &old, true),
-        ("one has moved before the other has heard of it", &old, &renewed, true),
-        ("one has moved, the other has been told", &trusts_both, &renewed, true),
-        ("both have moved", &renewed, &renewed, true),
+        ("neither knows of the rotation", &old, &old, true),
+        ("one has renewed, the other does not know of the rotation", &old, &renewed, true),
+        ("one has renewed, the other trusts both roots", &trusts_both, &renewed, true),
+        ("both have renewed", &renewed, &renewed, true),
         ("one has finished", &renewed, &done, true),
-        ("one came after it", &done, &newcomer, true),
-        ("one came after it, the other has not heard of the end", &renewed, &newcomer, true),
+        ("one joined after the rotation", &done, &newcomer, true),
+        ("one joined after the rotation, the other still trusts both roots", &renewed, &newcomer, true),
         ("the old root is not trusted any more", &done, &trusts_both, false),
     ] {
         assert_eq!(can_connect(a, b).await, expected, "{case}");
-        assert_eq!(can_connect(b, a).await, expected, "{case}, the other way");
+        assert_eq!(can_connect(b, a).await, expected, "{case}, in reverse");
     }
     // A joining node trusts only the root in its token.
     let joining_client = |root: &RootCa| anonymous_client_config(&root.cert_pem, clock()).unwrap();
@@ -151,7 +151,7 @@ async fn clock_skew_error_shows_both_times() {
         let server = server_config(&manager, clock()).unwrap();
         let client = anonymous_client_config(&root.cert_pem, Arc::new(FixedClock(at))).unwrap();
         let error = handshake(server, client).await.unwrap_err();
-        let rustls = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()).expect("rustls said it");
+        let rustls = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()).expect("a rustls error");
         let text = time_error(rustls, "m").unwrap();
         assert!(text.starts_with(expected), "{text}");
     }
@@ -175,7 +175,7 @@ async fn members_accept_not_yet_valid_certificates() {
             handshake(server_config(&server, clock).unwrap(), client).await.is_ok()
         };
         assert!(connects(NOW).await && connects(NOW - year).await);
-        assert!(!connects(NOW + 3 * HOUR).await, "its end counts");
+        assert!(!connects(NOW + 3 * HOUR).await, "the expiry still applies");
         let chain = pem::parse_many(&client.cert_chain_pem).unwrap();
         let chain: Vec<_> =
             chain.into_iter().map(|p| rustls_pki_types::CertificateDer::from(p.into_contents())).collect();
@@ -306,7 +306,7 @@ async fn operator_roots_sign_and_are_cross_signed() {
     );
     let future = operator_root(&key, &name, 10);
     let early = validate_root(&future.cert_pem, &future.key_pem, Duration::from_secs(1_700_000_000), &OsRand);
-    assert!(early.unwrap_err().to_string().contains("is valid from 2026-01-01T00:00:00Z on only"));
+    assert!(early.unwrap_err().to_string().contains("is not valid before 2026-01-01T00:00:00Z"));
     let leaf = issue(&root(), 'c', 'w', Role::Worker);
     let pem = pem::encode(&pem::parse_many(&leaf.cert_chain_pem).unwrap()[0]);
     assert!(validate_root(&pem, &leaf.key_pem, NOW, &OsRand).is_err());

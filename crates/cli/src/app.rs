@@ -164,7 +164,7 @@ fn run(cli: Cli) -> ExitCode {
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
-            eprintln!("cannot start the asynchronous runtime: {e}");
+            eprintln!("failed to start the async runtime: {e}");
             return ExitCode::FAILURE;
         }
     };

@@ -53,14 +53,12 @@ pub(crate) enum Host {
 pub(crate) enum InvalidHost {
     /// Neither `unix://` nor `tcp://`.
     #[error(
-        "invalid host `{0}`: it must be unix:///path/to/socket, or tcp://HOST:PORT (with --tlsverify, unless it is this machine)"
+        "invalid host `{0}`: expected unix:///path/to/socket or tcp://HOST:PORT (a remote host requires --tlsverify)"
     )]
     Syntax(String),
     /// Plain TCP to a remote host would be neither encrypted nor authenticated.
     #[error(
-        "invalid host `{0}`: without --tlsverify tcp:// is for this machine only (127.0.0.1, [::1], localhost), as the \
-         connection is not encrypted; use --tlsverify with the daemon's --api-addr, or forward the remote socket, for example \
-         with `ssh -L /tmp/swarmlite.sock:/run/swarmlite.sock HOST`"
+        "invalid host `{0}`: without --tlsverify, tcp:// is allowed only for loopback addresses (127.0.0.1, [::1], localhost) because the connection is not encrypted; use --tlsverify with the daemon's --api-addr, or forward the remote socket, for example with `ssh -L /tmp/swarmlite.sock:/run/swarmlite.sock HOST`"
     )]
     Remote(String),
 }
@@ -79,8 +77,7 @@ pub(crate) enum ClientError {
     Denied(Host),
     /// The connection was accepted, but the TLS handshake failed.
     #[error(
-        "cannot connect to the Swarmlite daemon at {host}: {reason}. Both ends need certificates: --tlscacert must be the \
-         authority of the daemon's, --tlscert and --tlskey signed by the authority in its --api-tls-ca"
+        "cannot connect to the Swarmlite daemon at {host}: {reason}. Mutual TLS is required: --tlscacert must be the CA that signed the daemon's certificate, and --tlscert (with --tlskey) must be signed by the CA in the daemon's --api-tls-ca"
     )]
     Tls {
         /// The daemon's address.
@@ -90,7 +87,7 @@ pub(crate) enum ClientError {
     },
     /// The daemon did not respond in time.
     #[error(
-        "the Swarmlite daemon at {host} did not answer {operation} within {after:?}; the request may or may not have taken effect"
+        "the Swarmlite daemon at {host} did not respond to {operation} within {after:?}; the request may or may not have taken effect"
     )]
     Timeout {
         /// The daemon's address.
@@ -119,7 +116,7 @@ pub(crate) enum ClientError {
         reason: String,
     },
     /// The response does not match the API.
-    #[error("the daemon's answer to {operation} cannot be read: {reason}")]
+    #[error("invalid response from the daemon to {operation}: {reason}")]
     InvalidResponse {
         /// The request's method and path.
         operation: String,
@@ -327,7 +324,7 @@ impl Client {
                 // With socket activation, the service manager accepts connections even if the daemon fails to start.
                 if std::io::stderr().is_terminal() {
                     eprintln!(
-                        "The daemon has yet to answer. If it does not start, `journalctl -u swarmlite` says why."
+                        "Waiting for the daemon to respond. If it fails to start, check `journalctl -u swarmlite`."
                     );
                 }
                 work.await
@@ -370,7 +367,7 @@ impl Client {
         let request = request.body(Full::new(body)).map_err(|e| broken(e.to_string()))?;
         let response = sender.send_request(request).await.map_err(|e| match (&self.host, tls_alert(&e)) {
             // A TLS port responds to plain HTTP with an alert, which does not parse as HTTP.
-            (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port wants TLS, use --tlsverify")),
+            (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port requires TLS, use --tlsverify")),
             // The server verifies the client certificate only after the client has finished its side of the handshake.
             (_, Some(reason)) => ClientError::Tls { host: self.host.clone(), reason },
             _ => broken(e.to_string()),
@@ -404,7 +401,7 @@ impl Client {
         let no_tls = |reason: String| ClientError::Tls { host: self.host.clone(), reason };
         match tokio::time::timeout(CONNECT_TIMEOUT, tls.connect(name, stream)).await {
             Ok(done) => done.map_err(|e| no_tls(e.to_string())),
-            Err(_) => Err(no_tls(format!("no TLS handshake within {CONNECT_TIMEOUT:?}"))),
+            Err(_) => Err(no_tls(format!("TLS handshake timed out after {CONNECT_TIMEOUT:?}"))),
         }
     }
 
@@ -430,7 +427,7 @@ impl Client {
             };
             if let Ok(data) = frame.map_err(broken)?.into_data() {
                 if bytes.len() + data.len() > MAX_RESPONSE_BYTES {
-                    let reason = format!("it is longer than {} MiB", MAX_RESPONSE_BYTES >> 20);
+                    let reason = format!("the body exceeds {} MiB", MAX_RESPONSE_BYTES >> 20);
                     return Err(ClientError::InvalidResponse { operation: operation.to_owned(), reason });
                 }
                 bytes.extend_from_slice(&data);

@@ -101,7 +101,7 @@ impl Context {
         let bytes = self.disk.read(path).await.map_err(|e| e.to_string())?;
         let bytes = bytes.ok_or("no such file or directory")?;
         if bytes.len() > MAX_FILE_BYTES {
-            return Err(format!("it is longer than {} MiB", MAX_FILE_BYTES >> 20));
+            return Err(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20));
         }
         Ok(bytes)
     }

@@ -158,36 +158,32 @@ enum EngineName {
 enum SettingsError {
     #[error("cannot read the configuration file {path}: {reason}")]
     Unreadable { path: PathBuf, reason: String },
-    #[error("the configuration file {path} is wrong: {reason}")]
+    #[error("invalid configuration file {path}: {reason}")]
     InvalidFile { path: PathBuf, reason: String },
-    #[error("the log level {level:?} is none: {reason}; give error, warn, info, debug or trace")]
+    #[error("invalid log level {level:?}: {reason}; use error, warn, info, debug or trace")]
     LogLevel { level: String, reason: String },
-    #[error("the hostname {0:?} has blanks or line ends in it")]
+    #[error("invalid hostname {0:?}: must not contain whitespace or control characters")]
     Hostname(String),
     #[error("{0} must be at least 1")]
     ZeroPort(&'static str),
     #[error("generic-resource: {0}")]
     GenericResource(#[from] InvalidGenericResource),
-    #[error("gossip-port and data-path-port are both {0}: they are two UDP ports")]
+    #[error("gossip-port and data-path-port are both {0}: they must be different UDP ports")]
     SamePort(u16),
-    #[error("{0} {1:?} is no address: give <ip>:<port>, such as {2}")]
+    #[error("invalid {0} {1:?}: expected <ip>:<port>, such as {2}")]
     Address(&'static str, String, &'static str),
     #[error(
-        "api-addr needs {missing} as well: over TCP the API is served with mutual TLS or not at all, since whoever reaches it is \
-         root on this machine. Give --api-tls-ca, --api-tls-cert and --api-tls-key (as dockerd's --tlsverify wants them), or \
-         leave --api-addr out and forward the socket with ssh"
+        "api-addr also requires {missing}: the API is served over TCP only with mutual TLS, because any client has root access to this host. Set --api-tls-ca, --api-tls-cert and --api-tls-key (the same files as for dockerd's --tlsverify), or omit --api-addr and forward the socket with ssh"
     )]
     ApiWithoutTls { missing: String },
     #[error(
-        "dashboard-addr needs --api-tls-cert and --api-tls-key: browsers show the dashboard with TLS alone. `swarmlite dashboard` on \
-         any manager shows it without"
+        "dashboard-addr requires --api-tls-cert and --api-tls-key: the dashboard is served only over TLS. To open it without certificates, run `swarmlite dashboard` on a manager"
     )]
     DashboardWithoutTls,
-    #[error("{0} is of no use without --api-addr or --dashboard-addr: the socket needs no certificates")]
+    #[error("{0} has no effect without --api-addr or --dashboard-addr: the Unix socket does not use TLS")]
     TlsWithoutApi(&'static str),
     #[error(
-        "the service manager hands over something else than the one unix socket of the API: {0}; compare its socket unit with \
-         swarmlite.socket"
+        "socket activation must pass exactly one Unix socket for the API: {0}; compare your socket unit with swarmlite.socket"
     )]
     SocketActivation(String),
 }
@@ -431,7 +427,7 @@ async fn start_data_path(
     if args.retire {
         return match node::retire_data_path(&dir).await? {
             true => Ok(DataPathExit::Done),
-            false => Err("a daemon or containers still need it".into()),
+            false => Err("cannot retire the data path: it is still used by a daemon or by containers".into()),
         };
     }
     let is_supervised = std::env::var_os("INVOCATION_ID").is_some();
@@ -477,7 +473,7 @@ async fn set_up(args: DaemonArgs, debug: bool) -> Result<ResolvedSettings, Setti
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, limit = limit.current, "cannot raise the limit of open files: no more connections are taken than it allows");
+        tracing::warn!(%error, limit = limit.current, "failed to raise the open file limit; it restricts the number of connections");
     }
 }
 
@@ -490,7 +486,7 @@ fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
             _ = terminate.recv() => "SIGTERM",
             _ = tokio::signal::ctrl_c() => "SIGINT",
         };
-        tracing::info!(signal, "asked to stop");
+        tracing::info!(signal, "received signal, shutting down");
         notify_systemd(sd_notify::NotifyState::Stopping);
     })
 }
@@ -501,7 +497,7 @@ fn activated_socket() -> Result<Option<UnixListener>, SettingsError> {
     match given.len() {
         0 => Ok(None),
         1 => given.take_unix_listener(0).map_err(|e| SettingsError::SocketActivation(e.to_string())),
-        many => Err(SettingsError::SocketActivation(format!("there are {many} sockets"))),
+        many => Err(SettingsError::SocketActivation(format!("received {many} sockets"))),
     }
 }
 
@@ -512,7 +508,7 @@ fn notify_systemd(state: sd_notify::NotifyState<'_>) {
     };
     // Without systemd this is a no-op. With it, a lost notification makes the start hang.
     if let Err(error) = result {
-        tracing::warn!(%error, "cannot notify systemd");
+        tracing::warn!(%error, "failed to notify systemd");
     }
 }
 
@@ -533,11 +529,11 @@ async fn read_file(path: Option<&Path>) -> Result<Settings, SettingsError> {
         return if is_required { Err(unreadable("no such file".to_owned())) } else { Ok(Settings::default()) };
     };
     if bytes.len() > MAX_CONFIG_BYTES {
-        return Err(unreadable(format!("it is longer than {} MiB", MAX_CONFIG_BYTES >> 20)));
+        return Err(unreadable(format!("the file is larger than {} MiB", MAX_CONFIG_BYTES >> 20)));
     }
     let text = text::decode(&bytes).map_err(|e| unreadable(e.to_string()))?;
     toml::from_str(&text).map_err(|e| {
-        let reason = e.to_string().replace("expected u16", "expected a port's number, 1 to 65535, without quotes");
+        let reason = e.to_string().replace("expected u16", "expected a port number from 1 to 65535, without quotes");
         SettingsError::InvalidFile { path: path.to_owned(), reason: reason.trim().to_owned() }
     })
 }
@@ -585,7 +581,7 @@ mod tests {
         let resolved = |toml| settings(toml).resolve(false).unwrap_err().to_string();
         assert_eq!(resolved("gossip-port = 0"), "gossip-port must be at least 1");
         assert!(resolved("gossip-port = 4789").contains("both 4789"));
-        assert!(resolved("hostname = \"one\\ntwo\"").contains("has blanks or line ends"));
+        assert!(resolved("hostname = \"one\\ntwo\"").contains("must not contain whitespace"));
         let generic = resolved("generic-resource = [\"gpu\"]");
         assert!(
             generic.starts_with("generic-resource: could not parse GenericResource: incorrect term gpu"),
@@ -600,16 +596,19 @@ mod tests {
             |toml: &str| settings(toml).resolve(false).map(|p| p.node.access.tcp.map(|t| t.addr.to_string()));
         let error = |toml: &str| resolved(toml).unwrap_err().to_string();
         let text = error("api-addr = \"0.0.0.0:2376\"");
-        assert!(text.starts_with("api-addr needs --api-tls-ca and --api-tls-cert and --api-tls-key as well"), "{text}");
+        assert!(
+            text.starts_with("api-addr also requires --api-tls-ca and --api-tls-cert and --api-tls-key:"),
+            "{text}"
+        );
         let one_missing = "api-addr = \"0.0.0.0:2376\"\napi-tls-cert = \"/c\"\napi-tls-key = \"/k\"";
-        assert!(error(one_missing).starts_with("api-addr needs --api-tls-ca as well"), "{}", error(one_missing));
-        assert!(error("api-tls-key = \"/k\"").starts_with("--api-tls-key is of no use without --api-addr"));
+        assert!(error(one_missing).starts_with("api-addr also requires --api-tls-ca:"), "{}", error(one_missing));
+        assert!(error("api-tls-key = \"/k\"").starts_with("--api-tls-key has no effect without --api-addr"));
         let all = |addr: &str| {
             let files = "api-tls-ca = \"/a\"\napi-tls-cert = \"/c\"\napi-tls-key = \"/k\"";
             format!("api-addr = \"{addr}\"\n{files}")
         };
         for bad in ["2376", "0.0.0.0", "host:2376", "0.0.0.0:70000"] {
-            assert!(error(all(bad).as_str()).contains("is no address"), "{bad}");
+            assert!(error(all(bad).as_str()).contains("expected <ip>:<port>"), "{bad}");
         }
         assert_eq!(resolved(all("10.0.0.1:2376").as_str()).unwrap().as_deref(), Some("10.0.0.1:2376"));
         assert_eq!(resolved("").unwrap(), None);
@@ -623,7 +622,7 @@ mod tests {
         assert_eq!(resolved("health-addr = \"\"").unwrap(), None);
         assert_eq!(resolved("health-addr = \"[::]:2378\"").unwrap().as_deref(), Some("[::]:2378"));
         let error = resolved("health-addr = \"2378\"").unwrap_err().to_string();
-        assert_eq!(error, "health-addr \"2378\" is no address: give <ip>:<port>, such as 0.0.0.0:2378");
+        assert_eq!(error, "invalid health-addr \"2378\": expected <ip>:<port>, such as 0.0.0.0:2378");
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub(crate) fn start(level: &str, format: LogFormat) -> Result<(), String> {
     // `EnvFilter` treats an unknown word as a target name and would silently hide all other messages.
     let is_known = |word: &str| word.contains(['=', '[', ':', '_']) || word.parse::<LevelFilter>().is_ok();
     if let Some(word) = level.split(',').map(str::trim).find(|word| !word.is_empty() && !is_known(word)) {
-        return Err(format!("`{word}` is no level"));
+        return Err(format!("unknown level `{word}`"));
     }
     let filter = tracing_subscriber::EnvFilter::builder().parse(with_libraries(level));
     let filter = filter.map_err(|e| e.to_string())?;

@@ -72,7 +72,7 @@ fn locate<'a>(command: &'a mut Command, args: &[OsString]) -> (String, &'a mut C
         path = format!("{path} {name}");
         target = match target.find_subcommand_mut(&name) {
             Some(deeper) => deeper,
-            None => unreachable!("found a moment ago"),
+            None => unreachable!("the subcommand was just found"),
         };
     }
     (path, target)

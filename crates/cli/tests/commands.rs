@@ -68,7 +68,7 @@ async fn daemon_errors_are_printed() {
         ("", "Error response from daemon: This node is not a swarm manager.\n", Some(1))
     );
     let run = daemon.run(&["service", "ls"]).await;
-    assert!(run.stderr.starts_with("the daemon's answer to GET /services cannot be read: "), "{run:?}");
+    assert!(run.stderr.starts_with("invalid response from the daemon to GET /services:"), "{run:?}");
     assert_eq!(run.code, Some(1));
 }
 
@@ -79,7 +79,7 @@ async fn unreachable_daemon_gives_actionable_error() {
         "Cannot connect to the Swarmlite daemon at unix:///nonexistent/x.sock. Is the swarmlite daemon running?\n";
     assert_eq!((run.stderr.as_str(), run.code), (want, Some(1)));
     let run = finish(swarmlite(&["-H", "tcp://10.0.0.1:2375", "service", "ls"])).await;
-    assert!(run.stderr.contains("tcp:// is for this machine only") && run.code == Some(1), "{run:?}");
+    assert!(run.stderr.contains("tcp:// is allowed only for loopback addresses") && run.code == Some(1), "{run:?}");
 }
 
 // Promise: cli-words
@@ -216,7 +216,7 @@ async fn same_tag_keeps_digest_if_registry_is_down() {
     let route = format!("/services/{SERVICE}/update");
     let unreachable = || Reply::error(500, "connection refused");
     for (image, response, sent, expected) in [
-        ("nginx:1", unreachable(), "nginx:1@sha256:aa", "service web keeps the version that it has\n"),
+        ("nginx:1", unreachable(), "nginx:1@sha256:aa", "service web keeps its current digest\n"),
         ("nginx:2", unreachable(), "nginx:2", "versions of the image.\n\n"),
         // Nodes may pull a newer version with their stored credentials.
         ("nginx:1", Reply::error(401, "unauthorized"), "nginx:1", "versions of the image.\n\n"),
@@ -490,7 +490,7 @@ async fn unmatched_removal_warns_and_succeeds() {
         .on("GET /services/web", Reply::json(service(1)))
         .on(&route, Reply::json(json!({"Warnings": null})));
     let run = daemon.run(&["service", "update", "-d", "--label-rm", "a=b", "web"]).await;
-    let message = "--label-rm a=b: service web has no such thing; nothing was removed\n";
+    let message = "--label-rm a=b: service web has no such entry; nothing was removed\n";
     assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("web\n", message, Some(0)));
 }
 
@@ -529,7 +529,7 @@ async fn global_service_without_nodes_ends_the_wait() {
             .on(&format!("GET /swarmlite/services/{SERVICE}/why"), Reply::json(why))
             .on("GET /tasks", Reply::json(json!([])))
             .on("GET /nodes", Reply::json(json!([leader()])));
-        let expected = format!("{SERVICE}\n{waits}\nno node may run it; left out: host1: label disk=ssd missing\n");
+        let expected = format!("{SERVICE}\n{waits}\nno eligible nodes; left out: host1: label disk=ssd missing\n");
         for (flag, expected) in [(None, expected), (Some("--quiet"), format!("{SERVICE}\n"))] {
             let mut args = vec!["service", "create", "--no-resolve-image", "--mode", "global"];
             args.extend(flag);

@@ -101,7 +101,7 @@ fn cluster_lifecycle() {
     for part in ["manager1", "manager3", "worker1", "Leader", "Reachable", "SWARMLITE_HOST=unix://", "EMBEDDED"] {
         assert!(printed.contains(part), "{part} is missing in:\n{printed}");
     }
-    dev.fails_with(&["up"], "a cluster is in");
+    dev.fails_with(&["up"], "a cluster already exists in");
     dev.fails_with(&["kill", "manager9"], "its nodes are manager1, manager2, manager3, worker1");
     assert_eq!(dev.ok(&["ls", "--quiet"]), "manager1\nmanager2\nmanager3\nworker1\n");
 
@@ -114,7 +114,7 @@ fn cluster_lifecycle() {
     assert!(status_of(&table, "worker1").contains("stopped"), "{table}");
 
     assert_eq!(dev.ok(&["start", "worker1"]), "worker1\n");
-    dev.fails_with(&["start", "worker1"], "is running already");
+    dev.fails_with(&["start", "worker1"], "is already running");
     assert_eq!(dev.ok(&["start"]), format!("{killed}\n"));
     let table = dev.ok(&["ls"]);
     assert!(!table.contains("stopped"), "{table}");
@@ -195,7 +195,7 @@ fn network_check_and_why_diagnose_problems() {
     let dev = DevCluster::new("dev-networks");
     dev.ok(&["up", "--managers", "1", "--workers", "2", "--engine", "embedded"]);
     let (table, err, code) = dev.swarmlite(&["network", "check"]);
-    assert!(table.ends_with("\nAll ways are open.\n") && code == Some(0), "{table}{err}");
+    assert!(table.ends_with("\nAll nodes can reach each other.\n") && code == Some(0), "{table}{err}");
     let columns: Vec<Vec<&str>> = table.lines().take(4).map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(columns[1], ["manager1", "-", "ok", "-", "-", "ok"]);
     assert_eq!(columns[3], ["worker2", "ok", "ok", "-", "-", "ok"]);
@@ -207,7 +207,7 @@ fn network_check_and_why_diagnose_problems() {
         assert_eq!(created.2, Some(0), "{created:?}");
     }
     let (trace, err, code) = dev.swarmlite(&["network", "why", "shop", "store"]);
-    assert!(trace.ends_with("\na connection ends at db.1\n") && code == Some(0), "{trace}{err}");
+    assert!(trace.ends_with("\nthe connection reaches db.1\n") && code == Some(0), "{trace}{err}");
     let (trace, _, code) = dev.swarmlite(&["network", "why", "shop", "alone"]);
     assert!(trace.contains("`swarmlite service update --network-add front alone`") && code == Some(1), "{trace}");
     let names = ["network", "ls", "--format", "{{.Name}} {{.Driver}}"];
@@ -215,6 +215,6 @@ fn network_check_and_why_diagnose_problems() {
 
     dev.ok(&["stop", "worker2"]);
     let (found, _, code) = dev.swarmlite(&["network", "check", "--format", "json"]);
-    assert!(found.contains("worker2 is not there (its daemon was stopped): ") && code == Some(1), "{found}");
+    assert!(found.contains("worker2 is unavailable (its daemon was stopped): ") && code == Some(1), "{found}");
     dev.ok(&["down"]);
 }

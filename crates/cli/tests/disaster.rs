@@ -99,14 +99,14 @@ fn restore_recovers_services_and_secrets() {
     let output = on(&cluster, &host, &["backup", "create", "b.bak"]);
     assert!(output.contains("1 secret,") && output.contains("verified"), "{output}");
     let key = output.split_whitespace().find(|w| w.starts_with("SWMBAK-1-")).expect("the key is shown").to_owned();
-    cluster.fails_with(&["-H", &host, "backup", "create", "b.bak"], "is there already");
+    cluster.fails_with(&["-H", &host, "backup", "create", "b.bak"], "already exists");
     std::fs::write(cluster.dir.join("key"), &key).expect("written");
     std::fs::write(cluster.dir.join("other"), "SWMBAK-1-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA").expect("written");
     let file = std::fs::read(cluster.dir.join("b.bak")).expect("a file");
     assert!(!file.windows(9).any(|w| w == b"swordfish"));
     cluster.ok(&["backup", "verify", "--key-file", "key", "b.bak"]);
-    cluster.fails_with(&["backup", "verify", "--key-file", "other", "b.bak"], "the key does not fit this backup");
-    cluster.fails_with(&["backup", "verify", "b.bak"], "the backup's key is needed");
+    cluster.fails_with(&["backup", "verify", "--key-file", "other", "b.bak"], "the key does not match this backup");
+    cluster.fails_with(&["backup", "verify", "b.bak"], "a backup key is required");
     // The environment supplies the key if there is no flag, and a flag overrides it.
     for (variable, args) in [
         (key.as_str(), &["backup", "verify", "b.bak"] as &[_]),
@@ -115,15 +115,15 @@ fn restore_recovers_services_and_secrets() {
         let verified = cluster.command(args).env("SWARMLITE_BACKUP_KEY", variable).output().expect("starts");
         assert!(verified.status.success(), "{args:?}: {}", text(&verified.stderr));
     }
-    cluster.fails_with(&["restore", "--key-file", "other", "--data-dir", "new", "b.bak"], "the key does not fit");
-    cluster.fails_with(&["restore", "--key-file", "key", "--data-dir", "dev", "b.bak"], "start over first");
-    cluster.fails_with(&["restore", "--key-file", "key", "--data-dir", "new", "key"], "this is no backup");
+    cluster.fails_with(&["restore", "--key-file", "other", "--data-dir", "new", "b.bak"], "the key does not match");
+    cluster.fails_with(&["restore", "--key-file", "key", "--data-dir", "dev", "b.bak"], "Reset this host first");
+    cluster.fails_with(&["restore", "--key-file", "key", "--data-dir", "new", "key"], "is not a Swarmlite backup");
     let running = cluster.dir.join("dev/manager1/data");
     cluster.fails_with(
         &["restore", "--key-file", "key", "--data-dir", running.to_str().expect("a path"), "b.bak"],
         "is running on",
     );
-    assert!(!cluster.dir.join("new").exists(), "a refused restore leaves nothing");
+    assert!(!cluster.dir.join("new").exists(), "a rejected restore must leave nothing behind");
 
     // Lose the manager and its disk. The worker keeps running.
     let listed = cluster.ok(&["dev", "ls"]);
@@ -146,7 +146,7 @@ fn restore_recovers_services_and_secrets() {
     let daemon = cluster.command(&args).arg(&new).stderr(Stdio::null()).spawn().expect("starts");
     cluster.daemon = Some(daemon);
     let new = format!("unix://{}", new.display());
-    cluster.wait_until("the worker is back, and the service whole", |cluster| {
+    cluster.wait_until("the worker reconnects and all replicas run", |cluster| {
         let nodes = text(&cluster.run(&["-H", &new, "node", "ls"]).stdout);
         let worker = nodes.lines().find(|l| l.contains("worker1")).unwrap_or_default();
         worker.contains("Ready") && text(&cluster.run(&["-H", &new, "service", "ls"]).stdout).contains("4/4")
@@ -161,6 +161,7 @@ fn restore_recovers_services_and_secrets() {
     // `--force-new-cluster` always works with a single manager.
     let output = on(&cluster, &new, &["init", "--force-new-cluster"]);
     assert!(output.contains("is now a manager"), "{output}");
-    cluster
-        .wait_until("it goes on", |cluster| text(&cluster.run(&["-H", &new, "service", "ls"]).stdout).contains("5/5"));
+    cluster.wait_until("the service keeps running", |cluster| {
+        text(&cluster.run(&["-H", &new, "service", "ls"]).stdout).contains("5/5")
+    });
 }

@@ -40,7 +40,7 @@ fn dry_run_reply(changes: bool) -> Reply {
 }
 
 const PLANNED: &str =
-    "service web: replicas 2 -> 5\n\nIn the end everything is settled. Nothing was changed: this is a plan.\n";
+    "service web: replicas 2 -> 5\n\nThe swarm would converge. This is a plan; nothing was changed.\n";
 
 /// Starts a daemon that responds to every change with a dry run result.
 fn planner(changes: bool) -> FakeDaemon {
@@ -118,7 +118,7 @@ async fn plan_fails_on_errors_and_on_docker_daemon() {
         let daemon = planner(true).named("Docker/28.2.2 (linux)");
         let run = daemon.run(args).await;
         assert!(
-            run.stderr.contains("--plan needs a Swarmlite daemon: this one calls itself \"Docker/28.2.2 (linux)\""),
+            run.stderr.contains("--plan requires a Swarmlite daemon: this one identifies as \"Docker/28.2.2 (linux)\""),
             "{args:?}: {run:?}"
         );
         assert_eq!((run.stdout.as_str(), run.code), ("", Some(1)), "{args:?}");
@@ -133,7 +133,7 @@ async fn simulate_prints_final_placement() {
     let args =
         ["simulate", "--kill", "host1", "--drain", "host3", "--drain", "host4", "--scale", "web=5", "--scale", "a=b=0"];
     let run = daemon.run(&args).await;
-    let want = "NODE      TASKS IN THE END\nhost2     5 web\n\nIn the end everything is settled. Nothing was changed: this is a plan.\n";
+    let want = "NODE      TASKS IN THE END\nhost2     5 web\n\nThe swarm would converge. This is a plan; nothing was changed.\n";
     assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), (want, "", Some(2)));
     assert_eq!(
         daemon.body_of("POST"),
@@ -149,13 +149,13 @@ async fn rebalance_sends_request() {
     let daemon = FakeDaemon::start().on("POST /swarmlite/rebalance", Reply::json(json!({"Services": ["web", "api"]})));
     let run = daemon.run(&["node", "rebalance", "web", "api"]).await;
     assert!(
-        run.stdout.starts_with("Rebalancing web, api, one task of each at a time.\n") && run.code == Some(0),
+        run.stdout.starts_with("Rebalancing web, api, one task per service at a time.\n") && run.code == Some(0),
         "{run:?}"
     );
     assert_eq!(daemon.body_of("POST"), json!({"Services": ["web", "api"]}));
     let daemon = FakeDaemon::start().on("POST /swarmlite/rebalance", Reply::raw(200, "application/json", ""));
     let run = daemon.run(&["node", "rebalance"]).await;
-    assert!(run.stdout.starts_with("Rebalancing all services, one task of each at a time.\n"), "{run:?}");
+    assert!(run.stdout.starts_with("Rebalancing all services, one task per service at a time.\n"), "{run:?}");
     assert_eq!(daemon.body_of("POST"), json!({}));
 }
 
@@ -284,7 +284,7 @@ async fn exec_accepts_service_slot_or_task() {
     }
     let daemon = with_exec(0, Vec::new(), false);
     for (name, want) in [
-        ("web.7", "no task web.7 runs; `swarmlite service ps web` shows those that there are\n"),
+        ("web.7", "no running task is named web.7; run `swarmlite service ps web` to list the tasks\n"),
         ("nope", "no such task or service: nope\n"),
     ] {
         let run = daemon.run(&["service", "exec", name, "true"]).await;
@@ -293,7 +293,7 @@ async fn exec_accepts_service_slot_or_task() {
     let idle =
         FakeDaemon::start().on("GET /services/web", Reply::json(service())).on("GET /tasks", Reply::json(json!([])));
     let run = idle.run(&["service", "exec", "web", "true"]).await;
-    let want = "no task of the service web runs; `swarmlite service why web` says what it waits for\n";
+    let want = "service web has no running task; run `swarmlite service why web` for the reason\n";
     assert_eq!((run.stderr.as_str(), run.code), (want, Some(1)));
 }
 

@@ -207,7 +207,7 @@ async fn ctrl_c_at_prompt_changes_nothing() {
     let _input = child.stdin.take().unwrap();
     let (mut output, mut shown) = (child.stdout.take().unwrap(), Vec::new());
     while !shown.ends_with(b"[y/N] ") {
-        assert_ne!(output.read_buf(&mut shown).await.unwrap(), 0, "it ended before it asked");
+        assert_ne!(output.read_buf(&mut shown).await.unwrap(), 0, "the command exited before prompting");
     }
     let pid = child.id().unwrap().to_string();
     assert!(tokio::process::Command::new("kill").args(["-INT", &pid]).status().await.unwrap().success());

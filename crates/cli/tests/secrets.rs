@@ -60,7 +60,7 @@ async fn unreadable_content_fails_before_any_request() {
         (&["secret", "create", "-d", "vault", "db", "/x"], "When using secret driver secret data must be empty\n"),
         (
             &["secret", "update", "db"],
-            "nothing to change: name a file with the secret's new content (or - for STDIN), or use --label-add or --label-rm\n",
+            "nothing to update: specify a file with the secret's new content (or - for STDIN), or use --label-add or --label-rm\n",
         ),
     ] {
         let run = with_input(&daemon, args, b"").await;

@@ -86,7 +86,7 @@ async fn failed_first_deployment_is_removed() {
 async fn endless_file_is_not_read_to_its_end() {
     let file = format!("{FILE}    env_file: /dev/zero\n");
     let run = with_input(&FakeDaemon::start(), &["stack", "config", "-c", "-"], file.as_bytes()).await;
-    assert!(run.code == Some(1) && run.stderr.contains("it is longer than 4 MiB"), "{}", run.stderr);
+    assert!(run.code == Some(1) && run.stderr.contains("the file is larger than 4 MiB"), "{}", run.stderr);
 }
 
 // Promise: stack-conventions
@@ -148,7 +148,11 @@ async fn host_ip_is_never_dropped_silently() {
 
     let docker = empty_swarm().named("Docker/28.5.0 (linux)");
     let run = docker.run(&["service", "create", "-d", "--no-resolve-image", "-p", "127.0.0.1:8080:80", "a"]).await;
-    assert!(run.code == Some(1) && run.stderr.contains("a host IP needs a Swarmlite daemon"), "{}", run.stderr);
+    assert!(
+        run.code == Some(1) && run.stderr.contains("publishing on a host IP requires a Swarmlite daemon"),
+        "{}",
+        run.stderr
+    );
     assert_eq!(writes(&docker), [""; 0]);
     let run = deploy(&docker, &[], file).await;
     assert!(run.code == Some(0) && run.stderr.contains("open at all addresses"), "{}", run.stderr);

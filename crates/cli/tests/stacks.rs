@@ -52,7 +52,7 @@ async fn update_is_retried_after_version_conflict() {
     assert_eq!(versions, ["8&registryAuthFrom=spec", "9&registryAuthFrom=spec"]);
     let sent = daemon.requests().into_iter().rfind(|(line, _)| line.contains("/update?")).expect("an update").1;
     let sent: Value = serde_json::from_str(&sent).expect("JSON");
-    assert_eq!(sent["TaskTemplate"]["ForceUpdate"], 9, "nothing is restarted for what somebody else did");
+    assert_eq!(sent["TaskTemplate"]["ForceUpdate"], 9, "another client's forced update must not restart tasks again");
     assert_eq!(sent["Mode"]["Replicated"]["Replicas"], 3);
 }
 
@@ -89,7 +89,11 @@ async fn long_stack_name_deploys_without_record() {
     let name = "s".repeat(49);
     let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", &name], FILE).await;
     assert_eq!(run.code, Some(0), "{}", run.stderr);
-    assert!(run.stderr.contains("will not know this deployment: the stack's name is too long"), "{}", run.stderr);
+    assert!(
+        run.stderr.contains("cannot be recorded for `stack rollback`: the stack name is too long"),
+        "{}",
+        run.stderr
+    );
     assert!(daemon.requests().iter().any(|(line, _)| line.contains("/services/create")));
 }
 
@@ -142,8 +146,7 @@ async fn changed_volume_options_print_a_note() {
     let mut web = service(7, 1);
     web["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"] =
         json!([{"Type": "volume", "Source": "shop_data", "Target": "/data", "VolumeOptions": options}]);
-    let note = "Note: volume shop_data stays as it is on nodes that have it, and the file wants it otherwise: remove it there first, \
-                or give it another name\n";
+    let note = "Note: volume shop_data differs from the Compose file and is not updated on nodes where it exists: remove it there first, or rename it\n";
     for (volume, expected) in [
         ("{driver_opts: {o: size=2m}}", note),
         ("{}", note),
@@ -199,7 +202,7 @@ async fn local_or_missing_external_network_is_rejected() {
         ),
         (
             Reply::error(404, "network front not found"),
-            "could not be found: make it with `swarmlite network create -d overlay front`\n",
+            "could not be found: create it with `swarmlite network create -d overlay front`\n",
         ),
     ] {
         let daemon = FakeDaemon::start().on("GET /networks/front", found);
@@ -241,7 +244,7 @@ async fn unchanged_job_is_not_rerun() {
     task["ContainerSpec"]["Mounts"][1]["BindOptions"]["Propagation"] = json!("rprivate");
     task["Placement"]["Platforms"] = json!([{"Architecture": "amd64", "OS": "linux"}]);
     let job = json!({"ID": id, "Version": {"Index": 7}, "Spec": spec});
-    let kept = "image nginx:1 could not be accessed on a registry: service shop_setup keeps the version that it has\n";
+    let kept = "image nginx:1 could not be accessed on a registry: service shop_setup keeps its current digest\n";
     for (resolve, expected) in [("always", kept), ("changed", ""), ("never", "")] {
         let daemon = with(json!([job])).on(&format!("GET /services/{id}"), Reply::json(job.clone()));
         let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", resolve, "-c", "-", "shop"], JOB).await;
@@ -264,11 +267,11 @@ async fn digest_is_kept_unless_nodes_can_pull_newer() {
     let pinned = "nginx:1@sha256:aa";
     let (no_login, with_login) = (tempfile::tempdir().unwrap(), Some("--with-registry-auth"));
     for (response, flag, config, expected, image) in [
-        (unreachable(), None, &config, "keeps the version that it has", pinned),
+        (unreachable(), None, &config, "keeps its current digest", pinned),
         (unauthorized(), None, &config, "deploy with --with-registry-auth", "nginx:1"),
-        (unreachable(), with_login, &config, "keeps the version that it has", pinned),
+        (unreachable(), with_login, &config, "keeps its current digest", pinned),
         // For example, the credentials have expired.
-        (unauthorized(), with_login, &config, "keeps the version that it has; run `docker login`", pinned),
+        (unauthorized(), with_login, &config, "keeps its current digest; run `docker login`", pinned),
         // As under sudo, where root has never logged in.
         (unauthorized(), with_login, &no_login, "nginx:1", "nginx:1"),
     ] {
@@ -367,7 +370,10 @@ async fn network_of_another_stack_blocks_deploy() {
     let network = json!({"Name": "shop_default", "Labels": {"com.docker.stack.namespace": "blog"}});
     let daemon = daemon_with(&service(7, 1)).on("GET /networks/shop_default", Reply::json(network));
     let (stderr, code, _) = deploy(&daemon).await;
-    assert!(code == Some(1) && stderr.contains("shop_default already exists, and is not of stack shop"), "{stderr}");
+    assert!(
+        code == Some(1) && stderr.contains("shop_default already exists and does not belong to stack shop"),
+        "{stderr}"
+    );
     let requests = daemon.requests();
     assert!(!requests.iter().any(|(line, _)| line.starts_with("POST")), "{requests:?}");
 }
@@ -412,8 +418,8 @@ async fn config_prints_absolute_paths() {
 async fn plan_reports_network_mismatches() {
     let own = json!({"com.docker.stack.namespace": "shop"});
     for (mut network, expected) in [
-        (json!({"Labels": own, "Internal": true}), "network shop_default stays as it is"),
-        (json!({"Labels": own, "Options": {"encrypted": ""}}), "network shop_default stays as it is"),
+        (json!({"Labels": own, "Internal": true}), "network shop_default differs from the Compose file"),
+        (json!({"Labels": own, "Options": {"encrypted": ""}}), "network shop_default differs from the Compose file"),
         (json!({}), "network with name shop_default already exists"),
     ] {
         network["Name"] = json!("shop_default");

@@ -88,7 +88,7 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
         "{created}"
     );
     assert!(
-        created.contains("The token is good for 1 node within about an hour. It is not shown again; its id is "),
+        created.contains("The token is valid for 1 node within about an hour. It will not be shown again. Its ID is"),
         "{created}"
     );
     let list = expect_success(daemon.run("viewer", &["swarm", "join-token", "ls"]).await);
@@ -108,7 +108,7 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
 
     for args in [&["swarm", "join-token", "worker"] as &[&str], &["swarm", "join-token", "-q", "manager"]] {
         let unseen = daemon.run("viewer", args).await;
-        assert!(unseen.code == Some(1) && unseen.stderr.contains("to a viewer's certificate"), "{unseen:?}");
+        assert!(unseen.code == Some(1) && unseen.stderr.contains("with a viewer's certificate"), "{unseen:?}");
         assert_eq!(unseen.stdout, "", "no command with an empty token");
     }
 
@@ -119,7 +119,7 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
     plain.env_remove("DOCKER_TLS_VERIFY");
     let plain = finish(plain).await;
     assert!(plain.code == Some(1) && plain.stdout.is_empty(), "a loopback port without TLS: {plain:?}");
-    assert!(plain.stderr.contains("if the port wants TLS, use --tlsverify"), "{plain:?}");
+    assert!(plain.stderr.contains("if the port requires TLS, use --tlsverify"), "{plain:?}");
     let mut wrong_name = swarmlite(&["-H", "tcp://localhost:1", "--tlsverify", "node", "ls"]);
     wrong_name.env("DOCKER_CERT_PATH", &dir);
     assert!(finish(wrong_name).await.stderr.contains("Cannot connect to the Swarmlite daemon at tcp://localhost:1"));
@@ -129,7 +129,7 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
 async fn attack_29_daemon_rejects_tcp_without_tls() {
     let run = finish(swarmlite(&["daemon", "--engine", "embedded", "--api-addr", "127.67.29.2:2376"])).await;
     assert_eq!(run.code, Some(1), "{run:?}");
-    assert!(run.stderr.contains("mutual TLS or not at all") && run.stderr.contains("--api-tls-ca"), "{run:?}");
+    assert!(run.stderr.contains("only with mutual TLS") && run.stderr.contains("--api-tls-ca"), "{run:?}");
 }
 
 #[tokio::test]
@@ -145,7 +145,7 @@ async fn join_token_request_matches_flags() {
     assert_eq!(run.code, Some(0), "{run:?}");
     let want = format!(
         "To add a manager to this swarm, run the following command:\n\n    swarmlite swarm join --token SWMTKN-1-d-s 10.0.0.1:2377\n\n\
-         The token is good for 3 nodes. It is not shown again; its id is {}.\n",
+         The token is valid for 3 nodes. It will not be shown again. Its ID is {}.\n",
         "t".repeat(25)
     );
     assert_eq!(run.stdout, want);
@@ -160,7 +160,7 @@ async fn join_token_request_matches_flags() {
     let run = locked.run(&["swarm", "join-token", "worker"]).await;
     assert_eq!((run.code, run.stderr.as_str()), (Some(1), "Error response from daemon: unlock it\n"));
     for (args, code, part) in [
-        (&["create", "--ttl", "0s", "worker"] as &[&str], 125, "must be more than 0"),
+        (&["create", "--ttl", "0s", "worker"] as &[&str], 125, "must be greater than 0"),
         (&["create", "--uses", "0", "worker"], 125, "must be at least 1"),
         (&["create", "boss"], 1, "unknown role boss: must be worker or manager"),
         (&["boss"], 1, "unknown role boss"),

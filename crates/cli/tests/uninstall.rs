@@ -9,14 +9,14 @@ const MANUAL: &str = include_str!("../../../docs/guides/recovery.md");
 
 /// Returns a script's preamble, which sets its environment.
 fn preamble(script: &str) -> &str {
-    script.split_once("\nif ").expect("it goes on").0
+    script.split_once("\nif ").expect("the script has an `if`").0
 }
 
 /// Returns the first command of the manual's "Starting over" section.
 fn first_step() -> &'static str {
     let example = MANUAL.split_once("\n## Starting over\n").expect("the heading").1.split("```console\n").nth(1);
     let line = example.and_then(|example| example.lines().next()).expect("an example");
-    line.strip_prefix("# ").expect("root types it")
+    line.strip_prefix("# ").expect("a root prompt")
 }
 
 /// Returns Docker's host, TLS and context variables after running `lines` in a shell that is configured for another

@@ -22,7 +22,7 @@ fn main() {
         report(&format!("orchestrate {tasks} tasks on 1000 nodes, all commits"), tasks, || orchestrate(&store).0);
     }
     let snapshot = orchestrate(&cluster(1_000, 10_000)).1;
-    report("look at a settled service of 10000 tasks", 10_000, || {
+    report("reconcile a converged service of 10000 tasks", 10_000, || {
         let start = Instant::now();
         let batch =
             reconcile_services(&snapshot, expand(&snapshot, [&ReconcileKey::All]), Timestamp(1), Budget::default());
@@ -45,8 +45,8 @@ fn one_runs(running: &Snapshot) -> Duration {
     task.status.state = TaskState::Starting;
     store
         .apply(running.index() + 1, &*Transaction::new(Timestamp(2)).update(task.clone()))
-        .expect("nobody else writes");
-    task.meta = store.snapshot().task(&task.id).expect("it is there").meta.clone();
+        .expect("no concurrent writer");
+    task.meta = store.snapshot().task(&task.id).expect("the task exists").meta.clone();
     task.status.state = TaskState::Running;
     commit(&store, Transaction::new(Timestamp(2)).update(task))
 }
@@ -102,7 +102,7 @@ fn lost(running: &Snapshot, nodes: usize) -> Duration {
 fn commit(store: &Store, transaction: &Transaction) -> Duration {
     let mut changes = store.changes();
     let start = Instant::now();
-    store.apply(store.snapshot().index() + 1, transaction).expect("nobody else writes");
+    store.apply(store.snapshot().index() + 1, transaction).expect("no concurrent writer");
     let mut due: VecDeque<ServiceId> = VecDeque::new();
     loop {
         let snapshot = store.snapshot();
@@ -120,8 +120,8 @@ fn commit(store: &Store, transaction: &Transaction) -> Duration {
         due.extend(batch.wakes.into_iter().filter(|(_, at)| *at <= Timestamp(3)).map(|(id, _)| id));
         if !batch.transaction.is_empty() {
             let bytes = batch.transaction.encode().expect("a plan fits the log");
-            let transaction = Transaction::decode(&bytes).expect("what we encode we decode");
-            store.apply(snapshot.index() + 1, &transaction).expect("nobody else writes");
+            let transaction = Transaction::decode(&bytes).expect("an encoded transaction decodes");
+            store.apply(snapshot.index() + 1, &transaction).expect("no concurrent writer");
         }
     }
 }
@@ -137,7 +137,7 @@ fn running(snapshot: &Snapshot) -> Snapshot {
         task.status.running_at = Some(Timestamp(1));
         transaction.changes.push(store::Change::Put(task.into()));
     }
-    store.apply(snapshot.index() + 1, &transaction).expect("nobody else writes");
+    store.apply(snapshot.index() + 1, &transaction).expect("no concurrent writer");
     store.snapshot()
 }
 
@@ -191,7 +191,7 @@ fn orchestrate(empty: &Store) -> (Duration, Snapshot) {
         if batch.transaction.is_empty() {
             return (start.elapsed(), snapshot);
         }
-        store.apply(snapshot.index() + 1, &batch.transaction).expect("nobody else writes");
+        store.apply(snapshot.index() + 1, &batch.transaction).expect("no concurrent writer");
     }
 }
 

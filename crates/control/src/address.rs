@@ -201,7 +201,7 @@ mod tests {
                             held.push(new);
                             last = Some(new);
                         }
-                        None => prop_assert!(held.len() + 3 >= 1 << (32 - prefix), "only when all are held"),
+                        None => prop_assert!(held.len() + 3 >= 1 << (32 - prefix), "allocation fails only when the subnet is full"),
                     },
                 }
             }

@@ -79,7 +79,7 @@ pub fn advise(snapshot: &Snapshot, group: &RaftGroup, now: Timestamp) -> Autopil
         advice.lines.push(format!("no manager is lost; spare managers: {spares}"));
     }
     if !policy.on && !advice.lines.is_empty() {
-        advice.lines.insert(0, "autopilot is off: nothing of this happens by itself".into());
+        advice.lines.insert(0, "autopilot is off: these actions are not taken automatically".into());
     }
     advice
 }
@@ -145,9 +145,10 @@ fn lost_managers(
         } else {
             advice.wake_at = Some(advice.wake_at.map_or(at, |w| w.min(at)));
             let (down_for, after) = (format_duration(now.since(since)), format_duration(policy.after));
-            advice
-                .lines
-                .push(format!("manager {} is down for {down_for}; it counts as lost after {after}", name(node)));
+            advice.lines.push(format!(
+                "manager {} has been down for {down_for}; it is considered lost after {after}",
+                name(node)
+            ));
         }
     }
     lost.sort_by(|(a, m), (b, n)| (a, &m.id).cmp(&(b, &n.id)));
@@ -174,19 +175,19 @@ fn start_replacement(
     let prefix = format!("manager {} is lost", name(lost));
     let Some(spare) = spares(snapshot).next() else {
         lines.push(format!(
-            "{prefix}, and no ready worker is a spare: label one with {SPARE_MANAGER_LABEL}=true, or promote one yourself"
+            "{prefix}, and no spare is available: label a ready worker with {SPARE_MANAGER_LABEL}=true, or promote one manually"
         ));
         return None;
     };
     if !group.can_grow() {
-        lines.push(format!("{prefix}, but too few managers can be reached to change anything about it"));
+        lines.push(format!("{prefix}, but too few managers are reachable to replace it"));
         return None;
     }
     let (lost_name, spare_name) = (name(lost), name(spare));
     lines.push(if policy.on {
-        format!("{prefix}; promotes {spare_name}, and demotes {lost_name} then")
+        format!("{prefix}; promoting {spare_name}, then demoting {lost_name}")
     } else {
-        format!("{prefix}; would promote {spare_name}, and demote {lost_name} then")
+        format!("{prefix}; would promote {spare_name}, then demote {lost_name}")
     });
     Some(AutopilotAction::Promote { spare: spare.id.clone(), lost: lost.id.clone() })
 }
@@ -211,25 +212,25 @@ fn continue_replacement(
         return revert_replacement(
             group,
             spare,
-            format!("{spare_name}, which stands in for manager {lost_name}, is lost itself"),
+            format!("{spare_name}, the replacement for manager {lost_name}, is also down"),
             lines,
         );
     }
     if !(group.voters.contains(&spare.id) && group.reachable.contains(&spare.id)) {
         lines.push(format!(
-            "{spare_name} was promoted in the place of manager {lost_name}; waits until it has joined the managers"
+            "{spare_name} was promoted to replace manager {lost_name}; waiting for it to join the managers"
         ));
         return None;
     }
     if !group.can_lose(&lost.id) {
         lines
-            .push(format!("{spare_name} stands in for manager {lost_name}; without {lost_name} too few managers could be reached, so it stays"));
+            .push(format!("{spare_name} is replacing manager {lost_name}; {lost_name} is not demoted, because too few reachable managers would remain"));
         return None;
     }
-    let verb = if policy.on { "demotes" } else { "would demote" };
+    let verb = if policy.on { "demoting" } else { "would demote" };
     let down_for = format_duration(now.since(down_since(lost)));
     lines.push(format!(
-        "{spare_name} stands in for manager {lost_name}, which is lost for {down_for}; {verb} {lost_name}"
+        "{spare_name} is replacing manager {lost_name}, which has been down for {down_for}; {verb} {lost_name}"
     ));
     Some(AutopilotAction::Demote { lost: lost.id.clone(), spare: id() })
 }
@@ -241,10 +242,11 @@ fn revert_replacement(
     lines: &mut Vec<String>,
 ) -> Option<AutopilotAction> {
     if !group.can_lose(&spare.id) {
-        lines.push(format!("{reason}; without {} too few managers could be reached, so it stays", name(spare)));
+        lines
+            .push(format!("{reason}; {} is not demoted, because too few reachable managers would remain", name(spare)));
         return None;
     }
-    lines.push(format!("{reason}; {} is a worker again", name(spare)));
+    lines.push(format!("{reason}; demoting {} back to worker", name(spare)));
     Some(AutopilotAction::Revert { spare: spare.id.clone() })
 }
 

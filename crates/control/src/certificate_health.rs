@@ -44,7 +44,7 @@ pub(crate) fn describe(host: &str, order: &CertificateOrder, now: Timestamp) -> 
         }
     };
     let minutes = order.try_at.since(now).as_secs().div_ceil(60);
-    format!("{subject}: {}; it is tried again in {minutes} min", order.error)
+    format!("{subject}: {}; retrying in {minutes} min", order.error)
 }
 
 #[cfg(test)]
@@ -75,9 +75,9 @@ mod tests {
         tx.create(cluster);
         store.apply(1, &tx).unwrap();
         let expected = [
-            "WARNING: failed to renew the certificate for c.org, which has expired: refused; it is tried again in 1 min",
-            "WARNING: failed to renew the certificate for b.org, which expires in 20 days: refused; it is tried again in 1 min",
-            "WARNING: no certificate for a.org yet: refused; it is tried again in 1 min",
+            "WARNING: failed to renew the certificate for c.org, which has expired: refused; retrying in 1 min",
+            "WARNING: failed to renew the certificate for b.org, which expires in 20 days: refused; retrying in 1 min",
+            "WARNING: no certificate for a.org yet: refused; retrying in 1 min",
             "WARNING: certificate orders fail for 1 more host: see `service why`",
         ];
         assert_eq!(warnings(&store.snapshot(), day(10)), expected);

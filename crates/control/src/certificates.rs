@@ -72,7 +72,7 @@ pub struct DueWork {
 pub(crate) fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
     let order = cluster.acme.orders.get(&host.to_string())?;
     match order.error.as_str() {
-        "" => Some(format!("a certificate for {host} is ordered")),
+        "" => Some(format!("a certificate for {host} has been ordered")),
         _ => Some(crate::certificate_health::describe(&host.to_string(), order, now)),
     }
 }
@@ -289,7 +289,7 @@ pub fn store_certificate(
     let mut tx = result.map_err(|rejection| match rejection {
         Rejection::DataQuotaExceeded(error) => error.to_string(),
         Rejection::TooManyVersions(error) => error.to_string(),
-        _ => format!("the secret of the certificate for {host} cannot be written"),
+        _ => format!("failed to write the secret for the certificate of {host}"),
     })?;
     if let Some(cluster) = state.cluster() {
         tx.update(with_order(cluster, host, None));
@@ -399,7 +399,7 @@ mod tests {
         assert_eq!(due(&state, &others, at(1)).renewal_queries, []);
         let query = RenewalInfo::new("of a.org".into());
         assert_eq!(due(&state, &own, at(1)).renewal_queries, std::slice::from_ref(&query));
-        assert_eq!(due(&state, &own, at(90)).renewal_queries, [], "it has ended");
+        assert_eq!(due(&state, &own, at(90)).renewal_queries, [], "the certificate has expired");
         assert_eq!(replaced_id("a.org", DIRECTORY, &own), Some("of a.org"));
         assert_eq!(replaced_id("a.org", DIRECTORY, &others), None);
 
@@ -428,7 +428,7 @@ mod tests {
             due(&state, &[], at(6)),
             DueWork { hosts: vec!["b.org".into()], next: Some(at(7)), ..DueWork::default() }
         );
-        assert_eq!(due(&state, &[], at(7)).hosts, ["b.org", "a.org"], "those first that have not failed");
+        assert_eq!(due(&state, &[], at(7)).hosts, ["b.org", "a.org"], "hosts without failures come first");
         // The clock was a year ahead, so the ACME server's own certificate appeared to be expired.
         let ahead = record_failure(&CertificateOrder::default(), "no".into(), false, None, None, at(365));
         assert_eq!(due(&self::state(DIRECTORY, &["a.org"], &[("a.org", ahead)]), &[], at(1)).hosts, ["a.org"]);
@@ -479,11 +479,11 @@ mod tests {
         assert!(longest(at(0), at(1)) <= hour * 2, "{attempts:?}");
         assert!(
             longest(at(1), at(1).plus(hour * 4)) <= hour,
-            "nor does the host stay without one for long: {attempts:?}"
+            "retries stay frequent just after the expiry: {attempts:?}"
         );
         assert!((15..50).contains(&attempts.len()) && longest(at(7), at(8)) == DAY, "{attempts:?}");
         let rate_limited = record_failure(&order, "too many".into(), false, Some(hour * 3), end, at(1));
-        assert_eq!(rate_limited.try_at, at(1).plus(hour * 3), "what the authority asks for is respected");
+        assert_eq!(rate_limited.try_at, at(1).plus(hour * 3), "the server's Retry-After is honored");
     }
 
     // Promise: certificate-forgotten

@@ -158,7 +158,7 @@ pub fn unmet_dependency(snapshot: &Snapshot, service: &Service) -> Option<String
 
 fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCondition) -> Option<String> {
     let Some(service) = snapshot.service_named(name) else {
-        return Some(format!("waits for service {name}, which is not there"));
+        return Some(format!("waiting for service {name}, which does not exist"));
     };
     if service.spec.cron.is_some() {
         return None;
@@ -199,9 +199,9 @@ fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCo
     if satisfied >= required {
         return None;
     }
-    let condition = if until == DependencyCondition::Running { "runs" } else { "is done" };
+    let condition = if until == DependencyCondition::Running { "is running" } else { "has completed" };
     let tasks = pluralize(required, "task", "tasks");
     let has_failed = run.is_some() && !slots.is_empty() && !slots.iter().any(|slot| slot.is_wanted());
-    let failure = if has_failed { "; it has failed, and is not tried again" } else { "" };
-    Some(format!("waits until service {name} {condition} ({satisfied} of {tasks}{failure})"))
+    let failure = if has_failed { "; it has failed and will not be retried" } else { "" };
+    Some(format!("waiting until service {name} {condition} ({satisfied} of {tasks}{failure})"))
 }

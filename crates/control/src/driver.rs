@@ -143,7 +143,7 @@ impl Driver {
                 Ok(_) => return Ok(()),
                 Err(ProposeError::NotManager | ProposeError::Deposed { .. }) => return Err(Stopped),
                 Err(error) => {
-                    tracing::debug!(%error, "waiting until the log moves on");
+                    tracing::debug!(%error, "failed to commit a barrier entry; retrying");
                     self.back_off().await;
                 }
             }
@@ -267,7 +267,7 @@ impl Driver {
         match error {
             ProposeError::NotManager | ProposeError::Deposed { .. } => return Err(Stopped),
             ProposeError::Conflict(conflict) => {
-                tracing::debug!(%conflict, "the state changed under a control loop; looking again");
+                tracing::debug!(%conflict, "the state changed during reconciliation; retrying");
                 // Most conflicts are with a change that is already applied locally, so retry immediately.
                 if self.failures == 0 {
                     self.failures = 1;
@@ -277,11 +277,11 @@ impl Driver {
                 self.budget = self.budget.halved();
             }
             ProposeError::TooLarge(error) => {
-                tracing::warn!(%error, "a plan was larger than estimated; trying a smaller one");
+                tracing::warn!(%error, "a transaction was larger than estimated; retrying with a smaller one");
                 self.budget = self.budget.halved();
             }
             ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } => {
-                tracing::warn!(%error, "a control loop's proposal has no known outcome");
+                tracing::warn!(%error, "the outcome of a control loop's proposal is unknown");
                 self.back_off().await;
                 return self.barrier().await;
             }

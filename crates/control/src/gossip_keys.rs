@@ -110,21 +110,27 @@ mod tests {
         let minute = Duration::from_secs(60);
         type Case<'a> = (&'a str, &'a [u32], Reports<'a>, Duration, Option<RotationStep>);
         let cases: [Case<'_>; 9] = [
-            ("young and alone", &[1], &[], minute, None),
-            ("time is over", &[1], &[], ROTATION_INTERVAL, Some(RotationStep::Stage)),
-            ("handed out, not there yet", &[1, 2], &[(1, has(&[1, 2])), (2, has(&[1]))], minute, None),
-            ("one that says nothing is waited for", &[1, 2], &[(1, has(&[1, 2]))], minute, None),
+            ("single fresh key", &[1], &[], minute, None),
+            ("key has expired", &[1], &[], ROTATION_INTERVAL, Some(RotationStep::Stage)),
+            ("staged key has not reached all nodes", &[1, 2], &[(1, has(&[1, 2])), (2, has(&[1]))], minute, None),
+            ("a node without a report is awaited", &[1, 2], &[(1, has(&[1, 2]))], minute, None),
             (
-                "everybody ready has it",
+                "all ready nodes have the staged key",
                 &[1, 2],
                 &[(1, has(&[1, 2])), (2, has(&[1, 2]))],
                 minute,
                 Some(RotationStep::Activate),
             ),
-            ("or has had time enough", &[1, 2], &[], ACK_TIMEOUT, Some(RotationStep::Activate)),
-            ("in front, one seals with the old", &[2, 1], &[(1, has(&[2, 1])), (2, has(&[1, 2]))], minute, None),
-            ("all seal with it", &[2, 1], &[(1, has(&[2, 1])), (2, has(&[2]))], minute, Some(RotationStep::Retire)),
-            ("or have had time enough", &[2, 1], &[], ACK_TIMEOUT, Some(RotationStep::Retire)),
+            ("distribution timed out", &[1, 2], &[], ACK_TIMEOUT, Some(RotationStep::Activate)),
+            ("a node still encrypts with the old key", &[2, 1], &[(1, has(&[2, 1])), (2, has(&[1, 2]))], minute, None),
+            (
+                "all nodes encrypt with the new key",
+                &[2, 1],
+                &[(1, has(&[2, 1])), (2, has(&[2]))],
+                minute,
+                Some(RotationStep::Retire),
+            ),
+            ("switch timed out", &[2, 1], &[], ACK_TIMEOUT, Some(RotationStep::Retire)),
         ];
         for (case, held, reports, later, expected) in cases {
             let mut cluster = cluster(held);
@@ -135,7 +141,7 @@ mod tests {
         cluster.security.gossip_rotation.staged_at = T0;
         let one = |node: &NodeId| (*node == id(1)).then(|| has(&[1, 2]));
         let found = next_step(&state(&cluster, &two), one, T0.plus(minute));
-        assert_eq!(found, Some(RotationStep::Activate), "who takes no part in gossip is not waited for");
+        assert_eq!(found, Some(RotationStep::Activate), "nodes outside gossip are not awaited");
     }
 
     // Promise: gossip-back
@@ -153,7 +159,7 @@ mod tests {
             assert_eq!(step(&state(&cluster, &nodes), &[], now), Some(expected), "{held:?}");
             cluster.security.gossip_key_since = now.plus(ACK_TIMEOUT);
             cluster.security.gossip_rotation.staged_at = now.plus(ACK_TIMEOUT);
-            assert_eq!(step(&state(&cluster, &nodes), &[], now), None, "clocks differ a little: {held:?}");
+            assert_eq!(step(&state(&cluster, &nodes), &[], now), None, "small clock skew is tolerated: {held:?}");
         }
     }
 
@@ -166,9 +172,9 @@ mod tests {
         let soon = T0.plus(Duration::from_secs(60));
         let later = T0.plus(MIN_AGE_IF_EXHAUSTED);
         assert_eq!(step(&state, &worn(1, 4), later), Some(RotationStep::Stage));
-        assert_eq!(step(&state, &worn(1, 4), soon), None, "too soon after the last");
-        assert_eq!(step(&state, &worn(1, 3), later), None, "another key");
-        assert_eq!(step(&state, &worn(2, 4), later), None, "a node that is down");
+        assert_eq!(step(&state, &worn(1, 4), soon), None, "too soon after the last rotation");
+        assert_eq!(step(&state, &worn(1, 3), later), None, "the report is about another key");
+        assert_eq!(step(&state, &worn(2, 4), later), None, "the reporting node is down");
     }
 
     // Promise: gossip-keys

@@ -130,21 +130,21 @@ mod tests {
         use Role::{Manager, Worker};
         let cases: Vec<(&str, Vec<Node>, RaftMembers, Option<MembershipChange>)> = vec![
             ("nothing to do", vec![node(1, Manager, Some(1))], group(1, &[1], &[]), None),
-            ("a group in the making", vec![], group(1, &[1], &[]), None),
+            ("a group that is being bootstrapped", vec![], group(1, &[1], &[]), None),
             (
-                "a promoted node is taken in without a vote",
+                "a promoted node is added as a learner",
                 vec![node(1, Manager, Some(1)), node(2, Manager, Some(2))],
                 group(1, &[1], &[]),
                 Some(MembershipChange::AddLearner { raft_id: 2, addr: "127.0.0.2:2377".into(), node_id: id(2) }),
             ),
             (
-                "and then gets one",
+                "a learner is promoted to voter",
                 vec![node(1, Manager, Some(1)), node(2, Manager, Some(2))],
                 group(1, &[1], &[2]),
                 Some(MembershipChange::Promote { raft_id: 2 }),
             ),
             (
-                "a manager that has not asked to join yet is waited for",
+                "a manager that has not requested to join is awaited",
                 vec![node(1, Manager, Some(1)), node(2, Manager, None)],
                 group(1, &[1], &[]),
                 None,
@@ -156,7 +156,7 @@ mod tests {
                 Some(MembershipChange::Remove { raft_id: 2 }),
             ),
             (
-                "a demoted leader hands over first",
+                "a demoted leader transfers leadership first",
                 vec![node(1, Worker, Some(1)), node(2, Manager, Some(2))],
                 group(1, &[1, 2], &[]),
                 Some(MembershipChange::TransferLeadership),
@@ -168,13 +168,13 @@ mod tests {
                 Some(MembershipChange::Remove { raft_id: 9 }),
             ),
             (
-                "once out, the store says so",
+                "the store records that a node has left",
                 vec![node(1, Manager, Some(1)), node(2, Worker, Some(2))],
                 group(1, &[1], &[]),
                 Some(MembershipChange::ClearManager { node_id: id(2) }),
             ),
             (
-                "removal goes before admission",
+                "removal comes before addition",
                 vec![node(1, Manager, Some(1)), node(2, Worker, Some(2)), node(3, Manager, Some(3))],
                 group(1, &[1, 2], &[]),
                 Some(MembershipChange::Remove { raft_id: 2 }),

@@ -24,7 +24,7 @@ pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             let status = &mut item.edit().status;
             status.state = TaskState::Orphaned;
             status.at = now;
-            status.message = "node is gone: what became of the task is not known".into();
+            status.message = "node is gone: the outcome of the task is unknown".into();
         }
     }
 }

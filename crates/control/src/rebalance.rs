@@ -36,14 +36,16 @@ pub(crate) fn status_line(service: &Service) -> Option<String> {
     let rebalance = service.progress.rebalance.as_ref()?;
     Some(match (&rebalance.given_up, &rebalance.moving) {
         (Some(task), _) => format!(
-            "its tasks are not spread anew any further: task {task}, which was to take the place of another, failed; ask for \
-             it again when that is mended"
+            "rebalancing was aborted: replacement task {task} failed; fix the cause and request the rebalance again"
         ),
         (None, Some(candidate)) => {
-            format!("its tasks are being spread anew, one at a time; task {} is on its way, or watched", candidate.task)
+            format!(
+                "rebalancing is in progress, one task at a time; task {} is starting or being monitored",
+                candidate.task
+            )
         }
         (None, None) => {
-            "its tasks are to be spread anew; that waits until all of them run and no update goes on".to_owned()
+            "rebalancing was requested; it starts once all tasks are running and no update is in progress".to_owned()
         }
     })
 }
@@ -190,7 +192,7 @@ fn start_move(
     let assignment = old.and_then(|task| best_node(context, slots, planner.view_after_moves(), &task));
     let slot = slot::get_or_insert(slots, candidate.slot);
     slot.add(context, RestartState::default());
-    let new = slot.items.last_mut().expect("it was just added");
+    let new = slot.items.last_mut().expect("a task was just added");
     assign(new, assignment.map(|assignment| (assignment, attachments)), None, context.now);
     new.edit().desired = TaskState::Running;
     Some(TaskMove { task: new.task.id.clone(), from: candidate.from })

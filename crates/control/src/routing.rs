@@ -93,7 +93,7 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
         let taken = WEB_PORTS.into_iter().filter(|port| snapshot.service(id).is_some_and(|service| publishes(service, *port)));
         taken.map(|port| {
             let name = &other.spec.name;
-            format!("it gets all requests that come to port {port}, also those for the routes of other services, such as {name}")
+            format!("the service receives all requests on port {port}, including those for the routes of other services, such as {name}")
         })
     });
     errors.chain(override_warnings(snapshot, id)).chain(ports).collect()
@@ -184,8 +184,7 @@ mod tests {
         tx.create(web);
         tx.create(alone);
         store.apply(1, &tx).unwrap();
-        let warning =
-            "it gets all requests that come to port 443, also those for the routes of other services, such as web";
+        let warning = "the service receives all requests on port 443, including those for the routes of other services, such as web";
         assert_eq!(ids.map(|id| warnings(&store.snapshot(), &id)), [vec![], vec![warning.to_owned()]]);
     }
 

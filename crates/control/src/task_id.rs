@@ -51,7 +51,7 @@ pub fn next_task_id(seed: TaskIdSeed<'_>) -> TaskId {
         n /= 36;
     }
     let id = String::from_utf8_lossy(&id).into_owned();
-    id.parse().expect("25 base-36 digits are an id")
+    id.parse().expect("25 base-36 digits are a valid ID")
 }
 
 #[cfg(test)]

@@ -107,7 +107,7 @@ mod tests {
     fn step(cluster: &Cluster, network: Network, reported: &[u32], later: Duration) -> Option<RotationStep> {
         let state = state([cluster.clone().into(), network.into()].into_iter().chain(nodes()));
         let held = |node: &NodeId| {
-            assert_eq!(*node, id(1), "the others need no keys, or cannot say that they have them");
+            assert_eq!(*node, id(1), "the other nodes are down or need no keys");
             KeyReport { installed: reported.to_vec(), primary: reported.first().copied(), exhausted: None }
         };
         next_step(&state, held, T0.plus(later))
@@ -118,11 +118,15 @@ mod tests {
     fn first_key_is_created_in_advance() {
         let minute = Duration::from_secs(60);
         let old = Cluster { newest_vni: None, ..cluster(&[]) };
-        assert_eq!(step(&old, network(false), &[], minute), None, "a manager that knows no networks would forget it");
+        assert_eq!(
+            step(&old, network(false), &[], minute),
+            None,
+            "a manager without network support would drop the key"
+        );
         assert_eq!(step(&cluster(&[]), network(false), &[], minute), Some(RotationStep::Stage));
         let first = apply_step(&cluster(&[]), RotationStep::Stage, [9; 32], T0.plus(minute)).tunnel_keys;
         assert_eq!((first.keys.len(), first.since), (1, T0.plus(minute)));
-        assert_eq!(step(&cluster(&[1]), network(false), &[], ROTATION_INTERVAL), None, "nobody uses it");
+        assert_eq!(step(&cluster(&[1]), network(false), &[], ROTATION_INTERVAL), None, "no network uses the key");
         assert_eq!(step(&cluster(&[1]), network(true), &[], ROTATION_INTERVAL), Some(RotationStep::Stage));
     }
 

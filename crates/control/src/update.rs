@@ -332,8 +332,8 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
     let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s));
     let message = match tolerated.count() {
         0 => message.to_owned(),
-        1 => format!("{message}, but for 1 old task that goes on, as what was to replace it failed"),
-        n => format!("{message}, but for {n} old tasks that go on, as what was to replace them failed"),
+        1 => format!("{message}, but 1 old task is still running because its replacement failed"),
+        n => format!("{message}, but {n} old tasks are still running because their replacements failed"),
     };
     let mut service = with_status(context, state, message);
     if let Some(status) = &mut service.update_status {

@@ -46,7 +46,7 @@ fn settle(world: &mut World) {
         let Some(change) = authenticators::connect(&world.snapshot(), world.now) else { return };
         world.apply(&change).unwrap();
     }
-    panic!("the duty does not come to rest");
+    panic!("the leader task does not converge");
 }
 
 // Promise: proxy-labels

@@ -102,7 +102,7 @@ fn spare_replaces_manager_after_timeout() {
     let advice = swarm.advise();
     assert_eq!(advice.step, None);
     assert_eq!(advice.wake_at, Some(swarm.world.now.plus(AFTER)));
-    assert_eq!(advice.lines, ["manager m1 is down for 0 s; it counts as lost after 10 min"]);
+    assert_eq!(advice.lines, ["manager m1 has been down for 0 s; it is considered lost after 10 min"]);
     swarm.world.pass(AFTER - SECOND);
     assert_eq!(swarm.apply_advice(), None);
     // A new leader's clock is behind.
@@ -110,16 +110,16 @@ fn spare_replaces_manager_after_timeout() {
     swarm.world.now = Timestamp(now.0 - 660 * 1_000_000_000);
     assert_eq!(swarm.apply_advice(), None);
     swarm.world.now = now.plus(SECOND);
-    assert_eq!(swarm.advise().lines, ["manager m1 is lost; promotes w4, and demotes m1 then"]);
+    assert_eq!(swarm.advise().lines, ["manager m1 is lost; promoting w4, then demoting m1"]);
     assert!(matches!(swarm.apply_advice(), Some(AutopilotAction::Promote { .. })));
     assert_eq!(swarm.managers(), ["m0", "m1", "m2", "w4"]);
     let cluster = swarm.world.snapshot().cluster().unwrap().clone();
-    assert!(cluster.security.certificates.promoted_after.contains_key(&swarm.nodes[4]), "old certificates are void");
-    assert_eq!(swarm.apply_advice(), None, "it has not joined yet");
-    assert_eq!(
-        swarm.advise().lines,
-        ["w4 was promoted in the place of manager m1; waits until it has joined the managers"]
+    assert!(
+        cluster.security.certificates.promoted_after.contains_key(&swarm.nodes[4]),
+        "old certificates are invalidated"
     );
+    assert_eq!(swarm.apply_advice(), None, "the spare has not joined yet");
+    assert_eq!(swarm.advise().lines, ["w4 was promoted to replace manager m1; waiting for it to join the managers"]);
     swarm.sync_raft_group();
     assert!(matches!(swarm.apply_advice(), Some(AutopilotAction::Demote { .. })));
     assert_eq!(swarm.managers(), ["m0", "m2", "w4"]);
@@ -180,19 +180,19 @@ fn replacement_adapts_to_concurrent_events() {
     type Case = (&'static str, fn(&mut Swarm), Option<fn(&Swarm) -> AutopilotAction>, &'static [&'static str]);
     let cases: [Case; 6] = [
         (
-            "the lost manager is back: its stand-in is a worker again",
+            "the lost manager returns, so its replacement is demoted",
             |s| s.set(1, NodeState::Ready),
             Some(|s| AutopilotAction::Revert { spare: s.nodes[4].clone() }),
             &["m0", "m1", "m2"],
         ),
         (
-            "the stand-in is lost before it joined",
+            "the replacement is lost before it joins",
             |s| s.set(4, NodeState::Down),
             Some(|s| AutopilotAction::Revert { spare: s.nodes[4].clone() }),
             &["m0", "m1", "m2"],
         ),
         (
-            "somebody demotes the lost manager by hand",
+            "a user demotes the lost manager",
             |s| {
                 let id = s.nodes[1].clone();
                 s.world.change_node(&id, |n| n.spec.role = Role::Worker);
@@ -201,7 +201,7 @@ fn replacement_adapts_to_concurrent_events() {
             &["m0", "m2", "w4"],
         ),
         (
-            "somebody demotes the stand-in by hand: should they promote it one day, it stays",
+            "a user demotes the replacement, which clears its marker",
             |s| {
                 let id = s.nodes[4].clone();
                 s.world.change_node(&id, |n| n.spec.role = Role::Worker);
@@ -210,7 +210,7 @@ fn replacement_adapts_to_concurrent_events() {
             &["m0", "m1", "m2"],
         ),
         (
-            "too few are left without the lost one",
+            "too few managers would remain without the lost one",
             |s| {
                 s.sync_raft_group();
                 s.set(2, NodeState::Down);
@@ -248,7 +248,7 @@ fn only_eligible_spares_are_promoted() {
             s.label_spare(3);
             s.set(3, NodeState::Down);
         }),
-        ("still in the Raft group from before", |s| {
+        ("still in the Raft group after a demotion", |s| {
             s.label_spare(3);
             let id = s.nodes[3].clone();
             let manager = Some(ManagerStatus { raft_id: 9, addr: "10.0.0.3:2377".into() });
@@ -262,7 +262,7 @@ fn only_eligible_spares_are_promoted() {
         swarm.world.pass(AFTER);
         let advice = swarm.advise();
         assert_eq!(advice.step, None, "{case}");
-        assert!(advice.lines[0].contains("m0 is lost, and no ready worker is a spare"), "{case}: {:?}", advice.lines);
+        assert!(advice.lines[0].contains("m0 is lost, and no spare is available"), "{case}: {:?}", advice.lines);
     }
 }
 
@@ -275,7 +275,7 @@ fn no_promotion_without_quorum() {
     swarm.world.pass(AFTER);
     let advice = swarm.advise();
     assert_eq!(advice.step, None);
-    assert_eq!(advice.lines, ["manager m0 is lost, but too few managers can be reached to change anything about it"]);
+    assert_eq!(advice.lines, ["manager m0 is lost, but too few managers are reachable to replace it"]);
 }
 
 // Promise: autopilot-spare
@@ -283,14 +283,14 @@ fn no_promotion_without_quorum() {
 fn disabled_autopilot_only_reports() {
     let mut swarm = Swarm::new(false);
     swarm.label_spare(3);
-    assert!(swarm.advise().lines.is_empty(), "nothing to say");
+    assert!(swarm.advise().lines.is_empty(), "no status messages");
     swarm.set(2, NodeState::Down);
     swarm.world.pass(AFTER);
     assert_eq!(
         swarm.advise().lines,
         [
-            "autopilot is off: nothing of this happens by itself",
-            "manager m2 is lost; would promote w3, and demote m2 then"
+            "autopilot is off: these actions are not taken automatically",
+            "manager m2 is lost; would promote w3, then demote m2"
         ]
     );
 }

@@ -86,7 +86,7 @@ fn concurrency_policy_handles_overlapping_runs() {
         assert_eq!(
             (ended, stopped, count(Task::is_active)),
             counts,
-            "{concurrency:?}: what was stopped stays as history"
+            "{concurrency:?}: stopped tasks stay in the history"
         );
     }
 }
@@ -149,7 +149,7 @@ fn no_duplicate_runs_across_leaders_and_clocks() {
         world.control();
         world.agents();
         if let Some(plan) = stale_plan.take().filter(|p| step % 7 == 3 && !p.is_empty()) {
-            assert!(world.apply(&plan).is_err(), "what an old leader still proposes changes nothing");
+            assert!(world.apply(&plan).is_err(), "a former leader's late proposal conflicts");
         }
         match step % 100 {
             50 => world.now = Timestamp(world.now.0 - 45_000_000_000),
@@ -176,7 +176,7 @@ fn update_affects_only_future_runs() {
     let id = create(&mut world, image("done/30s"), cron("*/5 * * * *"));
     world.set_image(&id, "done/31s");
     world.run_for(SECOND * 100);
-    assert!(world.tasks(&id).is_empty(), "an update is no reason to run");
+    assert!(world.tasks(&id).is_empty(), "an update does not start a run");
     world.run_for(SECOND * 110);
     let first = world.tasks(&id)[0].clone();
     assert!(first.is_active());
@@ -237,14 +237,14 @@ fn global_job_runs_on_nodes_present_when_due() {
     assert_eq!(world.tasks(&id).len(), 3);
     let late = world.add_node();
     world.run_for(SECOND * 20);
-    assert_eq!(world.tasks(&id).len(), 4, "within the window it is not too late");
+    assert_eq!(world.tasks(&id).len(), 4, "a node that joins within the window gets a task");
     world.run_for(SECOND * 60);
     world.add_node();
     let first = world.node_ids()[0].clone();
     world.set_availability(&first, Availability::Drain);
     world.run_for(SECOND * 60);
     world.settle();
-    assert_eq!(world.tasks(&id).len(), 4, "beyond, the next time counts");
+    assert_eq!(world.tasks(&id).len(), 4, "a node that joins later waits for the next run");
     world.node_down(&late);
     world.run_for(SECOND * 500);
     world.settle();

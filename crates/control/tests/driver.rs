@@ -133,7 +133,7 @@ impl Cluster {
                 changes.next().await;
             }
         });
-        assert!(reached.await.is_ok(), "{what} did not come to be");
+        assert!(reached.await.is_ok(), "timed out waiting for {what}");
     }
 
     fn fail_next(&self, error: &ProposeError, times: usize) {
@@ -151,7 +151,7 @@ async fn new_service_is_assigned_in_one_proposal() {
     cluster.until("100 assignments", |c| c.assigned(&id) == 100).await;
     assert!(start.elapsed() <= Duration::from_millis(5), "{:?}: one proposal", start.elapsed());
     sleep(Duration::from_secs(600)).await;
-    assert_eq!(cluster.client.proposals.load(Ordering::Relaxed), 1, "and then it is quiet");
+    assert_eq!(cluster.client.proposals.load(Ordering::Relaxed), 1, "no further proposals");
     assert!(cluster.tasks.shutdown(Duration::from_secs(1)).await);
 }
 
@@ -171,11 +171,11 @@ async fn slow_idle_passes_are_throttled() {
             sleep(Duration::from_millis(10)).await;
         }
         let pass_count = cluster.client.passes.load(Ordering::Relaxed);
-        assert!(passes.contains(&pass_count), "{pass_count} looks of {work_ms} ms each in a second");
+        assert!(passes.contains(&pass_count), "{pass_count} passes of {work_ms} ms each in one second");
         let start = tokio::time::Instant::now();
         let other = cluster.create("other", 1).await;
         cluster.until("its assignment", |c| c.assigned(&other) == 1).await;
-        assert!(start.elapsed() <= Duration::from_millis(5), "{:?}: a user waits for no rest", start.elapsed());
+        assert!(start.elapsed() <= Duration::from_millis(5), "{:?}: a user's change is not throttled", start.elapsed());
     }
 }
 
@@ -187,7 +187,7 @@ async fn repeated_conflicts_shrink_the_budget() {
     let id = cluster.create("web", 500).await;
     cluster.until("the first assignments", |c| c.assigned(&id) > 0).await;
     assert!(cluster.assigned(&id) <= 125, "{}", cluster.assigned(&id));
-    cluster.until("all of them", |c| c.assigned(&id) == 500).await;
+    cluster.until("all assignments", |c| c.assigned(&id) == 500).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -227,7 +227,7 @@ async fn driver_catches_up_then_resumes_pending_work() {
     assert!(cluster.tasks.shutdown(Duration::from_secs(1)).await);
     let id = cluster.create("web", 4).await;
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(cluster.assigned(&id), 0, "nobody leads");
+    assert_eq!(cluster.assigned(&id), 0, "there is no leader");
     cluster.client.reads_to_reject.store(5, Ordering::Relaxed);
     let next = Cluster { client: cluster.client.clone(), clock: cluster.clock.clone(), tasks: Tasks::new() };
     next.start_driver();
@@ -291,8 +291,12 @@ async fn driver_stops_when_its_term_ends() {
             cluster.fail_next(&ProposeError::Unknown { reason: "the leadership was lost".into() }, 1);
         }
         cluster.create(if unknown_first { "a" } else { "b" }, 1).await;
-        assert!(timeout(Duration::from_secs(5), end).await.is_ok(), "it goes on as a leader that is none");
+        assert!(timeout(Duration::from_secs(5), end).await.is_ok(), "the driver keeps running after losing leadership");
         let applied = cluster.client.local().index() - before;
-        assert_eq!(applied, if unknown_first { 2 } else { 1 }, "the service, and what was proposed before the end");
+        assert_eq!(
+            applied,
+            if unknown_first { 2 } else { 1 },
+            "the service, plus any proposal before the driver stopped"
+        );
     }
 }

@@ -32,8 +32,8 @@ fn plan(world: &World, transactions: &[Transaction]) -> DryRun {
     let before = world.snapshot();
     let report = simulate(&before, transactions, world.now, &DryRunOptions::default()).unwrap();
     let again = simulate(&before, transactions, world.now, &DryRunOptions::default()).unwrap();
-    assert_eq!(report, again, "the same question has the same answer");
-    assert_eq!(Store::encode(&before), Store::encode(&world.snapshot()), "a forecast changes nothing");
+    assert_eq!(report, again, "a dry run is deterministic");
+    assert_eq!(Store::encode(&before), Store::encode(&world.snapshot()), "a dry run changes nothing");
     report
 }
 
@@ -91,7 +91,7 @@ fn scale_up_creates_tasks_without_degradation() {
     );
     assert_eq!((report.changes, report.outcome, dip(&report)), (true, DryRunOutcome::Settled, (2, 0)));
     assert_eq!((report.services[0].desired_before, report.services[0].desired_after), (2, 4));
-    assert!(report.steps.iter().all(|s| s.task.is_none()), "what does not exist has no id");
+    assert!(report.steps.iter().all(|s| s.task.is_none()), "new tasks have no ID");
     assert_eq!(
         predicted_placement(&report),
         [("a".into(), [("web".into(), 2)].into()), ("b".into(), [("web".into(), 2)].into())]
@@ -106,7 +106,7 @@ fn scale_down_removes_from_fullest_node() {
     let report = plan(&world, &[change(&world, &id, |s| s.mode = Mode::Replicated { replicas: 1 })]);
     let steps = steps(&report);
     assert!(steps.len() == 2 && steps.iter().all(|s| s.starts_with("0 remove web.")), "{steps:?}");
-    assert!(report.steps.iter().all(|s| s.task.is_some()), "what exists has an id");
+    assert!(report.steps.iter().all(|s| s.task.is_some()), "existing tasks have an ID");
     assert_eq!(dip(&report), (1, 0));
 }
 
@@ -252,7 +252,10 @@ fn baseline_steps_are_omitted() {
     world.run();
     let report = plan(&world, &[]);
     assert!(!report.changes && report.steps.is_empty(), "{report:#?}");
-    assert!(report.notes.iter().any(|n| n.ends_with("steps of web happen anyway and are left out")), "{report:#?}");
+    assert!(
+        report.notes.iter().any(|n| n.ends_with("steps of web happen without this change and are not shown")),
+        "{report:#?}"
+    );
     let report = plan(&world, &[change(&world, &db, |s| s.mode = Mode::Replicated { replicas: 2 })]);
     assert_eq!(report.services.iter().map(|s| s.service.as_str()).collect::<Vec<_>>(), ["db"]);
     assert!(report.changes && report.outcome == DryRunOutcome::Settled);
@@ -273,13 +276,13 @@ fn dry_run_stops_at_its_limits() {
         simulate(&world.snapshot(), &[scale], world.now, &options).unwrap()
     };
     let report = simulate_case(DryRunOptions { task_changes_max: 100, ..DryRunOptions::default() });
-    assert_eq!(report.outcome.to_string(), "failed to settle within 100 changes of tasks");
+    assert_eq!(report.outcome.to_string(), "failed to settle within 100 task changes");
     let report = simulate_case(DryRunOptions { task_visits_max: 1000, ..DryRunOptions::default() });
-    assert_eq!(report.outcome.to_string(), "failed to settle within 1000 looks at tasks");
+    assert_eq!(report.outcome.to_string(), "failed to settle within 1000 task evaluations");
     assert!(report.notes.iter().any(|n| n.starts_with("the change is too large")), "{:?}", report.notes);
     let report = simulate_case(DryRunOptions { steps_max: 10, ..DryRunOptions::default() });
     assert_eq!((report.steps.len(), report.outcome), (10, DryRunOutcome::Settled));
-    assert!(report.notes.iter().any(|n| n == "970 more steps follow and are left out"), "{:?}", report.notes);
+    assert!(report.notes.iter().any(|n| n == "970 more steps are not shown"), "{:?}", report.notes);
 }
 
 // Promise: plan-failures
@@ -293,7 +296,7 @@ fn quorum_loss_adds_a_note() {
     };
     let kill = |n: usize| {
         let tx = what_if(&world.snapshot(), &world.node_ids()[..n], &[], &BTreeMap::new(), world.now).unwrap();
-        plan(&world, &[tx]).notes.iter().any(|n| n.contains("managers would be left, 2 are needed"))
+        plan(&world, &[tx]).notes.iter().any(|n| n.contains("managers would remain and 2 are needed for quorum"))
     };
     assert_eq!((kill(1), kill(2)), (false, true));
 }
@@ -415,7 +418,7 @@ fn scheduled_job_has_no_immediate_steps() {
     });
     let report = plan(&world, &[job]);
     assert_eq!((steps(&report), report.outcome), (Vec::new(), DryRunOutcome::Settled));
-    assert!(report.changes, "there is a service more");
+    assert!(report.changes, "a service is created");
 }
 
 #[test]
@@ -436,7 +439,11 @@ fn removing_a_required_label_moves_task() {
     let report = plan(&world, &[tx]);
     assert_eq!(report.objects, ["node a: label disk removed"]);
     let moves: Vec<String> = steps(&report).into_iter().filter(|s| s.contains(" move ")).collect();
-    assert!(moves.len() == 1 && moves[0].ends_with("a>b node a does not suit it any more"), "{:#?}", steps(&report));
+    assert!(
+        moves.len() == 1 && moves[0].ends_with("a>b node a no longer meets the task's requirements"),
+        "{:#?}",
+        steps(&report)
+    );
     assert_eq!(report.services[0].min_running, 1);
 }
 
@@ -450,7 +457,7 @@ fn removing_a_node_moves_its_tasks() {
     tx.remove(&node, world.snapshot().node(&node).unwrap().meta.version);
     let report = plan(&world, &[tx]);
     assert_eq!(report.objects, ["node a: removed"]);
-    assert!(steps(&report)[0].ends_with("a>b node a is gone"), "{:#?}", steps(&report));
+    assert!(steps(&report)[0].ends_with("a>b node a was removed"), "{:#?}", steps(&report));
     assert_eq!(predicted_placement(&report), [("b".into(), [("web".into(), 2)].into())]);
 }
 
@@ -464,7 +471,7 @@ fn earlier_failures_of_the_spec_add_a_note() {
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
     let report = plan(&world, &[change(&world, &id, |s| s.mode = Mode::Replicated { replicas: 5 })]);
     assert!(
-        report.notes.iter().any(|n| n.ends_with("tasks of web failed as it is to be: more of them may")),
+        report.notes.iter().any(|n| n.ends_with("tasks of web failed with the same spec: more may fail")),
         "{:?}",
         report.notes
     );

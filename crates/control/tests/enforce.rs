@@ -51,11 +51,15 @@ fn task_is_evicted_when_node_violates_constraint() {
         assert_eq!((evicted.desired, evicted.status.state), (TaskState::Shutdown, TaskState::Running), "{constraint}");
         assert_eq!(evicted.status.err, "assigned node no longer meets constraints");
         let new = world.active(&id).into_iter().find(|t| t.slot == old.slot).unwrap();
-        assert_eq!((new.desired, new.run_after), (TaskState::Ready, None), "it runs once the old one has stopped");
+        assert_eq!(
+            (new.desired, new.run_after),
+            (TaskState::Ready, None),
+            "the replacement starts once the old task has stopped"
+        );
         world.settle();
         assert!(world.running(&id).iter().all(|t| t.node_id.as_ref() == Some(&nodes[1])), "{constraint}");
         assert_eq!(world.running(&id).len(), 2);
-        assert_eq!(world.tasks(&free).len(), 2, "what asks for nothing stays: {constraint}");
+        assert_eq!(world.tasks(&free).len(), 2, "unconstrained tasks stay: {constraint}");
     }
 }
 
@@ -137,7 +141,7 @@ fn newest_tasks_leave_a_shrunken_node() {
     assert_eq!(left[0].generic, [GenericResource::Named { kind: "gpu".into(), value: "a".into() }]);
     world.change_node(&node, |n| n.description.as_mut().unwrap().resources.nano_cpus = 4 * CPU);
     world.run();
-    assert_eq!(world.running(&second).len(), 2, "it grows again, and takes what waits");
+    assert_eq!(world.running(&second).len(), 2, "the node grows again and takes the pending task");
 }
 
 /// A change to the service always goes through the updater. A change to the node is enforced immediately, even for
@@ -155,7 +159,7 @@ fn later_constraint_is_enforced_on_old_tasks() {
     world.change_service(&id, |s| std::sync::Arc::make_mut(&mut s.task).placement = placement);
     world.settle();
     let after: Vec<TaskId> = world.running(&id).iter().map(|t| t.id.clone()).collect();
-    assert_eq!(before, after, "the nodes are what it asks for: nothing is replaced");
+    assert_eq!(before, after, "the nodes meet the constraint, so no task is replaced");
     set_label(&mut world, &nodes[0], "disk", "hdd");
     world.settle();
     assert!(world.running(&id).iter().all(|t| t.node_id.as_ref() == Some(&nodes[1])));
@@ -179,7 +183,7 @@ fn removed_constraint_evicts_no_task() {
     nodes.iter().for_each(|n| set_label(&mut world, n, "disk", "hdd"));
     world.settle();
     let after: Vec<TaskId> = world.running(&id).iter().map(|t| t.id.clone()).collect();
-    assert_eq!(before, after, "nobody asks for an ssd any more");
+    assert_eq!(before, after, "the ssd constraint no longer applies");
 }
 
 // Promise: update-placement
@@ -212,7 +216,7 @@ fn global_task_follows_node_labels() {
     set_label(&mut world, &nodes[1], "disk", "hdd");
     world.settle();
     let on: Vec<NodeId> = world.running(&id).iter().filter_map(|t| t.node_id.clone()).collect();
-    assert_eq!(on, [nodes[0].clone(), nodes[2].clone()], "it is not made up for elsewhere");
+    assert_eq!(on, [nodes[0].clone(), nodes[2].clone()], "no replacement runs on another node");
     set_label(&mut world, &nodes[1], "disk", "ssd");
     world.settle();
     assert_eq!(world.running(&id).len(), 3);

@@ -65,35 +65,35 @@ fn label(node: &mut Node, key: &str, value: &str) {
 fn cases() -> Vec<Case> {
     vec![
         Case {
-            name: "a node that is paused, drained or away takes nothing",
+            name: "a paused or unavailable node gets no tasks",
             nodes: [|n| n.spec.availability = Availability::Pause, |n| n.status.state = NodeState::Unknown, unchanged],
             replicas: 2,
             requires: |_| {},
             expected: ([0, 0, 2], ""),
         },
         Case {
-            name: "memory is reserved on each node until there is none",
+            name: "memory is reserved on each node until it runs out",
             nodes: [unchanged, |n| describe(n).resources.memory_bytes = GIB, |n| n.description = None],
             replicas: 4,
             requires: |t| *t = with_reservation(t.clone(), 0, 4 * GIB),
             expected: ([2, 0, 0], "no suitable node (insufficient resources on 3 nodes)"),
         },
         Case {
-            name: "generic resources with names are given one by one",
+            name: "named generic resources are assigned individually",
             nodes: [|n| names(n, "gpu", &["a", "b", "c"]), |n| names(n, "gpu", &["x", "y"]), unchanged],
             replicas: 3,
             requires: |t| generic(t, "gpu", 2),
             expected: ([1, 1, 0], "no suitable node (insufficient resources on 3 nodes)"),
         },
         Case {
-            name: "generic resources without names are counted",
+            name: "discrete generic resources are counted",
             nodes: [|n| amount(n, "ssd", 5), |n| amount(n, "ssd", 1), |n| amount(n, "gpu", 9)],
             replicas: 3,
             requires: |t| generic(t, "ssd", 2),
             expected: ([2, 0, 0], "no suitable node (insufficient resources on 3 nodes)"),
         },
         Case {
-            name: "a volume driver has to be there, under its name or its name with a tag",
+            name: "a volume driver must be installed, with or without the latest tag",
             nodes: [
                 |n| plugin(n, "Volume", "nfs:latest"),
                 |n| plugin(n, "Network", "nfs"),
@@ -104,7 +104,7 @@ fn cases() -> Vec<Case> {
             expected: ([2, 0, 2], ""),
         },
         Case {
-            name: "nobody has the driver",
+            name: "no node has the driver",
             nodes: [unchanged, unchanged, |n| plugin(n, "Volume", "nfs:v2")],
             replicas: 1,
             requires: |t| volume(t, "nfs"),
@@ -121,14 +121,14 @@ fn cases() -> Vec<Case> {
             expected: ([1, 1, 1], ""),
         },
         Case {
-            name: "a log driver has to be there where the engine says which it has",
+            name: "a log driver must be installed if the engine lists its drivers",
             nodes: [|n| plugin(n, "Log", "json-file"), |n| plugin(n, "Log", "syslog"), unchanged],
             replicas: 4,
             requires: |t| t.log_driver = Some(LogDriver { name: "syslog".into(), ..LogDriver::default() }),
             expected: ([0, 2, 2], ""),
         },
         Case {
-            name: "no log driver is one that every engine has",
+            name: "the log driver none needs no plugin",
             nodes: [|n| plugin(n, "Log", "json-file"), unchanged, unchanged],
             replicas: 3,
             requires: |t| t.log_driver = Some(LogDriver { name: "none".into(), ..LogDriver::default() }),
@@ -149,7 +149,7 @@ fn cases() -> Vec<Case> {
             expected: ([0, 1, 0], ""),
         },
         Case {
-            name: "a key that nobody knows is met by no node",
+            name: "no node meets a constraint with an unknown key",
             nodes: [unchanged, unchanged, |n| n.spec.availability = Availability::Drain],
             replicas: 1,
             requires: |t| constraints(t, &["node.color != red"]),
@@ -169,7 +169,7 @@ fn cases() -> Vec<Case> {
             expected: ([1, 0, 0], ""),
         },
         Case {
-            name: "at most so many on a node",
+            name: "the per-node replica limit",
             nodes: [unchanged, unchanged, |n| n.spec.availability = Availability::Pause],
             replicas: 6,
             requires: |t| t.placement = placed_by(Placement { max_replicas: 2, ..Placement::default() }),
@@ -179,7 +179,7 @@ fn cases() -> Vec<Case> {
             ),
         },
         Case {
-            name: "each node counts for the first filter that turns it away",
+            name: "each node is attributed to the first filter that rejects it",
             nodes: [
                 |n| describe(n).resources.memory_bytes = 0,
                 |n| plugin(n, "Log", "json-file"),
@@ -250,7 +250,11 @@ fn generic_resources_are_assigned_and_reused() {
     spec.resources = Some(ResourceRequirements { generic, ..ResourceRequirements::default() });
     let id = world.create_service("train", 3, spec);
     world.run();
-    assert_eq!(assigned_resources(&world, &id), ["", "gpu a, 2 ssd", "gpu b, 2 ssd"], "the third finds no disk");
+    assert_eq!(
+        assigned_resources(&world, &id),
+        ["", "gpu a, 2 ssd", "gpu b, 2 ssd"],
+        "no ssd is left for the third task"
+    );
     // An update reuses the resources of the previous task.
     world.scale(&id, 2);
     world.settle();

@@ -141,7 +141,7 @@ fn deferred_update_also_defers_new_data() {
     world.settle();
     assert!(update(&mut world, &secret, "two"));
     world.settle();
-    assert_eq!(versions(&world, &id), [2], "nothing waits");
+    assert_eq!(versions(&world, &id), [2], "the service is not waiting");
 
     change_by_user(&mut world, &id, Some("v2"));
     world.settle();
@@ -228,11 +228,11 @@ fn keep_policy_pins_data_until_service_update() {
     assert_eq!(
         (ids(&world.running(&id)), versions(&world, &rolls)),
         (before, vec![2]),
-        "the service's label goes first"
+        "the service's label takes precedence"
     );
     world.scale(&id, 3);
     world.settle();
-    assert_eq!(versions(&world, &id), [1, 1, 1], "a service is of one piece");
+    assert_eq!(versions(&world, &id), [1, 1, 1], "all tasks of a service use the same version");
     force(&mut world, &id);
     world.settle();
     assert_eq!(versions(&world, &id), [2, 2, 2]);
@@ -391,7 +391,7 @@ fn rollback_uses_current_data_if_old_is_pruned() {
     assert_eq!(
         (versions(&world, &id), stored_versions(&world, &secret)),
         (vec![2], vec![2]),
-        "what there is has to do"
+        "the rollback uses the current version"
     );
 }
 
@@ -470,7 +470,7 @@ fn versions_in_use_are_limited() {
     assert_eq!(stored_versions(&world, &secret).len(), limits::DATA_VERSIONS_MAX);
     assert!(!update(&mut world, &secret, "one too many"));
     let Err(Rejection::TooManyVersions(error)) = changed(&world, &secret, BTreeMap::new(), "x") else {
-        panic!("there is no room for another version");
+        panic!("another version should exceed the limit");
     };
     assert!(error.to_string().starts_with("secret s1 has 16 versions of its data in use"), "{error}");
     let first = world.snapshot().services().next().unwrap().id.clone();
@@ -603,8 +603,8 @@ fn new_data_waits_for_running_or_paused_update() {
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
     assert!(update(&mut world, &secret, "two"));
     world.run_for(SECOND * 60);
-    assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused, "nobody asked for it to go on");
-    assert_eq!(world.service(&id).previous_spec, Some(good), "that is what a rollback goes back to");
+    assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused, "new data does not resume the update");
+    assert_eq!(world.service(&id).previous_spec, Some(good), "the rollback target is unchanged");
     assert_eq!(versions(&world, &id), [1, 1, 1]);
     // Once the user changes the service, the new data is rolled out too.
     world.set_image(&id, "v3");

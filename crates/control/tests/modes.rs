@@ -152,7 +152,7 @@ fn global_update_skips_unavailable_nodes() {
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed);
     let running: Vec<_> =
         world.running(&id).iter().map(|t| (t.node_id.clone(), t.spec.image_reference().to_owned())).collect();
-    assert!(running.contains(&(Some(nodes[0].clone()), "v1".into())), "a paused node keeps what it has");
+    assert!(running.contains(&(Some(nodes[0].clone()), "v1".into())), "a paused node keeps its old task");
     assert!(running.contains(&(Some(nodes[3].clone()), "v2".into())));
     assert_eq!(running.len(), 2);
     world.set_availability(&nodes[0], Availability::Active);
@@ -260,7 +260,7 @@ fn job_update_starts_new_run_and_stops_old() {
     world.change_service(&id, |s| Arc::make_mut(&mut s.task).force_update += 1);
     world.run();
     let of = |world: &World, run| world.tasks(&id).iter().filter(|t| t.job_iteration == Some(run)).count();
-    assert_eq!((of(&world, 0), of(&world, 1)), (2, 2), "what was done is history");
+    assert_eq!((of(&world, 0), of(&world, 1)), (2, 2), "completed tasks stay in the history");
     assert_eq!(world.update_state(&id), None, "a job has no rolling update");
     world.settle();
     assert_eq!(complete(&world, &id), 4);
@@ -271,7 +271,7 @@ fn job_update_starts_new_run_and_stops_old() {
         world.settle();
     }
     let runs: BTreeSet<_> = world.tasks(&id).iter().filter_map(|t| t.job_iteration).collect();
-    assert_eq!(runs, [4, 5].into(), "the last one, and as many as are kept of those that are over");
+    assert_eq!(runs, [4, 5].into(), "the history limit bounds the finished runs");
 }
 
 // Promise: job-runs
@@ -347,6 +347,6 @@ fn global_job_runs_once_per_node_including_new() {
     assert_eq!((complete(&world, &id), world.tasks(&id).len()), (3, 3), "nothing is run twice");
     world.set_image(&id, "done/1s");
     world.settle();
-    assert_eq!((complete(&world, &id), world.tasks(&id).len()), (3, 3), "as in Docker, earlier runs are forgotten");
+    assert_eq!((complete(&world, &id), world.tasks(&id).len()), (3, 3), "as in Docker, earlier runs are deleted");
     assert!(world.tasks(&id).iter().all(|t| t.job_iteration == Some(1)));
 }

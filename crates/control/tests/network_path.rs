@@ -71,19 +71,19 @@ fn trace_reaches_destination_tasks() {
     swarm.world.settle();
     let trace = swarm.trace(&shop, &db, "db");
     assert!(trace.is_open);
-    assert_eq!(trace.end, "a connection ends at stack_db.1 or stack_db.2");
+    assert_eq!(trace.end, "the connection reaches stack_db.1 or stack_db.2");
     let lines: Vec<&str> = trace.steps.iter().map(|s| s.line.as_str()).collect();
     assert_eq!(lines[0], "both are on back (10.0.6.0/29)");
     let address = swarm.world.service(&db).endpoint.addresses[0].address.addr();
-    assert_eq!(lines[1], format!("db (an alias of stack_db on back) resolves to {address}, its virtual address"));
-    assert!(lines[2].starts_with("stack_db.1 (10.0.6.") && lines[2].ends_with("take connections"), "{lines:?}");
-    assert!(lines[3].contains("over 4789/udp; `swarmlite network check`"), "{lines:?}");
+    assert_eq!(lines[1], format!("db (an alias of stack_db on back) resolves to {address}, its virtual IP"));
+    assert!(lines[2].starts_with("stack_db.1 (10.0.6.") && lines[2].ends_with("accept connections"), "{lines:?}");
+    assert!(lines[3].contains("over 4789/udp; run `swarmlite network check`"), "{lines:?}");
 
     // Another service with the same alias gets some of the connections, which is the most common surprise.
     swarm.world.create_service("old_db", 1, on(&[(&back, "db")]));
     swarm.world.settle();
     let trace = swarm.trace(&shop, &db, "db");
-    assert!(trace.steps[1].line.ends_with("; old_db answers to that name there, too"), "{trace:#?}");
+    assert!(trace.steps[1].line.ends_with("; the name also resolves to old_db on that network"), "{trace:#?}");
 
     let state = swarm.world.snapshot();
     let found = |name| why::resolve_service(&state, &swarm.world.service(&shop), name).map(|s| s.spec.name.to_string());
@@ -102,24 +102,27 @@ fn trace_reports_failure_and_remedy() {
     let alone = swarm.world.create_service("alone", 1, image("x"));
     swarm.world.settle();
     let apart = "shop is on front; db is on back: `swarmlite service update --network-add back shop`";
-    let no_network = "a connection has no way to go: the two are on no network together";
+    let no_network = "the connection fails: the services share no network";
     assert_eq!(swarm.failure(&shop, &db, "db"), (TraceStage::Network, apart.into(), no_network.into()));
     let (_, line, _) = swarm.failure(&shop, &alone, "alone");
     assert_eq!(
         line,
-        "shop is on front; alone is on no network of the swarm: `swarmlite service update --network-add front alone`"
+        "shop is on front; alone is on no swarm network: `swarmlite service update --network-add front alone`"
     );
 
     // The destination has no tasks.
     let cache = swarm.world.create_service("cache", 0, on(&[(&front, "")]));
     swarm.world.settle();
     let (part, line, end) = swarm.failure(&shop, &cache, "cache");
-    assert_eq!((part, line.as_str()), (TraceStage::Tasks, "no task takes connections; cache has none"));
-    assert_eq!(end, "a connection is refused: nobody is there to take it");
+    assert_eq!((part, line.as_str()), (TraceStage::Tasks, "no task accepts connections; cache has no tasks"));
+    assert_eq!(end, "the connection is refused: no task accepts connections");
 
     // The client has no tasks.
     let (part, line, _) = swarm.failure(&cache, &shop, "shop");
-    assert_eq!((part, line.as_str()), (TraceStage::Nodes, "no task of cache runs (`swarmlite service why cache`)"));
+    assert_eq!(
+        (part, line.as_str()),
+        (TraceStage::Nodes, "no task of cache is running (`swarmlite service why cache`)")
+    );
 
     // No address is free: there are five besides the gateway, and each service and each task takes one.
     let full = swarm.world.create_service("full", 3, on(&[(&back, "")]));
@@ -152,7 +155,7 @@ fn node_without_networks_gets_no_attached_task() {
     world.scale(&shop, 4);
     world.settle();
     let why = why::explain_service(&world.snapshot(), &world.service(&shop), world.now);
-    let reason = "no node fits: a, b: it cannot have networks of the swarm, because the program nft is missing";
+    let reason = "no node fits: a, b: cannot use swarm networks, because the program nft is missing";
     assert_eq!(why.tasks.last().map(|t| t.line.as_str()), Some(reason), "{why:#?}");
     // The missing program is installed.
     world.change_node(&nodes[1], |n| n.description.as_mut().unwrap().no_networks = None);
@@ -180,7 +183,7 @@ fn why_prefers_the_own_stack_then_the_network_order() {
     let expected = ["ours_db", "ours_db", "theirs_db", "ours_api", "theirs_db"];
     assert_eq!(["db", "tasks.DB", "db.front", "api", "log"].map(found), expected);
     let address = swarm.world.service(&db).endpoint.addresses[1].address.addr();
-    let line = format!("db (an alias of ours_db on back) resolves to {address}, its virtual address");
+    let line = format!("db (an alias of ours_db on back) resolves to {address}, its virtual IP");
     assert_eq!(swarm.trace(&web, &db, "db").steps[1].line, line, "the alias is not on the first shared network");
 }
 
@@ -196,5 +199,8 @@ fn why_reports_connections_between_starting_tasks() {
         swarm.world.set_status(&task, TaskState::Starting);
     }
     let trace = swarm.trace(&one, &two, "two");
-    assert!(trace.is_open && trace.steps[2].line.contains("takes connections while no task is healthy"), "{trace:#?}");
+    assert!(
+        trace.is_open && trace.steps[2].line.contains("accepts connections while no task is healthy"),
+        "{trace:#?}"
+    );
 }

@@ -123,7 +123,7 @@ fn network_or_alias_change_replaces_tasks() {
         assert!(world.running(&web).iter().all(|t| !before.contains(&t.id) && t.attachments.len() == networks.len()));
         assert_eq!(vips(&world, &web).len(), networks.len());
     }
-    assert_eq!(world.snapshot().users_of(&(&a).into()).count(), 0, "nobody is on the network any more");
+    assert_eq!(world.snapshot().users_of(&(&a).into()).count(), 0, "the network has no users left");
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn port_changes_keep_numbers_and_tasks() {
         world.change_service(&web, |s| s.endpoint = publish(&ports));
         world.run_for(SECOND * 60);
         assert_eq!(published(&world, &web), expected);
-        assert_eq!(world.running(&web), now, "who is on the ingress network stays");
+        assert_eq!(world.running(&web), now, "tasks on the ingress network are not replaced");
     }
 }
 

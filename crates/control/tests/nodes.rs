@@ -137,7 +137,11 @@ fn failed_task_restarts_after_default_delay() {
     world.set_status(&old.id, TaskState::Failed);
     world.run();
     let new = world.active(&id)[0].clone();
-    assert_eq!((new.desired, new.status.state), (TaskState::Ready, TaskState::Ready), "prepared meanwhile");
+    assert_eq!(
+        (new.desired, new.status.state),
+        (TaskState::Ready, TaskState::Ready),
+        "the replacement is prepared during the delay"
+    );
     assert_eq!(new.run_after, Some(world.now.plus(SECOND * 5)));
     assert_eq!(world.snapshot().task(&old.id).unwrap().desired, TaskState::Shutdown);
     world.run_for(SECOND * 4);
@@ -203,7 +207,7 @@ fn restart_delay_handles_leader_and_clock_change() {
     world.now = Timestamp(world.now.0 - 3_600_000_000_000);
     world.change_leader();
     world.run();
-    assert_eq!(world.running(&id).len(), 1, "an hour is not waited for");
+    assert_eq!(world.running(&id).len(), 1, "a clock set back by an hour does not extend the delay");
 }
 
 #[test]
@@ -228,7 +232,7 @@ fn restart_delays(world: &mut World, id: &ServiceId, count: usize) -> Vec<u64> {
         if let Some(at) = waiting.run_after.filter(|_| delays.iter().all(|(seen, _)| *seen != waiting.id)) {
             delays.push((waiting.id.clone(), at.since(waiting.meta.created_at).as_secs()));
         }
-        world.now = world.next_event().expect("it is restarted at some time").max(world.now);
+        world.now = world.next_event().expect("a restart is scheduled").max(world.now);
     }
     delays.into_iter().map(|(_, delay)| delay).collect()
 }

@@ -28,7 +28,7 @@ fn reservations_limit_tasks_per_node() {
     );
     world.add_node();
     world.settle();
-    assert_eq!(world.running(&id).len(), 6, "a new node takes what waits");
+    assert_eq!(world.running(&id).len(), 6, "a new node takes the pending tasks");
 }
 
 // Promise: place-freed
@@ -41,7 +41,7 @@ fn freed_resources_go_to_pending_tasks() {
     assert_eq!((world.running(&a).len(), world.running(&b).len()), (4, 0));
     world.scale(&a, 2);
     world.control();
-    assert!(world.active(&b).iter().all(|t| t.node_id.is_none()), "what is being stopped still holds its share");
+    assert!(world.active(&b).iter().all(|t| t.node_id.is_none()), "stopping tasks still hold their reservations");
     world.run();
     assert_eq!((world.running(&a).len(), world.running(&b).len()), (2, 1));
     world.remove_service(&a);
@@ -68,11 +68,11 @@ fn shrunken_node_keeps_only_tasks_that_fit() {
     world.change_node(&node, |n| n.description.as_mut().unwrap().resources.nano_cpus = 3 * CPU);
     world.scale(&id, 3);
     world.run();
-    assert_eq!(world.running(&id).len(), 1, "the one that came last has left");
+    assert_eq!(world.running(&id).len(), 1, "the newest task was evicted");
     assert_eq!(err(&world, &id), "no suitable node (insufficient resources on 1 node)");
     let free = world.create_service("free", 1, image("nginx"));
     world.run();
-    assert_eq!(world.running(&free).len(), 1, "what reserves nothing still fits");
+    assert_eq!(world.running(&free).len(), 1, "a task without reservations still fits");
 }
 
 // Promise: S20

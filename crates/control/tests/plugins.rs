@@ -25,11 +25,11 @@ fn any_change_but_credentials_replaces_plugin() {
     world.settle();
     let changes: [Change; 6] = [
         ("credentials", |p| p.registry_auth = Some(RegistryAuth("e30=".into())), false),
-        ("its name", |p| p.name = "other".into(), true),
-        ("where it comes from", |p| p.remote = "registry/net:2".into(), true),
-        ("what it may do", |p| p.privileges.push(PluginPrivilege::default()), true),
-        ("its settings", |p| p.env.push("A=1".into()), true),
-        ("whether it is enabled", |p| p.disabled = true, true),
+        ("name", |p| p.name = "other".into(), true),
+        ("remote", |p| p.remote = "registry/net:2".into(), true),
+        ("privileges", |p| p.privileges.push(PluginPrivilege::default()), true),
+        ("environment", |p| p.env.push("A=1".into()), true),
+        ("disabled", |p| p.disabled = true, true),
     ];
     for (case, change, replaces) in changes {
         let before = running(&world, &id);

@@ -65,7 +65,7 @@ fn rebalance(world: &mut World, id: &ServiceId) {
 fn distribution(world: &World, id: &ServiceId) -> BTreeMap<NodeId, usize> {
     let mut on: BTreeMap<NodeId, usize> = world.node_ids().into_iter().map(|n| (n, 0)).collect();
     for task in world.running(id) {
-        *on.entry(task.node_id.clone().expect("what runs has a node")).or_default() += 1;
+        *on.entry(task.node_id.clone().expect("a running task has a node")).or_default() += 1;
     }
     on
 }
@@ -122,10 +122,10 @@ proptest! {
                 }
             }
             let running = world.running(&id).len() as u64;
-            prop_assert!(running + missing >= replicas, "{running} of {replicas} are there after {op:?}");
+            prop_assert!(running + missing >= replicas, "{running} of {replicas} replicas are running after {op:?}");
             // Each replica has at most one replacement.
             let active = world.active(&id).len() as u64;
-            prop_assert!(active <= 2 * replicas, "{active} tasks are wanted for {replicas} replicas");
+            prop_assert!(active <= 2 * replicas, "{active} active tasks for {replicas} replicas");
         }
         world.all_images_succeed = true;
         world.settle();

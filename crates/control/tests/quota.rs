@@ -59,12 +59,14 @@ fn full_state_rejects_only_growth() {
             true,
         ),
     ] {
-        assert_eq!(check_state_quota(&roomy, &transaction), Ok(()), "{case}, with room");
-        assert_eq!(check_state_quota(&full, &transaction).is_ok(), passes, "{case}, without");
+        assert_eq!(check_state_quota(&roomy, &transaction), Ok(()), "{case}, below the limit");
+        assert_eq!(check_state_quota(&full, &transaction).is_ok(), passes, "{case}, above the limit");
     }
     let error = check_state_quota(&full, &scaled(60_000)).unwrap_err();
     assert!(matches!(error, Conflict::Full { .. }));
-    for text in ["no room for this: it would grow from 38", " 384 MiB are the most", "ask for fewer replicas"] {
+    for text in
+        ["would exceed its size limit: it would grow from 38", " the limit is 384 MiB", "request fewer replicas"]
+    {
         assert!(error.to_string().contains(text), "{error}");
     }
 }
@@ -136,7 +138,7 @@ fn restart_window_bounds_kept_history() {
     let id = world.create_service("web", 1, with_policy(image("crash"), policy));
     world.run_for(SECOND * 600);
     // Of 21 failures, six are within the window plus the one minute allowed for clock skew.
-    assert_eq!(world.tasks(&id).len(), 6 + 1, "with the one that is to follow");
+    assert_eq!(world.tasks(&id).len(), 6 + 1, "including the replacement");
 }
 
 // Promise: raft-room
@@ -167,5 +169,5 @@ fn size_estimate_matches_encoded_size() {
     world.settle();
     let state = world.snapshot();
     let (estimate, real) = (state.bytes() as f64, Store::encode(&state).len() as f64);
-    assert!((0.9..1.25).contains(&(estimate / real)), "it says {estimate} bytes, and has {real}");
+    assert!((0.9..1.25).contains(&(estimate / real)), "estimated {estimate} bytes, actual {real}");
 }

@@ -43,7 +43,7 @@ fn watch(world: &mut World, id: &ServiceId, desired: usize, time: Duration) -> u
     while world.now < end {
         world.control();
         world.agents();
-        assert!(world.running(id).len() >= desired, "start first");
+        assert!(world.running(id).len() >= desired, "a move must start the new task first");
         assert!(world.active(id).len() <= desired + 1, "one move at a time");
         created.extend(world.tasks(id).iter().map(|t| t.id.clone()).filter(|t| !before.contains(t)));
         world.pass(Duration::from_millis(250));
@@ -66,10 +66,10 @@ fn tasks_move_one_at_a_time_until_balanced() {
     request_rebalance(&mut world, &ids[0]);
     let created = watch(&mut world, &ids[0], 6, SECOND * 60);
     assert_eq!((distribution(&world, &ids[0]), created), (vec![2, 2, 2], 4));
-    assert_eq!(world.service(&ids[0]).progress.rebalance, None, "it is done");
+    assert_eq!(world.service(&ids[0]).progress.rebalance, None, "the rebalance is complete");
     world.settle();
     request_rebalance(&mut world, &ids[0]);
-    assert_eq!(watch(&mut world, &ids[0], 6, SECOND * 20), 0, "what lies evenly stays");
+    assert_eq!(watch(&mut world, &ids[0], 6, SECOND * 20), 0, "a balanced service does not move");
     assert!(!is_requested(&world, &ids[0]));
     world.settle();
 }
@@ -170,7 +170,7 @@ fn rebalance_tolerates_concurrent_events() {
     type Disruption = fn(&mut World, &ServiceId);
     let cases: [(&str, Disruption, usize); 6] = [
         (
-            "the node it comes to dies",
+            "the target node fails",
             |w, id| {
                 let to =
                     w.active(id).into_iter().find(|t| t.status.state < TaskState::Running).unwrap().node_id.clone();
@@ -179,7 +179,7 @@ fn rebalance_tolerates_concurrent_events() {
             6,
         ),
         (
-            "the node it leaves dies",
+            "the source node fails",
             |w, _| {
                 let from = w.node_ids()[0].clone();
                 w.node_down(&from);
@@ -187,7 +187,7 @@ fn rebalance_tolerates_concurrent_events() {
             6,
         ),
         (
-            "the node it leaves is drained",
+            "the source node is drained",
             |w, _| {
                 let from = w.node_ids()[0].clone();
                 w.set_availability(&from, Availability::Drain);
@@ -197,7 +197,7 @@ fn rebalance_tolerates_concurrent_events() {
         ("scaled down", |w, id| w.scale(id, 3), 3),
         ("scaled up", |w, id| w.scale(id, 9), 9),
         (
-            "asked again",
+            "requested again",
             |w, id| {
                 let moving = w.service(id).progress.rebalance.and_then(|r| r.moving);
                 let asked_at = w.now;
@@ -309,7 +309,7 @@ fn on_join_policy_fills_new_or_returning_node() {
     assert_eq!(world.service(&id).progress.rebalance.unwrap().because_of, Some(new.clone()));
     world.run_for(SECOND * 120);
     assert_eq!((distribution(&world, &id), distribution(&world, &other)), (vec![2, 2, 2], vec![4, 0, 0]));
-    assert_eq!(world.service(&other).meta.version, version, "what has no use for the node is not written to");
+    assert_eq!(world.service(&other).meta.version, version, "a service that cannot use the node is not written to");
     // The node goes down and returns, and is then drained and reactivated.
     world.node_down(&new);
     world.run_for(SECOND * 60);
@@ -343,7 +343,7 @@ fn join_triggers_one_rebalance_within_window() {
     assert_eq!(world.service(&id).progress.rebalance.unwrap().given_up, Some(new.id.clone()));
     world.add_node();
     world.run_for(SECOND * 120);
-    assert_eq!(distribution(&world, &id).iter().max(), Some(&2), "another join is");
+    assert_eq!(distribution(&world, &id).iter().max(), Some(&2), "another join triggers a rebalance");
 
     // A node that joined long ago does not trigger a rebalance either.
     let mut world = World::with_nodes(2);
@@ -367,16 +367,16 @@ fn dry_run_predicts_rebalance() {
         simulate(&world.snapshot(), &[tx], world.now, &DryRunOptions::default()).unwrap()
     };
     let report = plan(&world);
-    assert_eq!(report.objects, ["service web: to be spread anew"]);
+    assert_eq!(report.objects, ["service web: rebalance requested"]);
     let moves: Vec<&str> =
         report.steps.iter().filter(|s| s.action == StepAction::Move).map(|s| s.reason.as_str()).collect();
-    assert_eq!(moves, ["the tasks are spread anew"; 4]);
+    assert_eq!(moves, ["the service is rebalanced"; 4]);
     assert_eq!((report.services[0].min_running, report.services[0].degraded_for), (6, Duration::ZERO));
     assert!(report.placement.iter().all(|l| l.tasks["web"] == 2));
     request_rebalance(&mut world, &ids[0]);
     world.run_for(SECOND * 120);
     let report = plan(&world);
-    assert!(!report.changes && report.objects.is_empty(), "it is done: {report:?}");
+    assert!(!report.changes && report.objects.is_empty(), "the service is already balanced: {report:?}");
 }
 
 proptest! {
@@ -409,7 +409,7 @@ proptest! {
         ids.iter().for_each(|id| request_rebalance(&mut world, id));
         world.run_for(SECOND * 1200);
         for (i, id) in ids.iter().enumerate() {
-            prop_assert!(!is_requested(&world, id), "it comes to an end");
+            prop_assert!(!is_requested(&world, id), "the rebalance terminates");
             let counts = distribution(&world, id);
             let mut by_zone = vec![0; if i % 2 == 0 { zones } else { 1 }];
             let parts = by_zone.len();
@@ -423,7 +423,7 @@ proptest! {
         // With few tasks, one service may move twice to make space for another. Overall there are no more moves than
         // tasks.
         let (all, created) = (replicas.iter().sum::<u64>(), ids.iter().map(|id| world.tasks(id).len() as u64).sum::<u64>());
-        prop_assert!(created <= 2 * all, "{} tasks were made of {}", created, all);
+        prop_assert!(created <= 2 * all, "{} tasks were created for {} replicas", created, all);
         world.settle();
     }
 }

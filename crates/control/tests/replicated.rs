@@ -146,19 +146,19 @@ fn scaling_to_zero_and_back_reuses_no_id() {
 fn stale_plan_conflicts_after_any_input_change() {
     type Change = fn(&mut World, &ServiceId);
     let table: [(&str, Change, Change); 6] = [
-        ("the same was done already", |_, _| {}, |w, _| w.control()),
+        ("the same plan was already applied", |_, _| {}, |w, _| w.control()),
         ("the service was changed", |_, _| {}, |w, id| w.scale(id, 4)),
         (
-            "the service was changed, and that was done",
+            "the service was changed and reconciled",
             |_, _| {},
             |w, id| {
                 w.set_image(id, "v2");
                 w.control();
             },
         ),
-        ("the service is gone", |_, _| {}, |w, id| w.remove_service(id)),
+        ("the service was removed", |_, _| {}, |w, id| w.remove_service(id)),
         (
-            "a node takes no tasks any more",
+            "a node was drained",
             |_, _| {},
             |w, _| {
                 let node = w.node_ids()[0].clone();

@@ -13,7 +13,7 @@ const SCENARIOS_MIN: usize = 60;
 
 fn files() -> Vec<PathBuf> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
-    let entries = std::fs::read_dir(&dir).expect("the scenarios are there");
+    let entries = std::fs::read_dir(&dir).expect("the scenario directory exists");
     let mut files: Vec<PathBuf> = entries.map(|e| e.expect("an entry").path()).collect();
     files.retain(|f| f.extension().is_some_and(|e| e == "txt"));
     files.sort();

@@ -36,14 +36,14 @@ fn update_replaces_one_task_at_a_time() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 4, image("v1"));
     world.settle();
-    assert_eq!(world.update_state(&id), None, "creating and scaling is no update");
+    assert_eq!(world.update_state(&id), None, "creating a service is not an update");
     world.set_image(&id, "v2");
     world.control();
     assert_eq!(world.update_state(&id), Some((UpdateState::Updating, "update in progress".into())));
     let (fewest, most, in_flight) = watch(&mut world, &id, SECOND * 5);
     assert_eq!((fewest, most, in_flight), (3, 4, 1));
     assert_eq!(count(&world, &id, "v2"), 4);
-    assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Updating, "the last task is still watched");
+    assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Updating, "the last task is still being monitored");
     world.settle();
     assert_eq!(world.update_state(&id), Some((UpdateState::Completed, "update completed".into())));
     assert!(world.service(&id).update_status.unwrap().completed_at.is_some());
@@ -179,7 +179,7 @@ fn failure_ratio_and_continue_tolerate_failures() {
     let new = world.running(&id).into_iter().find(|t| t.spec.image_reference() == "v2").unwrap();
     world.set_status(&new.id, TaskState::Failed);
     world.settle();
-    assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed, "one of four is borne");
+    assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed, "one failure in four is tolerated");
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn update_replaces_unschedulable_tasks() {
     world.settle();
     assert_eq!(world.running(&id).len(), 3);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed);
-    assert_eq!(world.tasks(&id).len(), 3, "what never ran leaves no trace");
+    assert_eq!(world.tasks(&id).len(), 3, "tasks that were never assigned are deleted");
 }
 
 #[test]
@@ -318,7 +318,7 @@ fn start_first_backs_off_after_late_failure() {
     world.set_status(&first.id, TaskState::Failed);
     let attempts = |world: &World| world.tasks(&id).iter().filter(|t| t.spec.image_reference() == "reject").count();
     world.run_for(SECOND * 9);
-    assert_eq!(attempts(&world), 2, "after two failures the pause is 10 s");
+    assert_eq!(attempts(&world), 2, "after two failures the delay is 10 s");
     world.run_for(SECOND * 2);
     assert_eq!(attempts(&world), 3);
     assert_eq!(world.images(&id), ["v1"]);
@@ -454,8 +454,8 @@ fn equivalent_spec_replaces_no_task() {
     world.settle();
     assert_eq!(tasks(&world), before);
     let stored = world.service(&id).spec.task.container().unwrap().stop_grace_period;
-    assert_eq!(stored, Some(SECOND * 10), "users see what they have said");
+    assert_eq!(stored, Some(SECOND * 10), "the spec keeps the value that the user set");
     world.change_service(&id, |s| s.endpoint = two_ports(81, 82));
     world.settle();
-    assert!(world.running(&id).iter().all(|t| !before.contains(&t.id)), "another port is another task");
+    assert!(world.running(&id).iter().all(|t| !before.contains(&t.id)), "a different port replaces the tasks");
 }

@@ -24,7 +24,7 @@ fn explain(world: &World, id: &ServiceId) -> ServiceExplanation {
     for task in &why.tasks {
         assert!(!task.line.is_empty());
         let one = why::explain_task(&world.snapshot(), world.snapshot().task(&task.id).unwrap(), world.now).unwrap();
-        assert_eq!(one.tasks, std::slice::from_ref(task), "a task says the same when it is asked alone");
+        assert_eq!(one.tasks, std::slice::from_ref(task), "explaining a task alone gives the same result");
     }
     why
 }
@@ -58,8 +58,8 @@ fn converged_service_reports_summary_only() {
     assert_eq!(explain(&world, &agent).lines, ["it runs on 2 of 2 nodes"]);
     let task = world.running(&id)[0].clone();
     let why = why::explain_task(&world.snapshot(), &task, world.now).unwrap();
-    assert_eq!((why.tasks[0].state, why.tasks[0].line.as_str()), (TaskState::Running, "runs on node a, as it should"));
-    assert_eq!(why.lines, ["web.1: runs on node a, as it should"]);
+    assert_eq!((why.tasks[0].state, why.tasks[0].line.as_str()), (TaskState::Running, "is running on node a"));
+    assert_eq!(why.lines, ["web.1: is running on node a"]);
 }
 
 // Promise: place-why
@@ -82,7 +82,7 @@ fn each_filter_explains_its_rejection() {
             Filter::Ready,
             "down (heartbeat failure)",
         ),
-        (|n| n.status.state = NodeState::Unknown, |_| {}, Filter::Ready, "not heard of yet"),
+        (|n| n.status.state = NodeState::Unknown, |_| {}, Filter::Ready, "no heartbeat received yet"),
         (
             |n| n.description.as_mut().unwrap().resources.memory_bytes = 512 * MIB,
             |t| *t = with_reservation(t.clone(), 0, 1024 * MIB),
@@ -117,7 +117,7 @@ fn each_filter_explains_its_rejection() {
                 t.resources = Some(ResourceRequirements { named, ..ResourceRequirements::default() });
             },
             Filter::Resources,
-            "gpu is given out by number, not by name: ask for DiscreteResourceSpec gpu",
+            "gpu is allocated by count, not by name: request DiscreteResourceSpec gpu",
         ),
         (
             |_| {},
@@ -140,13 +140,8 @@ fn each_filter_explains_its_rejection() {
         ),
         (|_| {}, |t| constrained(t, "engine.labels.tier==1"), Filter::Constraints, "engine label tier=1 missing"),
         (|_| {}, |t| constrained(t, "node.role==manager"), Filter::Constraints, "node.role is worker, not manager"),
-        (
-            |_| {},
-            |t| constrained(t, "node.ip==10.0.0.1"),
-            Filter::Constraints,
-            "node.ip is not known, and not 10.0.0.1",
-        ),
-        (|_| {}, |t| constrained(t, "node.colour!=red"), Filter::Constraints, "nothing is known as node.colour"),
+        (|_| {}, |t| constrained(t, "node.ip==10.0.0.1"), Filter::Constraints, "node.ip is unknown, expected 10.0.0.1"),
+        (|_| {}, |t| constrained(t, "node.colour!=red"), Filter::Constraints, "unknown constraint key node.colour"),
         (
             |_| {},
             |t| {
@@ -234,8 +229,8 @@ fn finished_slot_explains_restart_policy() {
     };
     use RestartCondition::{Any, OnFailure};
     for (image_name, policy, line) in [
-        ("done", policy(RestartCondition::None, 0), "ended well; its restart condition is none"),
-        ("done", policy(OnFailure, 0), "ended well; its restart condition is on-failure"),
+        ("done", policy(RestartCondition::None, 0), "completed; its restart condition is none"),
+        ("done", policy(OnFailure, 0), "completed; its restart condition is on-failure"),
         ("crash", policy(Any, 2), "failed; its 2 restart attempts are used up"),
         ("crash", policy(Any, 7), "failed; its 7 restart attempts are used up"),
     ] {
@@ -257,8 +252,8 @@ fn starting_task_reports_state_and_duration() {
     let task = world.active(&id)[0].clone();
     for (state, line) in [
         (TaskState::Assigned, "(meanwhile assigned on a)"),
-        (TaskState::Preparing, "node a prepares it, since 3 s: it pulls nginx:1 or makes the container"),
-        (TaskState::Starting, "starts on node a, since 3 s; it counts as running once it is healthy"),
+        (TaskState::Preparing, "has been preparing on node a for 3 s: pulling nginx:1 or creating the container"),
+        (TaskState::Starting, "has been starting on node a for 3 s; it is reported as running once it is healthy"),
     ] {
         if state > task.status.state {
             world.set_status_with(&task.id, state, |_| {});
@@ -270,7 +265,7 @@ fn starting_task_reports_state_and_duration() {
     }
     world.change_node(&nodes[0], |n| n.status.state = NodeState::Unknown);
     let output = lines(&explain(&world, &id));
-    assert_eq!(output, ["web.1: node a has not been heard of since a manager took over (starting there)"]);
+    assert_eq!(output, ["web.1: node a has sent no heartbeat since the leader changed (last known state: starting)"]);
 }
 
 #[test]
@@ -285,7 +280,10 @@ fn eviction_and_down_node_are_explained() {
     world.change_node(&nodes[0], |n| _ = n.spec.labels.remove("disk"));
     world.control();
     let output: Vec<String> = lines(&explain(&world, &id)).iter().map(|l| mask_ids(l)).collect();
-    assert!(output.iter().any(|l| l.ends_with("leaves node a, which no longer meets its constraints")), "{output:?}");
+    assert!(
+        output.iter().any(|l| l.ends_with("is leaving node a, which no longer meets its constraints")),
+        "{output:?}"
+    );
     assert!(output.iter().any(|l| l.contains("(..) on node a to stop (meanwhile assigned on b)")), "{output:?}");
     world.settle();
     world.node_down(&nodes[1]);
@@ -294,7 +292,7 @@ fn eviction_and_down_node_are_explained() {
     let why = explain(&world, &id);
     let down = why.tasks.iter().filter(|t| t.line.starts_with("node b is down")).count();
     assert_eq!(down, 2);
-    assert!(why.tasks[0].line.ends_with("it is given up in 23 h"), "{}", why.tasks[0].line);
+    assert!(why.tasks[0].line.ends_with("it will be marked as orphaned in 23 h"), "{}", why.tasks[0].line);
     assert!(lines(&why)[1].ends_with("no node fits: a: label disk=ssd missing; b: down"), "{:?}", lines(&why));
 }
 
@@ -311,18 +309,18 @@ fn update_reports_what_it_waits_for() {
     world.set_image(&id, "v2");
     world.control();
     let why = explain(&world, &id);
-    assert_eq!(mask_ids(&why.update), "update: 1 of 3 tasks updated; waits for web.1 (..) to start (assigned)");
-    assert!(why.tasks.iter().any(|t| t.line.ends_with("waits for its turn in the update")), "{:?}", lines(&why));
+    assert_eq!(mask_ids(&why.update), "update: 1 of 3 tasks updated; waiting for web.1 (..) to start (assigned)");
+    assert!(why.tasks.iter().any(|t| t.line.ends_with("the update has not reached it yet")), "{:?}", lines(&why));
     world.run();
     world.pass(SECOND * 8);
-    assert_eq!(explain(&world, &id).update, "update: 1 of 3 tasks updated; 12 s left of the delay between two tasks");
+    assert_eq!(explain(&world, &id).update, "update: 1 of 3 tasks updated; 12 s left of the update delay");
     // The next task never starts.
     nodes.iter().for_each(|n| _ = world.offline.insert(n.clone()));
     world.run_for(SECOND * 12);
     world.run_for(SECOND * 61);
     assert_eq!(
         mask_ids(&explain(&world, &id).update),
-        "update: 2 of 3 tasks updated; waits for web.2 (..) to start (assigned)"
+        "update: 2 of 3 tasks updated; waiting for web.2 (..) to start (assigned)"
     );
 }
 
@@ -338,8 +336,8 @@ fn paused_update_reports_cause_and_remedy() {
     world.run_for(SECOND * 60);
     let why = explain(&world, &id);
     assert!(why.update.starts_with("update paused due to failure or early termination of task "), "{}", why.update);
-    assert!(why.update.ends_with("; it goes on with the next change of the service"), "{}", why.update);
-    assert!(lines(&why).iter().any(|l| l.ends_with("as the service was before; the update is paused")), "{why:?}");
+    assert!(why.update.ends_with("; it resumes with the next update of the service"), "{}", why.update);
+    assert!(lines(&why).iter().any(|l| l.ends_with("with the previous spec; the update is paused")), "{why:?}");
     assert!(why.lines.contains(&why.update));
 }
 
@@ -354,7 +352,8 @@ fn start_first_names_the_running_old_task() {
     world.set_image(&id, "v2");
     world.control();
     let output: Vec<String> = lines(&explain(&world, &id)).iter().map(|l| mask_ids(l)).collect();
-    let waits = "web.1: waits for node a to take it, since 0 ms; web.1 (..) on node a goes on until then";
+    let waits =
+        "web.1: has been waiting for node a to accept it for 0 ms; web.1 (..) on node a keeps running until then";
     assert!(output.contains(&waits.to_owned()), "{output:?}");
 }
 
@@ -372,7 +371,7 @@ fn global_service_lists_excluded_nodes() {
     assert_eq!(
         why.lines,
         [
-            "it runs on 0 of 1 node; agent.a: waits for node a: 4 CPUs short of 8 CPUs",
+            "it runs on 0 of 1 node; agent.a: waiting for node a: 4 CPUs short of 8 CPUs",
             "left out: b: drained; c: label disk=ssd missing"
         ]
     );
@@ -391,7 +390,10 @@ fn excluded_nodes_list_eligible_down_nodes_first() {
     world.settle();
     let line = &explain(&world, &id).lines[1];
     assert!(line.starts_with("left out: db: down") && line.ends_with("and 2 other reasons"), "{line}");
-    assert!(line.contains("; a: node.hostname is a, not db; "), "it is left out also when it is back: {line}");
+    assert!(
+        line.contains("; a: node.hostname is a, not db; "),
+        "the constraint excludes the node even when it returns: {line}"
+    );
 }
 
 #[test]
@@ -445,7 +447,7 @@ fn replacement_on_paused_node_is_reported_as_waiting() {
     world.set_availability(&nodes[0], Availability::Pause);
     world.set_status(&task.id, TaskState::Failed);
     world.run();
-    assert_eq!(lines(&explain(&world, &id)), ["agent.a: failed; another follows when node a takes tasks again"]);
+    assert_eq!(lines(&explain(&world, &id)), ["agent.a: failed; it will be replaced when node a accepts tasks again"]);
 }
 
 #[test]
@@ -459,7 +461,7 @@ fn task_of_finished_run_reports_no_restart() {
     world.run();
     let failed = world.tasks(&id).into_iter().find(|t| t.status.state == TaskState::Failed).unwrap();
     let why = why::explain_task(&world.snapshot(), &failed, world.now).unwrap();
-    assert_eq!(why.tasks[0].line, "failed; its run is over");
+    assert_eq!(why.tasks[0].line, "failed; its run has finished");
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(crate) async fn forward(
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
     // Keep the prefix's trailing slash, which starts the API path.
     let Some(Ok(target)) = target.strip_prefix(API_PREFIX.trim_end_matches('/')).map(str::parse) else {
-        return error_response(StatusCode::BAD_REQUEST, "this is no path of the API");
+        return error_response(StatusCode::BAD_REQUEST, "invalid API path");
     };
     parts.uri = target;
     let mut headers: http::HeaderMap =
@@ -47,7 +47,7 @@ pub(crate) async fn forward(
             None => error_response(
                 StatusCode::BAD_GATEWAY,
                 &format!(
-                    "the connection to the swarm's daemon has ended, and what was asked for may or may not have been done: {}",
+                    "the connection to the swarm's daemon was lost, and the request may or may not have been applied: {}",
                     error.error()
                 ),
             ),
@@ -84,12 +84,13 @@ where
 /// Builds a 401 whose `WWW-Authenticate` header makes the page discard its token. The status alone is ambiguous,
 /// because the API also passes on a registry's 401.
 fn sign_in_required() -> Response<Body> {
-    let mut rejection = error_response(StatusCode::UNAUTHORIZED, "log in: this page is not, or no longer");
+    let mut rejection =
+        error_response(StatusCode::UNAUTHORIZED, "you are not signed in, or your session has expired; sign in again");
     rejection.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     rejection
 }
 
 /// Builds the response for an unreachable daemon.
 pub(crate) fn daemon_unreachable(error: &dyn std::fmt::Display) -> Response<Body> {
-    error_response(StatusCode::BAD_GATEWAY, &format!("the swarm's daemon does not answer: {error}"))
+    error_response(StatusCode::BAD_GATEWAY, &format!("cannot reach the swarm's daemon: {error}"))
 }

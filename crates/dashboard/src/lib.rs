@@ -83,7 +83,7 @@ pub async fn serve(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks:
 
 async fn handle(request: Request<Incoming>, backend: &dyn DashboardBackend, tasks: &Tasks) -> Response<Body> {
     if auth::is_cross_origin(request.headers()) {
-        return auth::error_response(StatusCode::FORBIDDEN, "this comes from another site's page");
+        return auth::error_response(StatusCode::FORBIDDEN, "cross-origin requests are not allowed");
     }
     let path = request.uri().path();
     if request.method() == Method::POST && path == "/enter" {

@@ -48,10 +48,10 @@ const HEADERS: [(HeaderName, &str); 6] = [
 /// Serves a static file.
 pub(crate) fn serve_file(method: &Method, path: &str) -> Response<Body> {
     let Some((_, content_type, bytes)) = FILES.iter().find(|(known, ..)| *known == path) else {
-        return error_response(StatusCode::NOT_FOUND, "there is no such page");
+        return error_response(StatusCode::NOT_FOUND, "page not found");
     };
     if !matches!(*method, Method::GET | Method::HEAD) {
-        let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "this can only be read");
+        let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed");
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }

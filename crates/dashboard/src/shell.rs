@@ -35,7 +35,8 @@ pub(crate) async fn open(
     tasks: &Tasks,
 ) -> Response<Body> {
     let Ok(mut response) = create_response_with_body(&request, || Either::Right(Full::default())) else {
-        let mut response = error_response(StatusCode::UPGRADE_REQUIRED, "this is for the page's own WebSocket");
+        let mut response =
+            error_response(StatusCode::UPGRADE_REQUIRED, "this endpoint is only for the dashboard's WebSocket");
         response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         return response;
     };
@@ -43,7 +44,7 @@ pub(crate) async fn open(
     let token = protocols.filter(|(first, _)| first.trim() == PROTOCOL).map(|(_, token)| token.trim().to_owned());
     let is_id = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     let Some(token) = token.filter(|_| is_id) else {
-        return error_response(StatusCode::BAD_REQUEST, "this is for the page's own WebSocket");
+        return error_response(StatusCode::BAD_REQUEST, "this endpoint is only for the dashboard's WebSocket");
     };
     let mut sender = match connect(Some(&token), backend, tasks).await {
         Ok(sender) => sender,

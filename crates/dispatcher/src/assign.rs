@@ -261,7 +261,7 @@ impl MessageBuilder {
             if self.reserve(item.len()) {
                 self.last.networks.push(next.clone());
             }
-            let change = self.last.networks.last_mut().expect("each message that it takes begins with one");
+            let change = self.last.networks.last_mut().expect("every message starts with a change for this network");
             let item = item.clone();
             match id {
                 ObjectId::Network(_) => change.network = item,

@@ -31,8 +31,8 @@ impl AttachmentHandler<'_> {
         node: &NodeId,
         request: &GiveAddressRequest,
     ) -> Result<GiveAddressResponse, Status> {
-        let address_request = parse_address_request(request)
-            .ok_or_else(|| Status::invalid_argument("no network or address is written so"))?;
+        let address_request =
+            parse_address_request(request).ok_or_else(|| Status::invalid_argument("invalid network ID or address"))?;
         for attempt in 0..MAX_ATTEMPTS {
             // The local state may be stale, so a rejection is checked again with the current state.
             let state = if attempt == 0 { self.store.local() } else { self.current().await? };
@@ -54,7 +54,7 @@ impl AttachmentHandler<'_> {
         request: &ReportPlacesRequest,
     ) -> Result<ReportPlacesResponse, Status> {
         let attachments =
-            parse_attachments(request).ok_or_else(|| Status::invalid_argument("no container can be on networks so"))?;
+            parse_attachments(request).ok_or_else(|| Status::invalid_argument("invalid attachment report"))?;
         let mut state = self.store.local();
         for _ in 0..MAX_ATTEMPTS {
             let transaction = sync_reported(&state, node, &attachments, || self.new_id(), self.now());
@@ -82,7 +82,7 @@ impl AttachmentHandler<'_> {
     }
 
     fn new_id(&self) -> AttachmentId {
-        self.rand.id25().parse().expect("id25 makes ids")
+        self.rand.id25().parse().expect("id25 generates valid IDs")
     }
 
     fn now(&self) -> Timestamp {
@@ -91,7 +91,7 @@ impl AttachmentHandler<'_> {
 }
 
 fn too_many_conflicts() -> Status {
-    Status::aborted("the state changes all the time; ask again")
+    Status::aborted("too many conflicting changes; try again")
 }
 
 fn parse_address_request(request: &GiveAddressRequest) -> Option<AddressRequest> {

@@ -37,7 +37,7 @@ impl Encoder {
 }
 
 pub(crate) fn encode(value: &impl serde::Serialize) -> Bytes {
-    rmp_serde::to_vec_named(value).expect("tasks, data and ids are plain data, which always encodes").into()
+    rmp_serde::to_vec_named(value).expect("tasks, payloads and IDs are plain data, which always encodes").into()
 }
 
 #[cfg(test)]

@@ -127,8 +127,7 @@ impl LeaderReports {
             if let Some([one, other]) = sessions.detect_clone(&node, now) {
                 tracing::warn!(
                     %node,
-                    "two machines say that they are this node, at {one} and at {other}: is one a copy of the other? \
-                     Run `swarmlite leave --force` on the copy, and join it again"
+                    "two hosts claim to be this node, at {one} and at {other}: is one a clone of the other? Run `swarmlite leave --force` on the clone, and join it again"
                 );
             }
         }
@@ -197,7 +196,7 @@ impl LeaderReports {
                     todo.push(early);
                 }
                 Err(ProposeError::TooLarge(error)) => {
-                    tracing::error!(task = %part[0].task, %error, "a task status does not fit the log and is dropped");
+                    tracing::error!(task = %part[0].task, %error, "dropping a task status that is too large for the Raft log");
                     rejected += 1;
                 }
                 Err(error) => return Err(ReportError::Unavailable { reason: error.to_string() }),
@@ -230,7 +229,10 @@ impl LeaderReports {
             // This manager was stalled, so the delay must not count as missed heartbeats.
             let overslept = Instant::now().saturating_duration_since(wake_at);
             if overslept > STALL_THRESHOLD {
-                tracing::warn!(?overslept, "this manager did nothing for a while; nodes get so much longer");
+                tracing::warn!(
+                    ?overslept,
+                    "this manager was stalled; extending the nodes' heartbeat deadlines by the same time"
+                );
                 leader_since += overslept;
                 leader_state.sessions.lock().extend_deadlines(overslept);
             }
@@ -275,13 +277,13 @@ impl LeaderReports {
         match leader_state.store.propose(decision.transaction).await {
             Ok(_) => {
                 for node in changed_nodes {
-                    tracing::info!(node = %node.id, state = ?node.status.state, message = node.status.message, "a node's state changed");
+                    tracing::info!(node = %node.id, state = ?node.status.state, message = node.status.message, "node state changed");
                 }
                 Instant::now()
             }
             Err(ProposeError::Conflict(_)) => Instant::now(),
             Err(error) => {
-                tracing::debug!(%error, "node states could not be written");
+                tracing::debug!(%error, "failed to write node states");
                 Instant::now() + RETRY_DELAY
             }
         }
@@ -299,12 +301,13 @@ impl LeaderReports {
                 tracing::warn!(
                     unresponsive,
                     ready,
-                    "more than half of the nodes fell silent at once: no node is put down until they return or stay away; \
-                 look at this manager's network"
+                    "more than half of the nodes became unresponsive at the same time: no node is marked down until they return or the extended timeout expires; check this manager's network"
                 )
             }
             None if self.has_warned.swap(false, Ordering::Relaxed) => {
-                tracing::info!("enough of the nodes that fell silent are back, or down")
+                tracing::info!(
+                    "enough of the unresponsive nodes have returned or are down; normal failure detection resumes"
+                )
             }
             _ => {}
         }

@@ -62,13 +62,13 @@ pub enum ReportError {
         leader_addr: String,
     },
     /// The leader does not recognize the sender as a manager. It was demoted, and may not know that yet.
-    #[error("the leader takes no reports of this node: {reason}")]
+    #[error("the leader rejects reports from this node: {reason}")]
     Denied {
         /// The leader's message.
         reason: String,
     },
     /// No leader was reachable, or it could not commit.
-    #[error("the leader cannot take reports now: {reason}")]
+    #[error("the leader cannot accept reports now: {reason}")]
     Unavailable {
         /// The cause of the failure.
         reason: String,

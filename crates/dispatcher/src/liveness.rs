@@ -341,7 +341,7 @@ fn apply_decision(
     let (state, message) = match node_decision {
         NodeDecision::Wait(at) => return at,
         NodeDecision::Ready => (NodeState::Ready, ""),
-        NodeDecision::Disconnected => (NodeState::Disconnected, "the node has stopped; its tasks go on"),
+        NodeDecision::Disconnected => (NodeState::Disconnected, "the node has stopped; its tasks keep running"),
         NodeDecision::Down { reason, .. } => (NodeState::Down, reason),
     };
     let mut node = Node::clone(node);

@@ -291,7 +291,7 @@ mod tests {
         for (index, step) in (1..).zip(steps) {
             let before = store.snapshot();
             store.apply(index, &Transaction { changes: step, ..Transaction::new(Timestamp(index)) }).unwrap();
-            let Some(Event::Commit(commit)) = changes.try_next() else { panic!("a commit is told") };
+            let Some(Event::Commit(commit)) = changes.try_next() else { panic!("expected a commit event") };
             let affected: Vec<&NodeId> = commit.deltas.iter().flat_map(affected_nodes).collect();
             for node in [id(1), id(2)] {
                 let now = required_assignments(&store.snapshot(), &node);
@@ -299,7 +299,7 @@ mod tests {
                 sizes.push(now.len());
             }
         }
-        assert_eq!(sizes, [0, 0, 0, 2, 2, 2, 2, 2, 2, 2, 1, 1, 0, 0], "tasks, and the data of those that run");
+        assert_eq!(sizes, [0, 0, 0, 2, 2, 2, 2, 2, 2, 2, 1, 1, 0, 0], "tasks, and the payloads of active tasks");
     }
 
     #[test]
@@ -318,6 +318,6 @@ mod tests {
         assert!(is_resent(|t| t.status.state = TaskState::Orphaned));
         assert!(is_resent(|t| t.desired = TaskState::Shutdown));
         assert!(is_resent(|t| t.spec = Arc::default()));
-        assert!(is_resent(|t| t.failures += 1), "a field that nobody thought of");
+        assert!(is_resent(|t| t.failures += 1), "any other field counts too");
     }
 }

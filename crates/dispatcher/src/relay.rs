@@ -109,11 +109,11 @@ pub enum RelayError {
     #[error("node {0} is not available")]
     NodeUnavailable(NodeId),
     /// Too many log subscriptions.
-    #[error("{} readers follow task output on this manager already; try again later", TaskLogs::MAX_IN_FLIGHT)]
+    #[error("this manager is already serving {} log streams; try again later", TaskLogs::MAX_IN_FLIGHT)]
     TooManyReaders,
     /// Too many exec calls.
     #[error(
-        "{} commands run through this manager already; try again later, or on another manager",
+        "this manager is already relaying {} commands; try again later, or use another manager",
         ExecCalls::MAX_IN_FLIGHT
     )]
     TooManyCalls,
@@ -345,9 +345,7 @@ impl<P: RelayProtocol> Relay<P> {
         match self.state.lock().pending.entry(id.to_owned()) {
             Entry::Occupied(pending) if pending.get().node == *node => Ok(pending.remove()),
             Entry::Occupied(_) => Err(Status::permission_denied("this request is for another node")),
-            Entry::Vacant(_) => {
-                Err(Status::not_found("no such request: nobody waits for it, or it is answered already"))
-            }
+            Entry::Vacant(_) => Err(Status::not_found("no such request: it was canceled or has already been answered")),
         }
     }
 
@@ -383,6 +381,6 @@ impl<P: RelayProtocol> Relay<P> {
 async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     let first = timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await;
     first
-        .map_err(|_| Status::deadline_exceeded("the first message did not come"))??
-        .ok_or_else(|| Status::invalid_argument("the first message did not come"))
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the first message"))??
+        .ok_or_else(|| Status::invalid_argument("the stream ended before its first message"))
 }

@@ -52,7 +52,9 @@ impl StatusQueue {
     /// Sends statuses to the leader, and returns once they are committed.
     pub(crate) async fn commit(&self, reports: Vec<ReportedStatus>) -> Result<(), Status> {
         let full = || {
-            Status::resource_exhausted(format!("{MAX_PENDING_STATUSES} task statuses wait for the leader; try again"))
+            Status::resource_exhausted(format!(
+                "{MAX_PENDING_STATUSES} task statuses are already waiting for the leader; try again"
+            ))
         };
         if self.pending.load(Ordering::Relaxed) + reports.len() > MAX_PENDING_STATUSES {
             return Err(full());
@@ -116,7 +118,7 @@ async fn send(leader: &dyn LeaderClient, request: ReportRequest, deadline: Insta
         let error = match outcome {
             Ok(Ok(_accepted)) => return Ok(()),
             Ok(Err(error)) => error,
-            Err(_elapsed) => ReportError::Unavailable { reason: format!("no answer within {REPORT_TIMEOUT:?}") },
+            Err(_elapsed) => ReportError::Unavailable { reason: format!("no response within {REPORT_TIMEOUT:?}") },
         };
         if Instant::now() + RETRY_DELAY >= deadline {
             return Err(error);
@@ -171,14 +173,14 @@ pub(crate) async fn send_sessions(
                 sessions.acknowledge(&batch, &accepted.untold);
             }
             Ok(Err(error)) => {
-                tracing::debug!(%error, "the leader was not told of the sessions");
+                tracing::debug!(%error, "failed to report sessions to the leader");
                 if matches!(error, ReportError::Denied { .. }) {
                     denied = true;
                     sessions.lock().cut_off();
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            Err(_elapsed) => tracing::debug!("the leader did not answer a session report"),
+            Err(_elapsed) => tracing::debug!("a session report to the leader timed out"),
         }
     }
 }

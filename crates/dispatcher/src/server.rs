@@ -238,7 +238,7 @@ impl Shared {
             Ok(Ok(_)) => Err(not_a_member(node)),
             Ok(Err(error)) => Err(Status::unavailable(error.to_string())),
             Err(_elapsed) => {
-                Err(Status::unavailable("cannot tell whether this node is a member: the leader does not answer"))
+                Err(Status::unavailable("cannot verify that this node is a member: the leader does not respond"))
             }
         }
     }
@@ -263,10 +263,10 @@ impl Shared {
         sender: &Sender<SessionMessage>,
     ) -> Result<(), Status> {
         let first = tokio::time::timeout(DESCRIPTION_TIMEOUT, requests.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no node description came"))??;
+        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the node description"))??;
         let SessionRequest { body, addr: advertised } = first.unwrap_or_default();
         let Some(Body::Description(bytes)) = body else {
-            return Err(Status::invalid_argument("a session begins with the node's description"));
+            return Err(Status::invalid_argument("the first session message must contain the node description"));
         };
         let description = decode_description(&bytes)?;
         let id = self.rand.id25();
@@ -311,7 +311,7 @@ impl Shared {
                     None => return Err(not_a_member(node)),
                 };
                 if last_sent.as_ref() != Some(&message) {
-                    sender.send(Ok(message.clone())).await.map_err(|_| Status::cancelled("the agent is gone"))?;
+                    sender.send(Ok(message.clone())).await.map_err(|_| Status::cancelled("the agent disconnected"))?;
                     last_sent = Some(message);
                 }
             }
@@ -390,7 +390,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 () = ended.cancelled() => return session_invalid(),
-                () = sender.closed() => return Status::cancelled("the agent is gone"),
+                () = sender.closed() => return Status::cancelled("the agent disconnected"),
                 changed = wake.changed() => if changed.is_err() { return Status::unavailable("this manager is stopping") },
                 () = sleep_until(due) => {}
             }
@@ -419,11 +419,11 @@ impl Shared {
             let bytes: usize = message.put.iter().chain(&message.grant).map(Bytes::len).sum();
             if bytes > model::limits::RPC_MESSAGE_BYTES_MAX {
                 return Some(Err(Status::resource_exhausted(format!(
-                    "the tasks of node {node} take {bytes} bytes, more than a message may have; remove some of them"
+                    "the tasks of node {node} total {bytes} bytes, which exceeds the message size limit; remove some of them"
                 ))));
             }
             if sender.send(Ok(message)).await.is_err() {
-                return Some(Err(Status::cancelled("the agent is gone")));
+                return Some(Err(Status::cancelled("the agent disconnected")));
             }
         }
         Some(Ok(Instant::now()))
@@ -451,7 +451,7 @@ impl Shared {
             return Ok(());
         }
         Err(Status::unavailable(format!(
-            "this manager is behind: it has applied the log up to {}, the agent has seen {}; ask another one",
+            "this manager is behind: it has applied the log up to index {}, but the agent is at {}; try another manager",
             *self.notifier.processed_index().borrow(),
             have.index
         )))
@@ -468,12 +468,12 @@ async fn sleep_until(at: Option<Instant>) {
 fn decode_description(bytes: &[u8]) -> Result<NodeDescription, Status> {
     if bytes.len() > MAX_DESCRIPTION_BYTES {
         return Err(Status::invalid_argument(format!(
-            "a node description of {} bytes is too large: at most {MAX_DESCRIPTION_BYTES}",
+            "the node description of {} bytes is too large: the limit is {MAX_DESCRIPTION_BYTES}",
             bytes.len()
         )));
     }
     let mut description: NodeDescription = model::persisted::decode(bytes)
-        .map_err(|e| Status::invalid_argument(format!("cannot read the node description: {e}")))?;
+        .map_err(|e| Status::invalid_argument(format!("failed to decode the node description: {e}")))?;
     // Strip control characters, which an operator's terminal could interpret as commands.
     description.hostname.retain(|c| !c.is_control());
     description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));
@@ -500,10 +500,10 @@ mod tests {
         for (case, node, source, advertised, expected) in [
             ("a manager behind a router, by its own session", 1, "127.0.0.1", "10.0.0.5", "203.0.113.9"),
             ("a worker", 2, "10.0.0.2", "", "10.0.0.2"),
-            ("a worker that would like to be another", 2, "10.0.0.2", "10.0.0.3", "10.0.0.2"),
-            ("a worker on the manager's machine", 2, "127.0.0.1", "127.0.0.2", "127.0.0.2"),
+            ("a worker that advertises another's address", 2, "10.0.0.2", "10.0.0.3", "10.0.0.2"),
+            ("a worker on the manager's host", 2, "127.0.0.1", "127.0.0.2", "127.0.0.2"),
             ("the same by IPv6", 2, "::1", "fd00::2", "fd00::2"),
-            ("one that says nothing, or nonsense", 2, "127.0.0.1", "0.0.0.0", "127.0.0.1"),
+            ("a worker with no usable advertised address", 2, "127.0.0.1", "0.0.0.0", "127.0.0.1"),
             ("one that is not known here yet", 3, "127.0.0.1", "10.0.0.4", "10.0.0.4"),
         ] {
             assert_eq!(node_address(&store.snapshot(), &id(node), source.into(), advertised), expected, "{case}");

@@ -156,11 +156,11 @@ mod tests {
         for (index, (step, change, expected)) in (1..).zip(steps) {
             let before = store.snapshot();
             store.apply(index, &Transaction { changes: vec![change], ..Transaction::new(Timestamp(index)) }).unwrap();
-            let Some(Event::Commit(commit)) = changes.try_next() else { panic!("{step}: a commit is told") };
+            let Some(Event::Commit(commit)) = changes.try_next() else { panic!("{step}: expected a commit event") };
             for n in [1, 2] {
                 let is_woken = commit.deltas.iter().any(|d| affects_all(d) || affected_node(d) == Some(&id(n)));
                 let is_same = for_member(&before, &id(n), "s") == for_member(&store.snapshot(), &id(n), "s");
-                assert!(is_woken || is_same, "{step}: node {n} is not told");
+                assert!(is_woken || is_same, "{step}: node {n} is not notified");
                 assert_eq!(is_woken, expected.contains(&n), "{step}: node {n}");
             }
         }

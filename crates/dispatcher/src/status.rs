@@ -19,9 +19,9 @@ pub(crate) struct ReportedStatus {
 /// The reason why a reported status is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidStatus {
-    #[error("not a task id: {0}")]
+    #[error("invalid task ID: {0}")]
     Id(String),
-    #[error("cannot read the status of task {task}: {reason}")]
+    #[error("failed to decode the status of task {task}: {reason}")]
     Unreadable { task: TaskId, reason: String },
     #[error("an agent cannot move task {task} to the state \"{state}\"")]
     State { task: TaskId, state: TaskState },

@@ -18,10 +18,10 @@ async fn open(manager: &Manager, n: u8) -> (Client, Session) {
     let description = rmp_serde::to_vec_named(&description).expect("encodes");
     let (requests, receiver) = mpsc::channel(16);
     let first = SessionRequest { body: Some(Body::Description(description)), ..Default::default() };
-    requests.send(first).await.expect("it has room");
+    requests.send(first).await.expect("the channel has capacity");
     let mut client = manager.client(n.into());
     let mut messages = client.session(ReceiverStream::new(receiver)).await.expect("a session").into_inner();
-    let first = messages.message().await.expect("good").expect("a message");
+    let first = messages.message().await.expect("no error").expect("a message");
     let session = Session { id: first.session_id.clone(), first, messages, requests };
     session.keep_alive(&manager.tasks);
     (client, session)
@@ -76,13 +76,13 @@ async fn standalone_container_is_announced_until_removed() {
     let networks = Some(KnownNetworks::default());
     let request = AssignmentsRequest { session_id: other.id.clone(), networks, ..Default::default() };
     let mut updates = second_node.assignments(request).await.expect("assignments").into_inner();
-    let first = updates.message().await.expect("good").expect("a message");
+    let first = updates.message().await.expect("no error").expect("a message");
     let attachable = first.networks.iter().find(|n| n.network_id == network("open").id.as_str());
-    assert_eq!(attachable.expect("every node is told of it").endpoints.len(), 1);
+    assert_eq!(attachable.expect("every node receives the attachable network").endpoints.len(), 1);
     assert!(first.networks.iter().all(|n| n.network_id != network("closed").id.as_str()));
 
-    first_node.report_places(report(&session, &address, &["db", "postgres"])).await.expect("it is noted");
-    let next = updates.message().await.expect("good").expect("a message");
+    first_node.report_places(report(&session, &address, &["db", "postgres"])).await.expect("the report is accepted");
+    let next = updates.message().await.expect("no error").expect("a message");
     let record: model::EndpointRecord = model::persisted::decode(&next.networks[0].endpoints[0]).expect("a record");
     assert_eq!((record.name.as_str(), record.aliases.as_slice()), ("db", &["postgres".to_owned()][..]));
     assert!(
@@ -90,8 +90,8 @@ async fn standalone_container_is_announced_until_removed() {
     );
 
     let nothing = ReportPlacesRequest { session_id: session.id.clone(), places: Vec::new() };
-    first_node.report_places(nothing).await.expect("it is noted");
-    let last = updates.message().await.expect("good").expect("a message");
+    first_node.report_places(nothing).await.expect("the report is accepted");
+    let last = updates.message().await.expect("no error").expect("a message");
     assert_eq!(last.networks[0].gone, [record.task.to_string()]);
     assert_eq!(manager.store.local().attachments().len(), 0);
 }
@@ -105,7 +105,7 @@ async fn node_can_report_only_its_own_containers() {
     let rejection = allocate(&mut second_node, &other, "open", "10.0.1.9").await.1;
     assert!(rejection.starts_with("Address already in use"), "{rejection}");
     // The node reports an address that belongs to another node.
-    second_node.report_places(report(&other, "10.0.1.9", &["thief"])).await.expect("it is passed over");
+    second_node.report_places(report(&other, "10.0.1.9", &["thief"])).await.expect("the report is ignored");
     let state = manager.store.local();
     let nodes: Vec<model::NodeId> = state.attachments().map(|a| a.node.clone()).collect();
     assert_eq!(nodes, [id(1)]);
@@ -114,7 +114,7 @@ async fn node_can_report_only_its_own_containers() {
     for (case, request, code) in [
         ("another's session", report(&session, "10.0.1.8", &["a"]), Code::FailedPrecondition),
         ("a name that is too long", report(&other, "10.0.1.8", &["a", &long]), Code::InvalidArgument),
-        ("a name with a line's end", report(&other, "10.0.1.8", &["a\nb"]), Code::InvalidArgument),
+        ("a name with a newline", report(&other, "10.0.1.8", &["a\nb"]), Code::InvalidArgument),
     ] {
         assert_eq!(second_node.report_places(request).await.expect_err(case).code(), code, "{case}");
     }

@@ -20,10 +20,10 @@ fn hostile() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("nothing", Vec::new()),
         ("a depth bomb", bomb()),
-        ("a length that lies", b"\xdf\xff\xff\xff\xff".to_vec()),
-        ("a string that lies", b"\x81\xdb\xff\xff\xff\xffx".to_vec()),
+        ("a false map length", b"\xdf\xff\xff\xff\xff".to_vec()),
+        ("a false string length", b"\x81\xdb\xff\xff\xff\xffx".to_vec()),
         ("a number", vec![7]),
-        ("what is never used", vec![0xc1]),
+        ("a reserved marker byte", vec![0xc1]),
     ]
 }
 

@@ -51,7 +51,7 @@ async fn attack_07_stolen_session_grants_nothing() {
         assert!(matches!(rejected, Code::PermissionDenied | Code::FailedPrecondition), "{case}: {rejected:?}");
     }
     let request = AssignmentsRequest { session_id: stolen.id.clone(), ..Default::default() };
-    let rejected = one.assignments(request).await.expect_err("it does not see what the other runs").code();
+    let rejected = one.assignments(request).await.expect_err("another node's assignments are not served").code();
     assert!(matches!(rejected, Code::PermissionDenied | Code::FailedPrecondition), "{rejected:?}");
     for task in [10, 20] {
         assert_eq!(manager.store.local().task(&id(task)).expect("the task").status.state, TaskState::Assigned);

@@ -76,7 +76,7 @@ async fn respond(
     call: &str,
 ) -> Result<(mpsc::Sender<AgentMessage>, Streaming<ManagerMessage>), Status> {
     let (to_manager, from_agent) = mpsc::channel(4);
-    to_manager.send(agent_message(Body::CallId(call.to_owned()))).await.expect("it has room");
+    to_manager.send(agent_message(Body::CallId(call.to_owned()))).await.expect("the channel has capacity");
     Ok((to_manager, client(relay, n).answer(ReceiverStream::new(from_agent)).await?.into_inner()))
 }
 
@@ -101,26 +101,26 @@ fn echo(manager: &Manager, relay: &Relay<ExecCalls>, n: u64, mut calls: Streamin
     let relay = relay.clone();
     manager.tasks.spawn("echo", async move {
         while let Ok(Some(call)) = calls.message().await {
-            let (to_manager, mut from_manager) = respond(&relay, n, &call.id).await.expect("it is its call");
-            to_manager.send(agent_message(Body::Started(Started {}))).await.expect("somebody listens");
+            let (to_manager, mut from_manager) = respond(&relay, n, &call.id).await.expect("the call is for this node");
+            to_manager.send(agent_message(Body::Started(Started {}))).await.expect("the caller is connected");
             while let Ok(Some(ManagerMessage { body: Some(body) })) = from_manager.message().await {
                 let body = match body {
                     manager_message::Body::Input(bytes) => Body::Output(bytes.to_ascii_uppercase()),
                     _ => break,
                 };
-                to_manager.send(agent_message(body)).await.expect("somebody listens");
+                to_manager.send(agent_message(body)).await.expect("the caller is connected");
             }
-            to_manager.send(agent_message(Body::End(End {}))).await.expect("somebody listens");
+            to_manager.send(agent_message(Body::End(End {}))).await.expect("the caller is connected");
         }
     });
 }
 
 async fn send_input(mut exec: ExecRequest) -> Vec<String> {
     for word in ["a", "b"] {
-        exec.input.send(input(word.as_bytes())).await.expect("it listens");
+        exec.input.send(input(word.as_bytes())).await.expect("the agent is listening");
     }
     let end = ManagerMessage { body: Some(manager_message::Body::InputEnd(InputEnd {})) };
-    exec.input.send(end).await.expect("it listens");
+    exec.input.send(end).await.expect("the agent is listening");
     responses(&mut exec).await
 }
 
@@ -161,12 +161,12 @@ async fn relayed_call_is_delivered_once() {
     let mut all = all;
     let mut exec = ours.call(&id(2), inspect_call()).await.expect("it is there");
     let call = all.recv().await.expect("it came");
-    let (to_manager, mut from_manager) = respond(&theirs, 2, &call.id).await.expect("it is its call");
-    exec.input.send(input(b"x")).await.expect("it listens");
+    let (to_manager, mut from_manager) = respond(&theirs, 2, &call.id).await.expect("the call is for this node");
+    exec.input.send(input(b"x")).await.expect("the agent is listening");
     let got = from_manager.message().await.unwrap().unwrap();
     assert_eq!(got.body, Some(manager_message::Body::Input(b"x".to_vec())));
     for body in [Body::Started(Started {}), Body::Output(b"y".to_vec()), Body::End(End {})] {
-        to_manager.send(agent_message(body)).await.expect("somebody listens");
+        to_manager.send(agent_message(body)).await.expect("the caller is connected");
     }
     assert_eq!(responses(&mut exec).await, ["started", "y", "end"]);
     assert_eq!(counted.load(std::sync::atomic::Ordering::SeqCst), 1);
@@ -182,11 +182,11 @@ async fn caller_disconnect_ends_local_and_relayed_calls() {
     for caller in [&theirs, &ours] {
         let mut exec = caller.call(&id(2), inspect_call()).await.expect("it is there");
         let call = calls.message().await.unwrap().unwrap();
-        let (to_manager, mut from_manager) = respond(&theirs, 2, &call.id).await.expect("it is its call");
-        to_manager.send(agent_message(Body::Started(Started {}))).await.expect("somebody listens");
+        let (to_manager, mut from_manager) = respond(&theirs, 2, &call.id).await.expect("the call is for this node");
+        to_manager.send(agent_message(Body::Started(Started {}))).await.expect("the caller is connected");
         assert!(exec.output.next().await.expect("it began").is_ok());
         drop(exec);
-        assert!(from_manager.message().await.is_ok_and(|m| m.is_none()), "the agent hears that the caller has gone");
+        assert!(from_manager.message().await.is_ok_and(|m| m.is_none()), "the agent sees the caller disconnect");
         to_manager.closed().await;
     }
 }
@@ -202,31 +202,31 @@ async fn call_fails_if_agent_is_missing_or_unresponsive() {
     let mut calls = listen(&relay, 1, &session).await;
     // An agent that receives the call and never responds.
     let started_at = Instant::now();
-    let mut exec = relay.call(&id(1), inspect_call()).await.expect("it listens");
+    let mut exec = relay.call(&id(1), inspect_call()).await.expect("the agent is listening");
     let unresponsive = responses(&mut exec).await;
     assert!(
-        unresponsive[0].contains("did not answer in time") && started_at.elapsed() < Duration::from_secs(10),
+        unresponsive[0].contains("did not respond in time") && started_at.elapsed() < Duration::from_secs(10),
         "{unresponsive:?}"
     );
     let late = respond(&relay, 1, &calls.message().await.unwrap().unwrap().id).await;
     assert_eq!(late.err().map(|s| s.code()), Some(Code::NotFound));
     // An agent that disconnects mid-call.
-    let mut exec = relay.call(&id(1), inspect_call()).await.expect("it listens");
+    let mut exec = relay.call(&id(1), inspect_call()).await.expect("the agent is listening");
     let call = calls.message().await.unwrap().unwrap();
-    let (to_manager, from_manager) = respond(&relay, 1, &call.id).await.expect("it is its call");
-    to_manager.send(agent_message(Body::Started(Started {}))).await.expect("somebody listens");
+    let (to_manager, from_manager) = respond(&relay, 1, &call.id).await.expect("the call is for this node");
+    to_manager.send(agent_message(Body::Started(Started {}))).await.expect("the caller is connected");
     drop((to_manager, from_manager));
     let lost = responses(&mut exec).await;
     assert_eq!(lost[0], "started");
     assert!(lost[1].contains("was lost"), "{lost:?}");
     // An agent that rejects the call.
-    let mut exec = relay.call(&id(1), inspect_call()).await.expect("it listens");
+    let mut exec = relay.call(&id(1), inspect_call()).await.expect("the agent is listening");
     let call = calls.message().await.unwrap().unwrap();
-    let (to_manager, _from_manager) = respond(&relay, 1, &call.id).await.expect("it is its call");
+    let (to_manager, _from_manager) = respond(&relay, 1, &call.id).await.expect("the call is for this node");
     to_manager
         .send(agent_message(Body::Failure(Failure { status: 404, message: "none".into() })))
         .await
-        .expect("somebody listens");
+        .expect("the caller is connected");
     assert_eq!(responses(&mut exec).await, ["failure 404: none"]);
 }
 
@@ -239,14 +239,14 @@ async fn attack_07_node_cannot_serve_others_calls() {
     let foreign = client(&relay, 2).listen(ListenRequest { session_id: session.id.clone() }).await;
     assert_eq!(foreign.unwrap_err().code(), Code::FailedPrecondition);
     let mut calls = listen(&relay, 1, &session).await;
-    let mut exec = relay.call(&id(1), inspect_call()).await.expect("it listens");
+    let mut exec = relay.call(&id(1), inspect_call()).await.expect("the agent is listening");
     let call = calls.message().await.unwrap().unwrap();
     let forged = respond(&relay, 2, &call.id).await;
     assert_eq!(forged.err().map(|s| s.code()), Some(Code::PermissionDenied));
-    let (to_manager, _from_manager) = respond(&relay, 1, &call.id).await.expect("it is its call");
+    let (to_manager, _from_manager) = respond(&relay, 1, &call.id).await.expect("the call is for this node");
     let twice = respond(&relay, 1, &call.id).await;
     assert_eq!(twice.err().map(|s| s.code()), Some(Code::NotFound), "a call is answered once");
-    to_manager.send(agent_message(Body::End(End {}))).await.expect("somebody listens");
+    to_manager.send(agent_message(Body::End(End {}))).await.expect("the caller is connected");
     assert_eq!(responses(&mut exec).await, ["end"]);
 }
 
@@ -293,7 +293,7 @@ async fn slow_agent_is_reachable_after_catching_up() {
     unread.clear();
     let mut exec = relay.call(&id(1), inspect_call()).await.expect("it reads again");
     let call = calls.message().await.unwrap().unwrap();
-    let (to_manager, _from_manager) = respond(&relay, 1, &call.id).await.expect("it is its call");
-    to_manager.send(agent_message(Body::End(End {}))).await.expect("somebody listens");
+    let (to_manager, _from_manager) = respond(&relay, 1, &call.id).await.expect("the call is for this node");
+    to_manager.send(agent_message(Body::End(End {}))).await.expect("the caller is connected");
     assert_eq!(responses(&mut exec).await, ["end"]);
 }

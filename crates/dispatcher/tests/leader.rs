@@ -59,7 +59,7 @@ async fn deposed_leader_writes_no_states_or_statuses() {
     tx.create(cluster());
     tx.create(node(1, NodeState::Ready));
     tx.create(task(9, 1, TaskState::Starting));
-    store.propose(tx).await.expect("an empty store takes it");
+    store.propose(tx).await.expect("an empty store accepts it");
     let reports = LeaderReports::new(Arc::new(TestClock), DispatcherBugs::default());
     let (_suspects, suspected) = watch::channel([id(1)].into());
     let before = store.local().index();

@@ -29,7 +29,7 @@ fn snapshot(cases: &[Case], created_at: Timestamp) -> Snapshot {
     for (n, case) in cases.iter().enumerate() {
         tx.create(node(n as u64 + 1, case.state));
     }
-    store.apply(1, &tx).expect("an empty store takes it");
+    store.apply(1, &tx).expect("an empty store accepts it");
     store.snapshot()
 }
 
@@ -92,10 +92,10 @@ async fn cloned_node_warning_is_rate_limited() {
     assert_eq!(cloned.len(), 3, "every ten minutes");
     assert!(cloned.iter().all(|both| both.contains(&"10.0.0.1".into()) && both.contains(&"10.0.0.2".into())));
     let left = [["10.0.0.1", "10.0.0.2"].repeat(10), vec!["10.0.0.1"; 1500]].concat();
-    assert_eq!(warnings(&left, 1500).len(), 1, "the copy has left");
-    assert!(warnings(&["10.0.0.1"], 1500).is_empty(), "it is restarted again and again");
+    assert_eq!(warnings(&left, 1500).len(), 1, "the clone has left");
+    assert!(warnings(&["10.0.0.1"], 1500).is_empty(), "a node that keeps restarting is not a clone");
     let moved = [vec!["10.0.0.1", "10.0.0.2", "10.0.0.1"], vec!["10.0.0.2"; 100]].concat();
-    assert!(warnings(&moved, 100).is_empty(), "a late report of where it was before");
+    assert!(warnings(&moved, 100).is_empty(), "a late report from the old address is not a clone");
 }
 
 // Promise: node-down
@@ -107,9 +107,9 @@ async fn single_node_state_transitions() {
     let table = [
         ("a session makes it ready", case(Unknown, Some(0), false, false), 10, Some(Ready), None),
         ("a session brings it back", case(Down, Some(900), false, false), 10, Some(Ready), None),
-        ("suspicion alone is nothing", case(Ready, Some(1000), false, true), 10, None, Some(s(2))),
+        ("suspicion alone changes nothing", case(Ready, Some(1000), false, true), 10, None, Some(s(2))),
         (
-            "a short silence is nothing",
+            "a short silence changes nothing",
             case(Ready, Some(2500), false, false),
             10,
             None,
@@ -121,7 +121,7 @@ async fn single_node_state_transitions() {
         ("down stays down", case(Down, Some(6000), false, true), 10, None, None),
         ("goodbye", case(Ready, Some(0), true, false), 10, Some(Disconnected), None),
         ("goodbye is not yet down", case(Disconnected, Some(4000), true, true), 10, None, Some(s(2))),
-        ("goodbye for good", case(Disconnected, Some(6000), true, true), 10, Some(Down), None),
+        ("goodbye without return", case(Disconnected, Some(6000), true, true), 10, Some(Down), None),
         ("back after goodbye", case(Disconnected, Some(0), false, false), 10, Some(Ready), None),
         ("new leader, not heard", case(Ready, None, false, false), 3, None, Some(s(9))),
         ("new leader, lapsed", case(Ready, Some(7000), false, true), 2, None, Some(s(1))),
@@ -275,7 +275,7 @@ async fn session_without_engine_keeps_known_engine_info() {
     let mut tx = Transaction::new(Timestamp(0));
     tx.create(cluster());
     tx.create(Node { description: Some(known.clone()), ..node(1, NodeState::Ready) });
-    store.apply(1, &tx).expect("an empty store takes it");
+    store.apply(1, &tx).expect("an empty store accepts it");
     let now = Instant::now() + Duration::from_secs(60);
     let mut sessions = SessionRecords::default();
     let suspects = BTreeSet::new();
@@ -295,7 +295,7 @@ async fn session_without_engine_keeps_known_engine_info() {
     let without = NodeDescription { tls: tls.clone(), ..Default::default() };
     assert_eq!(description_after(2, &without), Some(NodeDescription { tls, ..known.clone() }));
     let smaller = NodeDescription { resources: Default::default(), ..known };
-    assert_eq!(description_after(3, &smaller), Some(smaller.clone()), "an engine's own word counts");
+    assert_eq!(description_after(3, &smaller), Some(smaller.clone()), "the engine's own values take precedence");
 }
 
 #[tokio::test(start_paused = true)]
@@ -344,7 +344,7 @@ fn large_swarm_gossips_with_managers_and_a_subset() {
             node.spec.role = if n < 7 { Role::Manager } else { Role::Worker };
             tx.create(node);
         }
-        store.apply(1, &tx).expect("an empty store takes it");
+        store.apply(1, &tx).expect("an empty store accepts it");
         let state = store.snapshot();
         ids[..count].iter().filter(|id| gossips(&state, id)).cloned().collect::<BTreeSet<_>>()
     };

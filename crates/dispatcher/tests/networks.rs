@@ -31,7 +31,7 @@ struct TestConnector {
 impl ManagerConnector for TestConnector {
     async fn channel(&self) -> Result<Channel, ManagerUnreachable> {
         if !self.is_open.load(Ordering::SeqCst) {
-            return Err(ManagerUnreachable("nobody is there".into()));
+            return Err(ManagerUnreachable("the manager is unreachable".into()));
         }
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
         self.connections.send(Ok(theirs)).await.map_err(|e| ManagerUnreachable(e.to_string()))?;
@@ -106,10 +106,10 @@ impl TestNode {
         let condition = networks.wait_for(|state| state.as_ref().is_some_and(&mut condition));
         let state = tokio::time::timeout(Duration::from_secs(60), condition).await;
         state
-            .unwrap_or_else(|_| panic!("waited in vain: {description}"))
+            .unwrap_or_else(|_| panic!("timed out waiting until {description}"))
             .expect("the agent runs")
             .clone()
-            .expect("it was told")
+            .expect("the state was received")
     }
 }
 
@@ -165,8 +165,8 @@ async fn network_state_survives_restart_without_manager() {
     // The node's last task leaves the network.
     manager.remove(5).await;
     first.wait_for_networks("nothing is left", |w| w.networks.is_empty() && w.endpoints.is_empty()).await;
-    let state = outsider.agent.as_ref().expect("it runs").networks().borrow().clone().expect("it was told");
-    assert!(state.networks.is_empty() && state.endpoints.is_empty(), "a node hears only of its own networks");
+    let state = outsider.agent.as_ref().expect("it runs").networks().borrow().clone().expect("the state was received");
+    assert!(state.networks.is_empty() && state.endpoints.is_empty(), "a node receives only its own networks");
 }
 
 // Promise: network-ready
@@ -184,7 +184,7 @@ async fn stopping_container_is_not_ready() {
     first.wait_for_networks("both run", |w| ready(w) == [(id(5), true), (id(6), true)]).await;
     let running = manager.store.local().task(&id(6)).expect("it is there").clone();
     manager.put([Task { desired: TaskState::Shutdown, ..Task::clone(&running) }]).await;
-    first.wait_for_networks("it takes no more", |w| ready(w) == [(id(5), true), (id(6), false)]).await;
+    first.wait_for_networks("the endpoint is no longer ready", |w| ready(w) == [(id(5), true), (id(6), false)]).await;
     assert_eq!(manager.store.local().task(&id(6)).expect("it is there").status.state, TaskState::Running);
     first.wait_for_networks("it has ended", |w| ready(w) == [(id(5), true)]).await;
 }

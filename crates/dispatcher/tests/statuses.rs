@@ -58,7 +58,7 @@ async fn status_report_keeps_the_desired_state() {
     let snapshot = manager.store.local();
     let task = snapshot.task(&id(10)).unwrap();
     assert_eq!((task.desired, task.status.state), (TaskState::Shutdown, TaskState::Shutdown));
-    assert_eq!(task.status.err, "assigned node no longer meets constraints", "and so does the reason");
+    assert_eq!(task.status.err, "assigned node no longer meets constraints", "the reason is kept too");
 }
 
 // Promise: node-itself

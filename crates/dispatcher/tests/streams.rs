@@ -325,7 +325,7 @@ async fn leaderless_manager_rejects_sessions() {
     };
     assert_eq!(ended.code(), Code::Aborted, "{ended}");
     assert!((3..=4).contains(&cut.elapsed().as_secs()), "after three periods, not {:?}", cut.elapsed());
-    let rejected = Session::open(&mut client).await.err().expect("refused while it is cut off");
+    let rejected = Session::open(&mut client).await.err().expect("rejected while the manager is cut off");
     assert_eq!(rejected.code(), Code::Unavailable, "{rejected}");
 
     *manager.leader_client.disconnected.lock() = false;
@@ -347,7 +347,7 @@ async fn demoted_manager_ends_sessions_immediately() {
     while let Ok(Some(_)) = session.messages.message().await {}
     // This happens at the next heartbeat that it cannot forward, before the node times out.
     assert!(demoted.elapsed() < Duration::from_secs(2), "{:?}", demoted.elapsed());
-    assert!(Session::open(&mut client).await.is_err(), "and takes no others");
+    assert!(Session::open(&mut client).await.is_err(), "new sessions are rejected too");
 
     // The rejection was temporary, or the manager was promoted again.
     *manager.leader_client.denied.lock() = false;

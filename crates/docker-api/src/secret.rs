@@ -142,7 +142,7 @@ mod tests {
         let read = |text: &str| serde_json::from_value::<Data>(json!(text)).map(|d| d.0);
         assert_eq!(read("aGVsbG8=").expect("readable"), b"hello");
         assert_eq!(read("aGVs\r\nbG8=\n").expect("readable"), b"hello");
-        assert_eq!(read("aGVsbG9=").expect("what the last character has too much is ignored"), b"hello");
+        assert_eq!(read("aGVsbG9=").expect("trailing bits are ignored"), b"hello");
         for bad in ["aGVsbG8", "aGVs bG8=", "aGVsbG8=x", "*"] {
             let error = read(bad).expect_err(bad).to_string();
             assert!(error.starts_with("illegal base64 data") && !error.contains("aGVs"), "{error}");

@@ -21,7 +21,7 @@ type Rule<T> = (fn(&T) -> bool, &'static str, &'static str, &'static str);
 const TASK: &[Rule<TaskSpec>] = &[(
     |t| t.network_attachment_spec.is_some() || t.runtime == "attachment",
     "TaskTemplate.NetworkAttachmentSpec",
-    "the swarm puts only its own tasks on networks",
+    "only the swarm itself creates network attachment tasks",
     "use ContainerSpec or PluginSpec",
 )];
 
@@ -29,7 +29,7 @@ const CONTAINER: &[Rule<ContainerSpec>] = &[(
     |c| c.privileges.as_ref().is_some_and(|p| p.credential_spec.is_some()),
     "ContainerSpec.Privileges.CredentialSpec",
     "it is for Windows only",
-    "leave it out",
+    "remove the field",
 )];
 
 const MOUNT: &[Rule<Mount>] = &[
@@ -42,8 +42,8 @@ const MOUNT: &[Rule<Mount>] = &[
     (
         |m| m.kind.eq_ignore_ascii_case("cluster") || m.cluster_options.is_some(),
         "ContainerSpec.Mounts.Type cluster",
-        "there are no cluster volumes",
-        "use a volume of a driver that all nodes have",
+        "cluster volumes are not implemented",
+        "use a volume driver that is installed on every node",
     ),
 ];
 

@@ -129,8 +129,8 @@ fn unsupported_error_names_field_and_alternative() {
     let spec: ServiceSpec =
         serde_json::from_value(json!({"TaskTemplate": {"Runtime": "attachment"}})).expect("readable");
     assert_eq!(
-        unsupported_in_service_spec(&spec).expect("a refusal").to_string(),
-        "TaskTemplate.NetworkAttachmentSpec is not supported by this release of Swarmlite: the swarm puts only its own tasks on networks; use ContainerSpec or PluginSpec"
+        unsupported_in_service_spec(&spec).expect("an unsupported field").to_string(),
+        "TaskTemplate.NetworkAttachmentSpec is not supported by this release of Swarmlite: only the swarm itself creates network attachment tasks; use ContainerSpec or PluginSpec"
     );
     for (container, field) in [
         (json!({"Mounts": [{"Type": "npipe"}]}), Some("ContainerSpec.Mounts.Type npipe")),
@@ -193,7 +193,7 @@ fn keys_are_case_insensitive() {
 #[test]
 fn parse_error_contains_field_path() {
     let e = serde_json::from_str::<ServiceSpec>(r#"{"TaskTemplate": {"ContainerSpec": {"Image": 3}}}"#);
-    let text = e.expect_err("a number is no image").to_string();
+    let text = e.expect_err("the image must be a string").to_string();
     assert!(text.starts_with("TaskTemplate: ContainerSpec: Image: invalid type: integer `3`"), "{text}");
 }
 

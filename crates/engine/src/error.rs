@@ -51,7 +51,7 @@ impl EngineError {
 /// Returns advice for an unreachable engine.
 fn remedy(reason: &str) -> &'static str {
     if reason.contains("ermission denied") {
-        "do this as root, or as a member of the group that the socket belongs to"
+        "run as root, or as a member of the group that owns the socket"
     } else {
         "is it running?"
     }

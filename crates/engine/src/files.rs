@@ -89,7 +89,7 @@ impl FileSetId {
 
 pub(crate) fn check_name(name: &str) -> Result<(), EngineError> {
     let ok = (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
-    if ok { Ok(()) } else { Err(EngineError::Rejected(format!("{name:?} is no name for a directory of files"))) }
+    if ok { Ok(()) } else { Err(EngineError::Rejected(format!("invalid directory name {name:?} for container files"))) }
 }
 
 // === impl FileLocation ===

@@ -67,14 +67,16 @@ pub fn config_path() -> Option<PathBuf> {
 /// The file or the login in it is invalid, or the helper fails.
 pub async fn header(disk: &dyn Disk, path: &Path, image: &str) -> Result<String, LoginError> {
     let registry = registry_of(image);
-    let contents = disk.read(path).await.map_err(|e| LoginError(format!("cannot read {}: {e}", path.display())))?;
+    let contents = disk.read(path).await.map_err(|e| LoginError(format!("failed to read {}: {e}", path.display())))?;
     let config: DockerConfig = match contents {
         None => DockerConfig::default(),
         Some(bytes) if bytes.trim_ascii().is_empty() => DockerConfig::default(),
         Some(bytes) => serde_json::from_slice(&bytes).map_err(|e| {
             // The parser's own message can quote a password.
             let (path, line, column) = (path.display(), e.line(), e.column());
-            LoginError(format!("Docker's configuration {path} cannot be read: invalid at line {line} column {column}"))
+            LoginError(format!(
+                "failed to parse the Docker configuration {path}: invalid at line {line} column {column}"
+            ))
         })?,
     };
     let registry_helper = config.cred_helpers.unwrap_or_default().remove(&registry);
@@ -104,7 +106,7 @@ fn login_from_config(registry: &str, logins: &BTreeMap<String, StoredLogin>) -> 
     };
     let (username, password) = login.ok_or_else(|| {
         LoginError(format!(
-            "the login for {registry} in Docker's configuration cannot be read: log in again with `docker login`"
+            "the login for {registry} in the Docker configuration is invalid: log in again with `docker login`"
         ))
     })?;
     if stored.identitytoken.is_empty() {
@@ -121,7 +123,7 @@ fn host_of(address: &str) -> &str {
 /// Gets a login from `docker-credential-NAME`.
 async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Value, LoginError> {
     let program = format!("docker-credential-{name}");
-    let failed = |reason: String| LoginError(format!("{program} cannot give the login for {registry}: {reason}"));
+    let failed = |reason: String| LoginError(format!("{program} failed to get the login for {registry}: {reason}"));
     let mut command = tokio::process::Command::new(&program);
     let mut child = command
         .arg("get")
@@ -137,7 +139,7 @@ async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Val
     }
     let output = tokio::time::timeout(HELPER_TIMEOUT, child.wait_with_output()).await;
     let output = output
-        .map_err(|_| failed(format!("no answer within {HELPER_TIMEOUT:?}")))?
+        .map_err(|_| failed(format!("no response within {HELPER_TIMEOUT:?}")))?
         .map_err(|e| failed(e.to_string()))?;
     if !output.status.success() {
         let reason = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -148,7 +150,7 @@ async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Val
         return Err(failed(reason));
     }
     let login: HelperLogin =
-        serde_json::from_slice(&output.stdout).map_err(|_| failed("its answer cannot be read".to_owned()))?;
+        serde_json::from_slice(&output.stdout).map_err(|_| failed("invalid response".to_owned()))?;
     Ok(if login.username == TOKEN_USER {
         json!({"identitytoken": login.secret, "serveraddress": registry})
     } else {

@@ -174,7 +174,7 @@ async fn oom_kill_is_reported_immediately() {
         let id = b.engine.create(&new).await.unwrap();
         let mut events = b.engine.events(&b.label).await.unwrap();
         b.engine.start(&id).await.unwrap();
-        while timeout(Duration::from_secs(30), events.next()).await.expect("it dies").unwrap().action != "die" {}
+        while timeout(Duration::from_secs(30), events.next()).await.expect("a die event").unwrap().action != "die" {}
         let state = b.engine.inspect(&id).await.unwrap().unwrap();
         assert_eq!((state.exit_code, state.oom_killed), (Some(137), true), "{state:?}");
     })

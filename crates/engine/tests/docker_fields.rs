@@ -286,7 +286,7 @@ fn newer_engine_cases() -> Vec<(usize, FieldCase)> {
         (
             44,
             (
-                "a bind mount that is read-only by itself only",
+                "a non-recursive read-only bind mount",
                 |c| {
                     set_mount(c, MountKind::Bind, "/tmp", |m| {
                         (m.read_only, m.bind_read_only_non_recursive) = (true, true);
@@ -306,7 +306,7 @@ fn newer_engine_cases() -> Vec<(usize, FieldCase)> {
         (
             48,
             (
-                "a mount of an image",
+                "an image mount",
                 |c| set_mount(c, MountKind::Image, support::IMAGE, |_| ()),
                 vec![("/HostConfig/Mounts/0/Type", json!("image"))],
             ),
@@ -323,8 +323,9 @@ async fn newer_fields_are_applied_or_rejected_by_version() {
             configure(&mut new);
             let created = b.engine.create(&new).await;
             if engine_version < min_version {
-                let expected =
-                    format!("{name} needs an engine with API version 1.{min_version}; this one has 1.{engine_version}");
+                let expected = format!(
+                    "{name} requires Docker Engine API version 1.{min_version}, but this engine has 1.{engine_version}"
+                );
                 assert_eq!(created, Err(EngineError::Rejected(expected)));
                 continue;
             }

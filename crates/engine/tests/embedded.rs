@@ -212,7 +212,7 @@ async fn injected_faults_take_effect() {
     faults.lose_events(1);
     assert!(faults.kill("a", 1) && !faults.kill("a", 1));
     faults.remove_container("a");
-    assert_eq!(events.next().await.unwrap().action, "destroy", "the death was lost");
+    assert_eq!(events.next().await.unwrap().action, "destroy", "the die event was dropped");
 
     run(&engine, &container("b", "web")).await;
     faults.stop_engine(false);
@@ -254,7 +254,7 @@ async fn containers_attach_only_to_existing_networks() {
     let found = engine.networks().await.unwrap();
     let ids: Vec<&str> =
         found.iter().filter(|n| n.name == "front" || n.name == "back").map(|n| n.id.as_str()).collect();
-    assert_eq!((found.len(), ids.len()), (5, 2), "with those that every engine has");
+    assert_eq!((found.len(), ids.len()), (5, 2), "including the predefined networks");
 
     run(&engine, &container("host", "web")).await;
     let id = run(&engine, &new).await;

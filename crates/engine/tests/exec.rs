@@ -237,7 +237,7 @@ async fn run_scenario(engine: &DockerEngine, id: &str, name: &str) {
     let json: serde_json::Value =
         serde_json::from_slice(&engine.describe_container(id, 1 << 20).await.unwrap().unwrap()).unwrap();
     assert_eq!(json["Id"].as_str(), Some(id));
-    assert!(json["HostConfig"].is_object(), "nothing of the engine's words is left out");
+    assert!(json["HostConfig"].is_object(), "the engine's full description is returned");
     for bad in ["0000000000", "../version", ""] {
         assert!(!matches!(engine.describe_container(bad, 1 << 20).await, Ok(Some(_))), "{bad}");
         assert!(matches!(engine.exec_create(bad, &command(&["true"])).await, Err(EngineError::NotFound(_))), "{bad}");

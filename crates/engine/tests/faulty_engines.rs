@@ -38,7 +38,10 @@ async fn hung_container_does_not_block_others() {
     assert_eq!(engine.engine.inspect("bb").await.unwrap().unwrap().exit_code, Some(3));
     assert!(started_at.elapsed() < Duration::from_secs(1), "{:?}", started_at.elapsed());
     let hangs = engine.engine.inspect("aa").await;
-    assert!(matches!(hangs, Err(EngineError::Timeout { .. })), "unknown is not absent: {hangs:?}");
+    assert!(
+        matches!(hangs, Err(EngineError::Timeout { .. })),
+        "a timeout must not be reported as a missing container: {hangs:?}"
+    );
 }
 
 // Promise: engine-registry
@@ -61,7 +64,7 @@ async fn slow_calls_wait_while_connection_is_open() {
     });
     let started_at = Instant::now();
     engine.engine.pull("web:1", None).await.unwrap();
-    assert!(started_at.elapsed() >= 80 * MINUTE, "it was waited for: {:?}", started_at.elapsed());
+    assert!(started_at.elapsed() >= 80 * MINUTE, "the pull ran to completion: {:?}", started_at.elapsed());
     assert_eq!(engine.engine.create(&test_container()).await.unwrap(), "aa");
     engine.engine.start("aa").await.unwrap();
     assert!(started_at.elapsed() >= 110 * MINUTE);
@@ -83,7 +86,7 @@ async fn pull_is_retried_after_engine_disconnects() {
     let lost = engine.engine.pull("web:1", None).await;
     assert!(matches!(lost, Err(EngineError::Unreachable { .. })), "{lost:?}");
     engine.engine.pull("web:1", None).await.unwrap();
-    assert_eq!(pull_count.load(Ordering::Relaxed), 2, "the older copy was not enough");
+    assert_eq!(pull_count.load(Ordering::Relaxed), 2, "the pull is retried despite the older copy");
 }
 
 // Promise: engine-slow
@@ -159,11 +162,11 @@ async fn version_is_renegotiated_when_events_end() {
     assert_eq!(engine.engine.list("x").await, Ok(vec![]));
     upgraded.store(true, Ordering::Relaxed);
     assert_eq!(events.count().await, 0);
-    assert_eq!(engine.engine.list("x").await, Ok(vec![]), "the first call already is in the new version");
+    assert_eq!(engine.engine.list("x").await, Ok(vec![]), "the first call already uses the new version");
     engine.engine.describe().await.unwrap();
     let requests = engine.requests().await;
     let unversioned: Vec<_> = requests.iter().filter(|a| !a.contains(" /v1.") && *a != "GET /version").collect();
-    assert_eq!(unversioned, [""; 0], "every call says its version");
+    assert_eq!(unversioned, [""; 0], "every request has a versioned path");
 }
 
 // Promise: engine-upgraded

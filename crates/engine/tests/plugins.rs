@@ -127,7 +127,7 @@ async fn plugin_calls_map_engine_responses() {
     assert_eq!(engine.plugin("there:latest").await.map(|p| p.map(|p| p.name)), Ok(Some("there:latest".to_owned())));
     for odd in ["odd:latest", "text:latest"] {
         let error = engine.plugin(odd).await.unwrap_err();
-        assert!(matches!(error, EngineError::Failed(_)), "neither is it there nor is it not: {error}");
+        assert!(matches!(error, EngineError::Failed(_)), "an invalid description is an error: {error}");
     }
     assert_eq!(engine.plugin_enable("there:latest").await, Ok(()));
     assert_eq!(engine.plugin_disable("none:latest").await, Ok(()));

@@ -128,10 +128,10 @@ pub enum GossipError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
     /// The key is invalid.
-    #[error("gossip fact key `{0}` must be 1 to {METADATA_KEY_BYTES_MAX} characters of a-z 0-9 . _ - / :")]
+    #[error("gossip metadata key `{0}` must be 1 to {METADATA_KEY_BYTES_MAX} characters of a-z 0-9 . _ - / :")]
     Key(String),
     /// The value is too long.
-    #[error("gossip fact `{key}` has {bytes} bytes, more than {METADATA_VALUE_BYTES_MAX}")]
+    #[error("gossip metadata value of `{key}` has {bytes} bytes, more than {METADATA_VALUE_BYTES_MAX}")]
     Value {
         /// The key.
         key: String,
@@ -139,7 +139,7 @@ pub enum MetadataError {
         bytes: usize,
     },
     /// The node has too many entries.
-    #[error("gossip fact `{0}` is one too many: a node has at most {METADATA_ENTRIES_MAX}")]
+    #[error("cannot add gossip metadata `{0}`: a node can have at most {METADATA_ENTRIES_MAX} entries")]
     TooMany(String),
 }
 

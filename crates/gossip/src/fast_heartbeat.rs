@@ -164,6 +164,10 @@ mod tests {
             last - noon
         });
         assert_eq!(sent, [0, 250, 251, 252, 253, 350]);
-        assert_eq!(next_timestamp(noon + SKEW_MS_MAX + 1, noon), noon, "it was too far ahead to be heard");
+        assert_eq!(
+            next_timestamp(noon + SKEW_MS_MAX + 1, noon),
+            noon,
+            "the last timestamp was too far ahead to be accepted"
+        );
     }
 }

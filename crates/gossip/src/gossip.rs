@@ -115,7 +115,7 @@ impl Gossip {
         let handle = runner.spawn().await?;
         let (heartbeat_shared, config, seams, stopped) =
             (shared.clone(), runner.config.clone(), runner.seams.clone(), stop.clone());
-        tasks.spawn("gossip pulse", async move {
+        tasks.spawn("gossip heartbeat", async move {
             let should_send = || {
                 heartbeat_shared.enabled.load(Ordering::Relaxed) && !heartbeat_shared.is_muted.load(Ordering::Relaxed)
             };
@@ -296,7 +296,7 @@ impl Runner {
                 RunEnd::Failed(reason) => reason,
             };
             let _ = handle.shutdown().await;
-            tracing::error!(reason, "gossip died and is started again");
+            tracing::error!(reason, "gossip failed and is restarting");
             self.shared.counters.add(|c| c.restarts += 1);
             handle = loop {
                 tokio::select! {
@@ -306,7 +306,7 @@ impl Runner {
                 }
                 match self.spawn().await {
                     Ok(handle) => break handle,
-                    Err(error) => tracing::error!(%error, "gossip cannot be started again yet"),
+                    Err(error) => tracing::error!(%error, "failed to restart gossip; retrying"),
                 }
             };
         }
@@ -328,7 +328,7 @@ impl Runner {
                 biased;
                 () = self.stop.stopped() => return RunEnd::Stopped,
                 ended = &mut died => {
-                    return RunEnd::Failed(ended.err().map_or_else(|| "it ended by itself".to_owned(), |e| e.to_string()));
+                    return RunEnd::Failed(ended.err().map_or_else(|| "it exited unexpectedly".to_owned(), |e| e.to_string()));
                 }
                 // The sender lives in `self.shared`, so this cannot fail.
                 _ = own.changed() => {
@@ -425,7 +425,7 @@ async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option
         })
         .await;
     (entries > entries_max || bytes > STATE_BYTES_MAX)
-        .then(|| format!("its memory was flooded by a member: {entries} facts of {bytes} bytes"))
+        .then(|| format!("a member flooded its state: {entries} metadata entries of {bytes} bytes"))
 }
 
 /// Updates chitchat's copy of this node's metadata from `before` to `now`.

@@ -99,7 +99,7 @@ mod tests {
         let passed = (0..10_000_u16).filter(|n| limiter.allow(source(100 + n), now)).count();
         assert_eq!(passed, UNKNOWN_BURST as usize);
         assert!(limiter.allow(source(1), now));
-        assert_eq!(limiter.known.len(), 1, "strangers take no memory");
+        assert_eq!(limiter.known.len(), 1, "unauthenticated sources use no memory");
         let later = now + Duration::from_secs(1);
         assert_eq!((0..10_000).filter(|_| limiter.allow(source(9), later)).count(), UNKNOWN_PER_SECOND as usize);
     }

@@ -130,11 +130,11 @@ mod tests {
         assert_eq!(r.pending.len(), PENDING_MAX);
         assert!(r.take_discarded() > 0);
         assert_eq!(r.add(fragment('a', 99, 0, 2), from(), now + REASSEMBLY_TIMEOUT), None);
-        assert_eq!(r.pending.len(), 1, "what waited too long is gone");
+        assert_eq!(r.pending.len(), 1, "expired messages are discarded");
         assert_eq!(
             r.add(fragment('a', 99, 1, 4), from(), now + REASSEMBLY_TIMEOUT),
             None,
-            "another count under the same number"
+            "a different fragment count with the same ID"
         );
         assert_eq!(r.pending.len(), 0);
     }

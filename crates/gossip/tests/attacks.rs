@@ -37,7 +37,7 @@ async fn attack_21_bad_datagrams_are_dropped_and_counted() {
     cluster.net.inject(&genuine, addr(EVIL), addr(0));
     cluster.net.inject(&vec![b'S'; 60_000], addr(EVIL), addr(0));
     let count = || nodes[0].gossip.counters();
-    wait_until("all were looked at", || count().oversized > before.oversized && count().replayed > before.replayed)
+    wait_until("all were processed", || count().oversized > before.oversized && count().replayed > before.replayed)
         .await;
     let after = count();
     let by_bits = |head: usize| head as u64 * 8;
@@ -63,14 +63,14 @@ async fn attack_21_old_key_or_version_is_rejected() {
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
     let before = nodes[0].gossip.counters();
-    assert_eq!(before.unknown_key, 0, "everybody moved in step");
+    assert_eq!(before.unknown_key, 0, "all nodes rotated in step");
     // A recording made under the first key, and the same with a newer key ID or another version.
     cluster.net.inject(&old, addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 1, 2), addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 0, 1), addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 2, 2), addr(1), addr(0));
     let count = || nodes[0].gossip.counters();
-    wait_until("all were looked at", || count().malformed == before.malformed + 2).await;
+    wait_until("all were processed", || count().malformed == before.malformed + 2).await;
     assert_eq!(count().unknown_key, 1, "the old key is gone");
     assert_eq!(count().forged - before.forged, 1, "its id is authenticated");
     wait_for_live(&nodes[0], 0..2).await;
@@ -86,9 +86,9 @@ async fn attack_21_outsider_without_key_is_isolated() {
     // The outsider has a member's ID and the right cluster, but not the key.
     let wrong = vec![SharedKey { id: 1, key: [0; 32] }];
     let outsider = cluster.node_in(2, common::id('c'), wrong, Duration::ZERO).await;
-    wait_until("it was refused", || nodes[0].gossip.counters().forged > 5).await;
+    wait_until("it was rejected", || nodes[0].gossip.counters().forged > 5).await;
     wait_for_live(&outsider, [2]).await;
-    assert!(cluster.net.captured().iter().all(|(_, to, _)| *to != addr(2)), "nobody answers it");
+    assert!(cluster.net.captured().iter().all(|(_, to, _)| *to != addr(2)), "no node responds to it");
     wait_for_live(&nodes[0], 0..2).await;
 }
 
@@ -112,7 +112,7 @@ async fn attack_21_metadata_flood_takes_bounded_memory() {
             nodes[2].gossip.remove_metadata(&format!("flood.{k}"));
         }
         tokio::time::sleep(Duration::from_millis(600)).await;
-        assert!(n < 10_000, "its memory grew without end");
+        assert!(n < 10_000, "the state grew without limit");
     }
     // The nodes that restarted are back, and the flood is gone.
     for node in &nodes {

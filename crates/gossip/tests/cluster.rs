@@ -27,7 +27,7 @@ async fn nodes_converge_and_detect_a_failure_in_time() {
             seen.push(died.elapsed());
         }
         let (first, last) = (seen[0], seen[seen.len() - 1]);
-        assert!(first >= Duration::from_millis(1500), "too nervous: {first:?} with {count} nodes");
+        assert!(first >= Duration::from_millis(1500), "too early: {first:?} with {count} nodes");
         assert!(last <= Duration::from_millis(6000), "too slow: {last:?} with {count} nodes");
         cluster.tasks.shutdown(Duration::from_secs(5)).await;
     }
@@ -46,13 +46,13 @@ async fn lost_node_is_unresponsive_within_1500_ms() {
             metadata.len() == nodes.len()
                 && metadata.values().all(|entries| entries.contains_key(metadata_key::FAST_HEARTBEAT))
         };
-        wait_until("all know who listens", || nodes.iter().all(listens)).await;
+        wait_until("all nodes know the listeners", || nodes.iter().all(listens)).await;
         tokio::time::sleep(Duration::from_secs(5)).await;
         cluster.net.lose_one_in(200);
         tokio::time::sleep(Duration::from_secs(20)).await;
         assert!(
             nodes.iter().all(|node| node.gossip.unresponsive().borrow().is_empty()),
-            "a datagram is lost now and then"
+            "occasional packet loss is tolerated"
         );
         cluster.net.lose_one_in(0);
 
@@ -68,7 +68,7 @@ async fn lost_node_is_unresponsive_within_1500_ms() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(
             others.iter().all(|node| !node.gossip.unresponsive().borrow().is_empty()),
-            "a recording is no sign of life"
+            "a replayed heartbeat does not count"
         );
         cluster.net.cut(lost.addr, false);
         for node in &nodes {
@@ -93,13 +93,13 @@ async fn heartbeats_survive_a_clock_set_back() {
             .get(&node_id(0))
             .is_some_and(|entries| entries.contains_key(metadata_key::FAST_HEARTBEAT))
     };
-    wait_until("it is known who listens", knows).await;
+    wait_until("the listener is known", knows).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let mut unresponsive = node.gossip.unresponsive();
     other.clock_offset.send_replace(Duration::ZERO);
     // Wait until long after the clock has caught up.
     tokio::time::sleep(2 * ahead).await;
-    assert!(!unresponsive.has_changed().unwrap(), "it was missed");
+    assert!(!unresponsive.has_changed().unwrap(), "the node was reported as unresponsive");
     cluster.net.cut(other.addr, true);
     unresponsive.wait_for(|unresponsive| *unresponsive == [node_id(1)].into()).await.unwrap();
 }
@@ -114,14 +114,14 @@ async fn metadata_is_spread_updated_and_removed() {
         metadata.get(&node_id(3)).and_then(|f| f.get("engine.version").cloned())
     };
     let mut changes = nodes[0].gossip.metadata_changes();
-    wait_until("the fact is everywhere", || (0..4).all(|n| version_at(n).as_deref() == Some("27.1"))).await;
+    wait_until("the entry reaches all nodes", || (0..4).all(|n| version_at(n).as_deref() == Some("27.1"))).await;
     assert!(changes.has_changed().unwrap());
     changes.borrow_and_update();
     nodes[3].gossip.set_metadata("engine.version", "28.0").unwrap();
-    tokio::time::timeout(Duration::from_secs(10), changes.changed()).await.expect("a change is told").unwrap();
+    tokio::time::timeout(Duration::from_secs(10), changes.changed()).await.expect("subscribers are notified").unwrap();
     wait_until("the change is everywhere", || (0..4).all(|n| version_at(n).as_deref() == Some("28.0"))).await;
     nodes[3].gossip.remove_metadata("engine.version");
-    wait_until("the fact is gone", || (0..4).all(|n| version_at(n).is_none())).await;
+    wait_until("the entry is gone", || (0..4).all(|n| version_at(n).is_none())).await;
 }
 
 // Promise: limit-facts
@@ -133,7 +133,7 @@ async fn maximum_metadata_is_spread_in_small_packets() {
         nodes[1].gossip.set_metadata(&format!("endpoint.{n}"), &format!("{n:0>METADATA_VALUE_BYTES_MAX$}")).unwrap();
     }
     let size = |n: usize| nodes[n].gossip.metadata().get(&node_id(1)).map_or(0, |f| f.len());
-    wait_until("all facts are everywhere", || (0..3).all(|n| size(n) == METADATA_ENTRIES_MAX)).await;
+    wait_until("all entries reach all nodes", || (0..3).all(|n| size(n) == METADATA_ENTRIES_MAX)).await;
     assert!(cluster.net.captured().iter().all(|(_, _, bytes)| bytes.len() <= 1200));
     assert!(cluster.net.captured().iter().any(|(_, _, bytes)| bytes.len() == 1200), "some messages were split");
 
@@ -153,14 +153,14 @@ async fn restarted_node_has_only_its_new_metadata() {
     let nodes = cluster.nodes(3).await;
     nodes[2].gossip.set_metadata("old", "1").unwrap();
     let metadata = || nodes[0].gossip.metadata().get(&node_id(2)).cloned().unwrap_or_default();
-    wait_until("the old fact is known", || metadata().contains_key("old")).await;
+    wait_until("the old entry is known", || metadata().contains_key("old")).await;
     nodes[2].gossip.stop().await;
     wait_for_live(&nodes[0], 0..2).await;
     let again = cluster.node(2).await;
     again.gossip.set_metadata("new", "1").unwrap();
     wait_for_live(&nodes[0], 0..3).await;
     wait_for_live(&again, 0..3).await;
-    wait_until("only the new fact is known", || metadata().keys().map(String::as_str).eq(["new"])).await;
+    wait_until("only the new entry is known", || metadata().keys().map(String::as_str).eq(["new"])).await;
 }
 
 // Promise: gossip-sealed
@@ -176,7 +176,7 @@ async fn restarted_node_does_not_contact_itself() {
     wait_for_live(&again, 0..2).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let counters = again.gossip.counters();
-    assert_eq!(counters.dropped(), 0, "an operator would look for somebody who replays: {counters:?}");
+    assert_eq!(counters.dropped(), 0, "drops would look like a replay attack: {counters:?}");
 }
 
 // Promise: gossip-keys
@@ -198,7 +198,7 @@ async fn key_rotation_keeps_all_nodes_live() {
         }
     }
     for (node, live) in nodes.iter().zip(&live) {
-        assert!(!live.has_changed().unwrap(), "somebody was missed");
+        assert!(!live.has_changed().unwrap(), "the live set changed");
         assert_eq!(*live.borrow(), all_nodes);
         let counters = node.gossip.counters();
         assert_eq!(counters.dropped(), 0, "{counters:?}");
@@ -209,7 +209,7 @@ async fn key_rotation_keeps_all_nodes_live() {
     wait_for_live(&nodes[0], 0..4).await;
     assert!(nodes[4].gossip.counters().unknown_key > 0);
     nodes[4].keys.send_replace(vec![]);
-    wait_until("nothing can be sealed", || nodes[4].gossip.counters().no_key > 0).await;
+    wait_until("sending fails without a key", || nodes[4].gossip.counters().no_key > 0).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -249,7 +249,7 @@ async fn packet_loss_causes_no_suspicion() {
     let mut live: Vec<_> = nodes.iter().map(|n| n.gossip.live()).collect();
     live.iter_mut().for_each(|l| l.mark_unchanged());
     tokio::time::sleep(Duration::from_secs(120)).await;
-    assert!(live.iter().all(|l| !l.has_changed().unwrap()), "somebody was suspected");
+    assert!(live.iter().all(|l| !l.has_changed().unwrap()), "a node was suspected");
 }
 
 #[tokio::test(start_paused = true)]
@@ -270,17 +270,17 @@ async fn missing_or_disabled_members_are_suspected() {
     let members = |of: &[u8]| cluster.members.send_replace(of.iter().copied().map(node_id).collect());
     wait_for_live(&nodes[0], 0..3).await;
     members(&[0, 1, 2, 3]);
-    assert_eq!(suspects(), BTreeSet::new(), "too early to say that one was never heard");
-    wait_until("one that was never heard is suspected", || suspects() == [node_id(3)].into()).await;
+    assert_eq!(suspects(), BTreeSet::new(), "no node is suspected during the grace period");
+    wait_until("a member that was never seen is suspected", || suspects() == [node_id(3)].into()).await;
 
     nodes[2].gossip.set_enabled(false);
     wait_for_live(&nodes[0], 0..2).await;
     wait_for_live(&nodes[2], [2]).await;
-    wait_until("it is suspected like a dead one", || suspects() == [node_id(2), node_id(3)].into()).await;
+    wait_until("a disabled node is suspected like a dead one", || suspects() == [node_id(2), node_id(3)].into()).await;
     members(&[0, 1]);
-    wait_until("who is not to be heard is not suspected", || suspects().is_empty()).await;
+    wait_until("non-members are not suspected", || suspects().is_empty()).await;
     members(&[0, 1, 2]);
     nodes[2].gossip.set_enabled(true);
     wait_for_live(&nodes[0], 0..3).await;
-    wait_until("nobody is suspected", || suspects().is_empty()).await;
+    wait_until("no node is suspected", || suspects().is_empty()).await;
 }

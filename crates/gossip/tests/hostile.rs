@@ -37,7 +37,7 @@ async fn invalid_datagrams_are_counted_by_reason() {
         cluster.net.inject(&[], addr(EVIL), addr(0));
     }
     let count = || nodes[0].gossip.counters();
-    wait_until("all were looked at", || count().malformed >= before.malformed + 6).await;
+    wait_until("all were processed", || count().malformed >= before.malformed + 6).await;
     let after = count();
     assert_eq!(after.replayed - before.replayed, 6);
     assert_eq!(after.forged - before.forged, 3);
@@ -47,7 +47,7 @@ async fn invalid_datagrams_are_counted_by_reason() {
     // Later, the same datagram is dropped as stale.
     tokio::time::sleep(Duration::from_secs(121)).await;
     cluster.net.inject(&genuine, addr(1), addr(0));
-    wait_until("it was looked at", || count().stale == 1).await;
+    wait_until("it was processed", || count().stale == 1).await;
     wait_for_live(&nodes[0], 0..3).await;
 }
 
@@ -102,7 +102,7 @@ async fn clocks_may_differ_by_a_minute_but_not_by_an_hour() {
     let hour = cluster.node_in(2, id('c'), vec![key(1)], Duration::from_secs(3600)).await;
     wait_for_live(&first, 0..2).await;
     wait_for_live(&minute, 0..2).await;
-    wait_until("the third is refused", || first.gossip.counters().stale > 0 && hour.gossip.counters().received == 0)
+    wait_until("the third is rejected", || first.gossip.counters().stale > 0 && hour.gossip.counters().received == 0)
         .await;
     wait_for_live(&hour, [2]).await;
 }
@@ -128,7 +128,7 @@ async fn flood_is_limited_without_blocking_members() {
     let counters = nodes[0].gossip.counters();
     assert!(counters.rate_limited > 20_000, "{counters:?}");
     assert!(counters.forged < 30_000, "{counters:?}");
-    assert!(!live.has_changed().unwrap(), "nobody was missed");
+    assert!(!live.has_changed().unwrap(), "the live set is unchanged");
 }
 
 // Promise: daemon-errors
@@ -221,6 +221,6 @@ async fn too_many_nodes_cause_no_restart_or_suspicion() {
     tokio::time::sleep(Duration::from_secs(30)).await;
     for (node, (live, suspects)) in nodes.iter().zip(&watched) {
         assert_eq!(node.gossip.counters().restarts, 0);
-        assert!(!live.has_changed().unwrap() && !suspects.has_changed().unwrap(), "somebody was missed");
+        assert!(!live.has_changed().unwrap() && !suspects.has_changed().unwrap(), "the live or suspect set changed");
     }
 }

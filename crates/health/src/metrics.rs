@@ -49,13 +49,18 @@ impl Metrics {
         if let Some(m) = &self.manager {
             text.family("swarmlite_nodes", "gauge", "Nodes of the swarm.", labeled("state", &m.nodes));
             text.family("swarmlite_tasks", "gauge", "Tasks of the swarm.", labeled("state", &m.tasks));
-            text.single("swarmlite_raft_term", "gauge", "Raft's term.", m.term);
-            text.single("swarmlite_raft_leader", "gauge", "1 on the manager that leads.", u64::from(m.is_leader));
-            text.single("swarmlite_raft_lag_entries", "gauge", "Log entries that wait to be applied here.", m.lag);
+            text.single("swarmlite_raft_term", "gauge", "The current Raft term.", m.term);
+            text.single("swarmlite_raft_leader", "gauge", "1 if this manager is the leader.", u64::from(m.is_leader));
+            text.single(
+                "swarmlite_raft_lag_entries",
+                "gauge",
+                "Log entries that this manager has not applied yet.",
+                m.lag,
+            );
             text.single(
                 "swarmlite_raft_elections_total",
                 "counter",
-                "Leaders elected, as seen from here.",
+                "Leader elections observed by this manager.",
                 m.elections,
             );
             let help = "Hosts whose last certificate order or renewal failed.";
@@ -66,14 +71,14 @@ impl Metrics {
             }
         }
         if let Some(latency) = self.engine_latency {
-            let help = "How long the container engine took to answer last.";
+            let help = "Latency of the last container engine request.";
             text.single("swarmlite_engine_latency_seconds", "gauge", help, latency.as_secs_f64());
         }
-        text.status_counter("swarmlite_api_requests_total", "Requests that the API answered.", self.api_requests);
+        text.status_counter("swarmlite_api_requests_total", "API responses by status class.", self.api_requests);
         if let Some(counts) = self.route_requests {
             text.status_counter(
                 "swarmlite_route_requests_total",
-                "Requests for services' routes, answered here.",
+                "Responses to route requests on this node, by status class.",
                 counts,
             );
         }

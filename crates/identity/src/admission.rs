@@ -184,7 +184,7 @@ mod tests {
         for (case, events, issued, role, raft) in [
             ("a manager", vec![manager, EnterGroup], 2, Some(Role::Manager), true),
             (
-                "one that is being demoted helps with it",
+                "a manager takes part in its own demotion",
                 vec![manager, EnterGroup, Demote],
                 2,
                 Some(Role::Manager),
@@ -194,8 +194,8 @@ mod tests {
             ("demoted before it was in the group", vec![manager, Demote], 2, Some(Role::Worker), false),
             ("promoted again, old certificate", vec![manager, Demote, Promote], 2, Some(Role::Worker), false),
             ("promoted again, new certificate", vec![manager, Demote, Promote], 4, Some(Role::Manager), true),
-            ("promoted, but not here yet", vec![Join(Role::Worker)], 9, Some(Role::Worker), true),
-            ("joined, but not here yet", vec![], 9, Some(Role::Worker), true),
+            ("promoted, but not applied here yet", vec![Join(Role::Worker)], 9, Some(Role::Worker), true),
+            ("joined, but not applied here yet", vec![], 9, Some(Role::Worker), true),
             ("never a member", vec![], 1, None, false),
             ("removed", vec![manager, Demote, Remove], 2, None, false),
         ] {
@@ -259,14 +259,19 @@ mod tests {
             approved_at(state, issued).is_some_and(|index| is_raft_peer(state, &id(), index))
         };
         for (case, state, issued, admitted) in [
-            ("the newest, at a copy that is behind", &behind, &good, true),
+            ("the newest, at a lagging replica", &behind, &good, true),
             ("the newest", &optional, &good, true),
-            ("the newest, when marks are needed", &enforced, &good, true),
+            ("the newest, when attestations are required", &enforced, &good, true),
             ("forged", &optional, &forged, false),
-            ("forged, when marks are needed", &enforced, &forged, false),
-            ("of a worker, from before", &optional, &unattested, false),
-            ("as far in the future as may be", &optional, &IssuanceClaim::unattested(u64::MAX), true),
-            ("as far, when marks are needed", &enforced, &IssuanceClaim::unattested(u64::MAX), false),
+            ("forged, when attestations are required", &enforced, &forged, false),
+            ("a worker's, from before the promotion", &optional, &unattested, false),
+            ("the highest possible index", &optional, &IssuanceClaim::unattested(u64::MAX), true),
+            (
+                "the highest index, when attestations are required",
+                &enforced,
+                &IssuanceClaim::unattested(u64::MAX),
+                false,
+            ),
         ] {
             assert_eq!(raft(state, issued), admitted, "{case}");
         }

@@ -16,11 +16,13 @@ const LISTED_NODES_MAX: usize = 5;
 /// Returns the progress of making attestations mandatory.
 pub fn progress(state: &Snapshot) -> RolloutProgress {
     if let Some(cluster) = with_attestation_required(state) {
-        let done = "every node's certificate is marked; those without a mark open nothing any more";
+        let done = "every node has an attested certificate; unattested certificates are now rejected";
         return RolloutProgress::Complete(Box::new(cluster), done);
     }
     describe_pending_nodes(state).map_or(RolloutProgress::Idle, |nodes| {
-        RolloutProgress::Waiting(format!("certificates without a mark still open doors: they are needed by {nodes}"))
+        RolloutProgress::Waiting(format!(
+            "unattested certificates are still accepted, because they are used by {nodes}"
+        ))
     })
 }
 
@@ -46,7 +48,7 @@ fn describe_pending_nodes(state: &Snapshot) -> Option<String> {
     let waiting: Vec<&Arc<Node>> = state.nodes().filter(|node| !reports_attestation(node)).collect();
     let name = |node: &&Arc<Node>| {
         let hostname = node.description.as_ref().map_or("", |d| d.hostname.as_str());
-        let down = if node.status.state == NodeState::Ready { "" } else { ", not there: bring it back or remove it" };
+        let down = if node.status.state == NodeState::Ready { "" } else { ", not ready: bring it back or remove it" };
         format!("{hostname} ({}{down})", node.id)
     };
     let named: Vec<String> = waiting.iter().take(LISTED_NODES_MAX).map(name).collect();
@@ -111,7 +113,7 @@ mod tests {
         let required = |s: &Snapshot| {
             with_attestation_required(s).and_then(|c| c.security.attestation).is_some_and(|g| g.required)
         };
-        assert!(!required(&state(None, &[Some(true)])), "nobody signs elsewhere");
+        assert!(!required(&state(None, &[Some(true)])), "there is no external CA");
         for (nodes, expected) in [
             (vec![Some(true), Some(true)], true),
             (vec![Some(true), Some(false)], false),
@@ -121,11 +123,14 @@ mod tests {
             assert_eq!(required(&state), expected, "{nodes:?}");
             assert_eq!(describe_pending_nodes(&state).is_none(), expected, "{nodes:?}");
         }
-        let message =
-            describe_pending_nodes(&state(Some(key()), &[Some(true), None, Some(false)])).expect("two are waited for");
-        assert!(message.starts_with("2 of the nodes:  (0000000000000000000000001, not there"), "{message}");
-        assert_eq!(describe_pending_nodes(&state(None, &[None])), None, "nobody signs elsewhere");
+        let message = describe_pending_nodes(&state(Some(key()), &[Some(true), None, Some(false)]))
+            .expect("two nodes are pending");
+        assert!(message.starts_with("2 of the nodes:  (0000000000000000000000001, not ready"), "{message}");
+        assert_eq!(describe_pending_nodes(&state(None, &[None])), None, "there is no external CA");
         let enforced = model::AttestationKey { required: true, ..key() };
-        assert!(with_attestation_required(&state(Some(enforced), &[Some(false)])).is_none(), "once is enough");
+        assert!(
+            with_attestation_required(&state(Some(enforced), &[Some(false)])).is_none(),
+            "attestations are already required"
+        );
     }
 }

@@ -48,7 +48,7 @@ pub async fn send(
 
 /// Converts a request to origin form, with `Host` and `Connection: close` headers.
 fn to_origin_form(mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, String> {
-    let invalid = |error: &dyn std::fmt::Display| format!("it cannot be asked: {error}");
+    let invalid = |error: &dyn std::fmt::Display| format!("invalid request: {error}");
     let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).parse().map_err(|e| invalid(&e))?;
     *request.uri_mut() = path;
@@ -62,10 +62,11 @@ pub(crate) async fn connect(
     to: &Target,
     tls: Arc<ClientConfig>,
 ) -> Result<TlsStream<BoxStream>, String> {
-    let name = ServerName::try_from(to.host.clone()).map_err(|_| "its host is no name and no address".to_owned())?;
+    let name =
+        ServerName::try_from(to.host.clone()).map_err(|_| "its host is not a valid name or address".to_owned())?;
     let addrs = match to.host.parse::<IpAddr>() {
         Ok(ip) => vec![SocketAddr::from((ip, to.port))],
-        Err(_) => net.resolve(&to.host, to.port).await.map_err(|e| format!("it cannot be found: {e}"))?,
+        Err(_) => net.resolve(&to.host, to.port).await.map_err(|e| format!("its name cannot be resolved: {e}"))?,
     };
     let mut last = "its name has no address".to_owned();
     let mut addrs = addrs.into_iter().take(ADDRS_MAX).peekable();
@@ -95,9 +96,9 @@ async fn exchange(stream: TlsStream<BoxStream>, request: Request<Full<Bytes>>) -
         let (head, body) = response.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|e| {
             if e.is::<LengthLimitError>() {
-                format!("its answer is longer than {} KiB", RESPONSE_BYTES_MAX >> 10)
+                format!("its response is longer than {} KiB", RESPONSE_BYTES_MAX >> 10)
             } else {
-                format!("its answer broke off: {e}")
+                format!("its response was cut off: {e}")
             }
         })?;
         // Dropping the sender closes the connection.
@@ -115,7 +116,7 @@ async fn exchange(stream: TlsStream<BoxStream>, request: Request<Full<Bytes>>) -
 
 /// Formats an error with its causes. A server's rejection of the client certificate appears only at this point.
 fn describe_error(error: &hyper::Error) -> String {
-    let mut text = format!("no answer: {error}");
+    let mut text = format!("no response: {error}");
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {
         text.push_str(&format!(": {cause}"));
@@ -137,7 +138,7 @@ impl Target {
         }
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         if host.is_empty() {
-            return Err("it names no host".into());
+            return Err("it has no host".into());
         }
         Ok(Target { host, port: uri.port_u16().unwrap_or(443) })
     }

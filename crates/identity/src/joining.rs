@@ -129,7 +129,7 @@ pub async fn join(
 ) -> Result<JoinResult, CertificateError> {
     let (_no_identity_yet, identity) = watch::channel(None);
     let channels = Channels::new(seams.clone(), identity, ChannelTimings::default());
-    let mut last = CertificateError::Unavailable("no manager to ask".into());
+    let mut last = CertificateError::Unavailable("no manager address was given".into());
     let mut record_error = |e| match (&last, &e) {
         (CertificateError::Invalid(_), CertificateError::Unavailable(_)) => {}
         _ => last = e,
@@ -140,7 +140,7 @@ pub async fn join(
             Ok(Err(JoinFailure::Rejected(e))) => return Err(e),
             Ok(Err(JoinFailure::TryNextManager(e))) => record_error(e),
             Err(_) => {
-                record_error(CertificateError::Unavailable(format!("the manager at {addr} did not answer in time")))
+                record_error(CertificateError::Unavailable(format!("the manager at {addr} did not respond in time")))
             }
         }
     }
@@ -200,7 +200,9 @@ async fn request_certificate(
     let identity = Identity::new(response.certificate_pem, key.key_pem(), response.root_certificate_pem);
     let identity = identity.map_err(internal)?;
     if identity.node_id.as_str() != response.node_id || role_name(identity.role) != response.role {
-        return Err(internal(format_args!("the manager at {manager} sent a certificate for somebody else")).into());
+        return Err(
+            internal(format_args!("the manager at {manager} sent a certificate for a different node or role")).into()
+        );
     }
     Ok(JoinResult {
         admitted_by: manager,

@@ -184,8 +184,8 @@ impl RenewalSchedule {
     pub fn renewal_was_ineffective(&mut self, reason: RenewalReason, identity: &Identity, now: Duration) -> Duration {
         let wait = self.failed(reason);
         let problem = match reason {
-            RenewalReason::Age => "old already",
-            RenewalReason::NotYetValid | RenewalReason::FarInFuture => "from the future",
+            RenewalReason::Age => "already due for renewal",
+            RenewalReason::NotYetValid | RenewalReason::FarInFuture => "not valid yet",
             _ => return wait,
         };
         let (from, until) = identity.validity();
@@ -235,7 +235,7 @@ impl RenewalClient<'_> {
                     return parse_response(current, response.into_inner(), &key).map_err(|e| format!("{addr}: {e}"));
                 }
                 Ok(Err(status)) => last = rpc::describe(&status),
-                Err(_) => last = format!("the manager at {addr} did not answer in time"),
+                Err(_) => last = format!("the manager at {addr} did not respond in time"),
             }
         }
         Err(last)
@@ -249,7 +249,9 @@ impl RenewalClient<'_> {
     ) -> Option<Result<pb::RenewNodeCertificateResponse, Status>> {
         let (store, signers) = self.local_leader?;
         let renewed = service::renew(store, signers, &current.node_id, csr_pem);
-        let timed_out = || Err(Status::deadline_exceeded("this manager leads, but hears no majority"));
+        let timed_out = || {
+            Err(Status::deadline_exceeded("this manager is the leader, but cannot reach a majority of the managers"))
+        };
         Some(tokio::time::timeout(timeout, renewed).await.unwrap_or_else(|_elapsed| timed_out()))
     }
 }
@@ -262,7 +264,7 @@ fn parse_response(
     let identity = Identity::new(response.certificate_pem, key.key_pem(), response.root_certificate_pem);
     let identity = identity.map_err(|e| e.to_string())?;
     if identity.node_id != current.node_id || identity.cluster_id != current.cluster_id {
-        return Err("its certificate is for somebody else".into());
+        return Err("it sent a certificate for a different node or cluster".into());
     }
     let unlock_key = response.unlock_key.and_then(unlock_key);
     Ok(RenewalResult { identity, cluster_version: response.cluster_version, unlock_key })
@@ -313,7 +315,7 @@ mod tests {
             ("promoted before", after(6), NOW, None),
             ("another root signs", desired(&rotating, Role::Manager), later, Some(RenewalReason::Issuer)),
             (
-                "certificates are marked",
+                "attestations are enabled",
                 DesiredCertificate { attested: true, ..good.clone() },
                 NOW,
                 Some(RenewalReason::Attestation),
@@ -401,18 +403,18 @@ mod tests {
             assert_eq!(
                 renewal.renewal_was_ineffective(RenewalReason::Age, &identity, late),
                 RENEWAL_CHECK_INTERVAL,
-                "a clock may be set meanwhile"
+                "the clock may be corrected in the meantime"
             );
             assert_eq!(renewal.delay_for(RenewalReason::Age, &OsRand), delay);
             assert_eq!(
                 renewal.delay_for(RenewalReason::Role, &OsRand),
                 Duration::ZERO,
-                "another reason is not held up"
+                "another reason is not delayed"
             );
             assert_eq!(
                 renewal.renewal_was_ineffective(RenewalReason::Role, &identity, late),
                 BACKOFF.initial,
-                "what a session has not heard yet it hears soon"
+                "a lagging session catches up soon"
             );
         }
     }

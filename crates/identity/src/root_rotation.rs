@@ -56,16 +56,15 @@ enum MissingItem {
 pub fn progress(state: &Snapshot, rand: &dyn Rand) -> RolloutProgress {
     match next_step(state) {
         RotationStep::Idle => RolloutProgress::Idle,
-        RotationStep::Wait(pending) => RolloutProgress::Waiting(format!(
-            "the change of the root certificate waits for {}",
-            PendingNodeList(&pending)
-        )),
+        RotationStep::Wait(pending) => {
+            RolloutProgress::Waiting(format!("the root CA rotation is waiting for {}", PendingNodeList(&pending)))
+        }
         // A node that joins in the meantime already gets a certificate from the new root.
         RotationStep::Finish => {
             state.cluster().and_then(|c| finish(c, rand)).map_or(RolloutProgress::Idle, |cluster| {
                 RolloutProgress::Complete(
                     Box::new(cluster),
-                    "the root certificate has been changed; the join tokens are new",
+                    "the root CA rotation is complete; the join tokens have been regenerated",
                 )
             })
         }
@@ -299,11 +298,11 @@ impl fmt::Display for PendingNodeList<'_> {
         write!(f, "{} of the nodes:", self.0.len())?;
         for (n, a) in self.0.iter().take(LISTED_NODES_MAX).enumerate() {
             let missing = match a.missing {
-                MissingItem::Report => "has not said what it has",
-                MissingItem::Certificate => "has no certificate of the new root yet",
+                MissingItem::Report => "has not reported its certificate",
+                MissingItem::Certificate => "has no certificate from the new root yet",
                 MissingItem::Trust => "does not trust the new root yet",
             };
-            let down = if a.state == NodeState::Ready { "" } else { ", is not there: bring it back or remove it" };
+            let down = if a.state == NodeState::Ready { "" } else { ", is not ready: bring it back or remove it" };
             write!(f, "{} {} ({}) {missing}{down}", if n == 0 { "" } else { ";" }, a.hostname, a.node)?;
         }
         if self.0.len() > LISTED_NODES_MAX { write!(f, "; …") } else { Ok(()) }
@@ -364,7 +363,7 @@ mod tests {
         let moved = identity(&during, 1);
         let blind = NodeTls { trust_root_pem: before.root_ca.cert_pem.clone(), ..moved.tls() };
         for (case, reported, missing) in [
-            ("said nothing", None, Some(MissingItem::Report)),
+            ("reported nothing", None, Some(MissingItem::Report)),
             ("old certificate, old trust", Some(old.tls()), Some(MissingItem::Certificate)),
             ("old certificate, both roots", Some(both.tls()), Some(MissingItem::Certificate)),
             ("new certificate, old trust", Some(blind), Some(MissingItem::Trust)),
@@ -388,7 +387,7 @@ mod tests {
         assert!(after.join_tokens.worker != before.join_tokens.worker && after.security.root_rotation.is_none());
         let token: ca::JoinToken = after.join_tokens.worker.parse().unwrap();
         assert_eq!(token.check_root(&after.root_ca.cert_pem), Ok(()));
-        assert_eq!(during.join_tokens, before.join_tokens, "until then the old tokens hold");
+        assert_eq!(during.join_tokens, before.join_tokens, "the old tokens stay valid until the end");
         assert_eq!(finish(&after, &OsRand), None);
     }
 
@@ -406,7 +405,7 @@ mod tests {
         let bring = || NewRoot::Given { cert_pem: root.cert_pem.clone(), key_pem: root.key_pem.clone() };
         cluster.spec.external_cas = vec![external_ca(&root.cert_pem), external_ca(""), external_ca(&other)];
         let same = begin(&cluster, bring(), NOW, &OsRand).unwrap();
-        assert!(same.uses_external_ca(), "its key was here, and the authority signs all the same");
+        assert!(same.uses_external_ca(), "the key was already local, so the external CA keeps signing");
         cluster.root_ca.key_pem.clear();
         let own = begin(&cluster, bring(), NOW, &OsRand).unwrap();
         assert!(own.root_ca.has_key() && !own.uses_external_ca());
@@ -422,7 +421,7 @@ mod tests {
         let during = begin(&before, NewRoot::Generated, NOW, &OsRand).unwrap();
         let after = finish(&during, &OsRand).unwrap();
         assert!(!during.uses_external_ca() && !after.uses_external_ca(), "it has the old root's key only");
-        assert_eq!(after.external_cas_of(&before.root_ca).len(), 1, "it is still named, and with which root");
+        assert_eq!(after.external_cas_of(&before.root_ca).len(), 1, "it stays configured, pinned to the old root");
     }
 
     #[test]
@@ -433,7 +432,7 @@ mod tests {
         pending[0].state = NodeState::Down;
         let message = PendingNodeList(&pending).to_string();
         assert!(message.starts_with("6 of the nodes: host1 ("), "{message}");
-        assert!(message.contains("is not there: bring it back or remove it; host2 ("), "{message}");
+        assert!(message.contains("is not ready: bring it back or remove it; host2 ("), "{message}");
         assert!(message.ends_with("; …"), "{message}");
     }
 
@@ -467,7 +466,7 @@ mod tests {
         for (cert_pem, key_pem, message) in [
             ("junk".to_owned(), a.key_pem.clone(), "could not parse the desired CA certificate"),
             (format!("{}{}", a.cert_pem, b.cert_pem), a.key_pem.clone(), "cannot contain multiple certificates"),
-            (a.cert_pem.clone(), b.key_pem.clone(), "the key is not the certificate's"),
+            (a.cert_pem.clone(), b.key_pem.clone(), "the key does not match the certificate"),
             (a.cert_pem.clone(), "junk".into(), "PKCS#8"),
             (aged.cert_pem.clone(), aged.key_pem.clone(), "CA certificate expires too soon"),
         ] {

@@ -195,7 +195,7 @@ impl Drop for AdmissionGuard {
         // Nothing can be written outside a runtime or while the manager is stopping.
         let runs = tokio::runtime::Handle::try_current().is_ok() && !self.tasks.is_stopped();
         if let Some(rollback) = self.rollback.take().filter(|_| runs) {
-            self.tasks.spawn("admission taken back", rollback.run());
+            self.tasks.spawn("admission rollback", rollback.run());
         }
     }
 }
@@ -215,7 +215,7 @@ impl AdmissionRollback {
             match self.store.propose(tx).await {
                 Err(ProposeError::Conflict(_)) => {}
                 Err(e) => {
-                    return tracing::debug!(node = %self.id, error = %e, "a node without a certificate is left behind");
+                    return tracing::debug!(node = %self.id, error = %e, "failed to remove a node that received no certificate");
                 }
                 Ok(_) => return,
             }
@@ -255,7 +255,7 @@ impl NodeCa for CaService {
         self.tasks.spawn("admission", async move {
             let _rolled_back_if_unsent = response.send(service.issue_with_retries(&request, remote).await);
         });
-        let stopping = |_| Status::unavailable("this manager is stopping, ask another one");
+        let stopping = |_| Status::unavailable("this manager is stopping; try another manager");
         let (response, guard) = receiver.await.map_err(stopping)??;
         guard.commit();
         Ok(Response::new(response))
@@ -277,7 +277,8 @@ pub(crate) async fn renew(
     node_id: &NodeId,
     csr_pem: &str,
 ) -> Result<pb::RenewNodeCertificateResponse, Status> {
-    let timed_out = |_elapsed| Status::unavailable("this manager hears no majority of the managers, ask another one");
+    let timed_out =
+        |_elapsed| Status::unavailable("this manager cannot reach a majority of the managers; try another manager");
     let state = tokio::time::timeout(STATE_READ_TIMEOUT, store.current()).await.map_err(timed_out)?;
     let state = state.map_err(|e| Status::unavailable(e.to_string()))?;
     let node = state

@@ -52,7 +52,7 @@ pub enum SignError {
     #[error("{0}")]
     Local(String),
     /// No external CA returned a certificate.
-    #[error("there is no certificate from the swarm's external certificate authority: {0}")]
+    #[error("cannot get a certificate from the swarm's external certificate authority: {0}")]
     External(String),
 }
 
@@ -120,14 +120,15 @@ impl CertificateSigner {
         deadline: Instant,
     ) -> Result<(InFlightGuard, OwnedSemaphorePermit), SignError> {
         if !self.in_flight.lock().insert(node.clone()) {
-            return Err(SignError::External(format!("it is being asked for one for node {node} already, try again")));
+            return Err(SignError::External(format!("a request for node {node} is already in progress, try again")));
         }
         let guard = InFlightGuard { in_flight: self.in_flight.clone(), node: node.clone() };
         match tokio::time::timeout_at(deadline, self.permits.clone().acquire_owned()).await {
             Ok(permit) => Ok((guard, permit.map_err(local_error)?)),
             Err(_elapsed) => {
-                let text =
-                    format!("{CONCURRENT_REQUESTS_MAX} others are waited for at this manager already, try again");
+                let text = format!(
+                    "{CONCURRENT_REQUESTS_MAX} other requests are already in progress on this manager, try again"
+                );
                 Err(SignError::External(text))
             }
         }
@@ -148,11 +149,11 @@ impl CertificateSigner {
             let left = u32::try_from(urls.len() - n).unwrap_or(u32::MAX);
             let share = deadline.saturating_duration_since(Instant::now()) / left;
             let result = tokio::time::timeout(share, self.post(url, tls.clone(), body)).await;
-            let timed_out = |_elapsed| Err(format!("no answer within {:.1} s", share.as_secs_f32()));
+            let timed_out = |_elapsed| Err(format!("no response within {:.1} s", share.as_secs_f32()));
             match result.unwrap_or_else(timed_out).and_then(|(status, response)| validate(status, &response)) {
                 Ok(value) => return Ok(value),
                 Err(reason) => {
-                    tracing::warn!(url, reason, "an external certificate authority gave no certificate");
+                    tracing::warn!(url, reason, "an external certificate authority did not issue a certificate");
                     errors.push(format!("{url}: {reason}"));
                 }
             }
@@ -182,10 +183,10 @@ impl CertificateSigner {
     async fn post(&self, url: &str, tls: Arc<ClientConfig>, body: &str) -> Result<(u16, Bytes), String> {
         let request = Request::post(url).header(header::CONTENT_TYPE, "application/json");
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes())));
-        let request = request.map_err(|e| format!("it cannot be asked: {e}"))?;
+        let request = request.map_err(|e| format!("invalid request: {e}"))?;
         let response = https::send(&*self.seams.net, tls, request).await.map_err(|reason| {
             match reason.starts_with(https::NO_TLS) {
-                true => format!("{reason} (its certificate must be of the root that it signs under)"),
+                true => format!("{reason} (its server certificate must be issued by the root that it signs for)"),
                 false => reason,
             }
         })?;
@@ -217,14 +218,14 @@ mod tests {
         }
         let error_of = |guard: Result<_, SignError>| guard.map(drop).expect_err("refused").to_string();
         let (again, began) = (error_of(guard(0).await), Instant::now());
-        assert!(again.contains("for node 0000000000000000000000000 already"), "{again}");
+        assert!(again.contains("for node 0000000000000000000000000 is already in progress"), "{again}");
         let timed_out = error_of(guard(99).await);
         assert!(
-            timed_out.contains("32 others are waited for") && began.elapsed() >= EXTERNAL_CA_TIMEOUT,
+            timed_out.contains("32 other requests are already in progress") && began.elapsed() >= EXTERNAL_CA_TIMEOUT,
             "{timed_out}"
         );
         permits.pop();
-        assert!(guard(99).await.is_ok(), "who waited in vain may come again");
+        assert!(guard(99).await.is_ok(), "a node that timed out may retry");
         assert!(guard(0).await.is_err() && guard(CONCURRENT_REQUESTS_MAX - 1).await.is_ok());
     }
 }

@@ -58,7 +58,7 @@ impl JoinTokenVerifier {
         result.map_err(|e| {
             limiter.record_failure(remote, elapsed);
             let (total, refused) = limiter.counts();
-            tracing::warn!(%remote, reason = %e, wrong = total, refused, "a join was refused");
+            tracing::warn!(%remote, reason = %e, wrong = total, refused, "rejected a join request");
             Status::invalid_argument(e.to_string())
         })
     }
@@ -78,7 +78,7 @@ pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<N
     }
     if !(SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&secret.len()) {
         let text =
-            format!("a joiner's secret has {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not {}", secret.len());
+            format!("the join secret must have {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not {}", secret.len());
         return Err(Status::invalid_argument(text));
     }
     let removed = |id: &NodeId| state.cluster().is_some_and(|c| c.removed_nodes.contains_key(id));
@@ -114,7 +114,7 @@ pub(crate) fn admission_transaction(
 ) -> Result<Transaction, Status> {
     if state.nodes().len() >= limits::NODES_MAX {
         let max = limits::NODES_MAX;
-        let text = format!("the swarm has {max} nodes, the most it takes; remove those that are gone with `node rm`");
+        let text = format!("the swarm has {max} nodes, which is the maximum; remove unused nodes with `node rm`");
         return Err(Status::resource_exhausted(text));
     }
     let mut tx = Transaction::new(now);
@@ -283,14 +283,14 @@ mod tests {
         let (code, text) = rejection(fixture.join(1, "once more").await);
         assert_eq!(
             (code, text.as_str()),
-            (Code::ResourceExhausted, "too many wrong join tokens came from this address; try again in 6 s")
+            (Code::ResourceExhausted, "too many invalid join tokens from this address; try again in 6 s")
         );
         // A rate-limited client cannot tell a valid token from an invalid one.
         assert_eq!(rejection(fixture.join(1, &tokens.worker).await).0, Code::ResourceExhausted);
-        fixture.join(2, &tokens.worker).await.expect("another address is not held up");
+        fixture.join(2, &tokens.worker).await.expect("another address is not limited");
         tokio::time::sleep(Duration::from_secs(6)).await;
-        fixture.join(1, &tokens.worker).await.expect("it is forgiven with time");
-        assert_eq!(fixture.store.local().nodes().len(), 2, "and nobody else was let in");
+        fixture.join(1, &tokens.worker).await.expect("the limit recovers over time");
+        assert_eq!(fixture.store.local().nodes().len(), 2, "no other node was admitted");
     }
 
     #[tokio::test]
@@ -329,7 +329,7 @@ mod tests {
             (&old.manager, WRONG),
             (&revoked, WRONG),
             (&expired, "the join token has expired"),
-            (&used_up, "the join token has been used as often as it may be"),
+            (&used_up, "the join token has no uses left"),
         ] {
             let (code, text) = rejection(fixture.join(1, token).await);
             assert!(code == Code::InvalidArgument && text.starts_with(part), "{text}");
@@ -346,7 +346,7 @@ mod tests {
         let id = fixture.join(1, &single).await.expect("it joins");
         // Replay the same token, CSR and key.
         let (code, text) = rejection(fixture.join(1, &single).await);
-        assert!(code == Code::InvalidArgument && text.contains("used as often as it may be"), "{text}");
+        assert!(code == Code::InvalidArgument && text.contains("has no uses left"), "{text}");
         let state = fixture.store.local();
         assert_eq!(state.nodes().map(|n| n.id.to_string()).collect::<Vec<_>>(), [id]);
     }
@@ -357,7 +357,7 @@ mod tests {
         let mut fixture = Fixture { secret: "j".repeat(25), ..Fixture::new().await };
         let single = fixture.token("single", |t| t.uses_left = Some(1)).await;
         let id = fixture.join(1, &single).await.expect("it joins");
-        assert_eq!(fixture.join(2, &single).await.expect("it has not heard of it"), id);
+        assert_eq!(fixture.join(2, &single).await.expect("a retry after a lost response"), id);
         assert_eq!(fixture.join(1, &fixture.cluster().join_tokens.worker).await.expect("by another token"), id);
         assert_eq!(
             (fixture.store.local().nodes().len(), fixture.cluster().security.tokens["single"].uses_left),
@@ -365,13 +365,13 @@ mod tests {
         );
         // Another secret, an invalid token, or a retry after the node became a member gains nothing.
         fixture.secret = "k".repeat(25);
-        assert!(rejection(fixture.join(1, &single).await).1.contains("used as often as it may be"));
+        assert!(rejection(fixture.join(1, &single).await).1.contains("has no uses left"));
         fixture.secret = "j".repeat(25);
         assert_eq!(rejection(fixture.join(1, "x").await).1, WRONG);
         let mut tx = Transaction::new(Timestamp(1));
         tx.update(Node { description: Some(Default::default()), ..fixture.node(&id) });
         fixture.store.propose(tx).await.expect("it has a session");
-        assert!(rejection(fixture.join(1, &single).await).1.contains("used as often as it may be"));
+        assert!(rejection(fixture.join(1, &single).await).1.contains("has no uses left"));
         let permanent = fixture.cluster().join_tokens.worker;
         assert_ne!(fixture.join(1, &permanent).await.expect("it joins"), id);
         for secret in ["short".to_owned(), "l".repeat(1000)] {
@@ -392,15 +392,15 @@ mod tests {
         // The use can be refunded even after the tokens are pruned.
         fixture.change(|cluster| cluster.security.prune_tokens(Timestamp(2))).await;
         let rollback = rollback_transaction(&fixture.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2))
-            .expect("a node to take back");
+            .expect("a node to roll back");
         assert_eq!(rollback.changes.len(), 2, "the node, and the token's use: {rollback:?}");
-        fixture.join(1, &single).await.expect("it comes again");
+        fixture.join(1, &single).await.expect("the join is retried");
         assert!(
             rollback_transaction(&fixture.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2)).is_none(),
             "it is in use"
         );
         let tx = rollback_transaction(&state, grant.token_id.as_ref(), &id, first, Timestamp(2))
-            .expect("by what was known before");
+            .expect("the stale state allows a rollback");
         assert!(fixture.store.propose(tx).await.is_err());
     }
 
@@ -436,7 +436,7 @@ mod tests {
         assert_eq!(fixture.node(&id).spec.labels, [("zone".to_owned(), "a".to_owned())].into());
         let left = fixture.cluster().security.tokens;
         assert_eq!(left["zone"].uses_left, Some(1));
-        assert!(!left.contains_key("over"), "what is over is forgotten when the object is written anyway");
+        assert!(!left.contains_key("over"), "expired tokens are pruned when the cluster is written");
         // A token with unlimited uses does not write the cluster object.
         let any = fixture.token("any", |_| {}).await;
         let version = fixture.cluster().meta.version;

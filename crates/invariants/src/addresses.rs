@@ -45,7 +45,10 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
             subnets.iter().any(|s| s.subnet.contains(&address.addr()) && s.gateway != address.addr())
         });
         if !fits {
-            out.push(Violation::new("S32", format!("{holder} has {address}, which network {network} does not give")));
+            out.push(Violation::new(
+                "S32",
+                format!("{holder} has {address}, which is not assignable on network {network}"),
+            ));
         }
         let message = format_args!("both have {address} on network {network}");
         match holders.get(&(network, address.addr())) {
@@ -149,7 +152,7 @@ impl AddressReuseChecker {
             let (unused, all) = self.count_unused(after, network, address, last);
             if unused * 2 > all {
                 let message =
-                    format!("{address} of network {id} was given again, and {unused} of {all} others were not");
+                    format!("{address} of network {id} was reused, while {unused} of {all} others were not used");
                 violations.push(Violation::new("S33", message));
             }
         }
@@ -160,7 +163,7 @@ impl AddressReuseChecker {
         if !self.0.contains_key(network) {
             self.0.insert(network.clone(), BTreeMap::new());
         }
-        self.0.get_mut(network).expect("it was just put there").entry(address).or_default()
+        self.0.get_mut(network).expect("it was just inserted").entry(address).or_default()
     }
 
     /// Returns how many other addresses of the same subnet have not been held since `since`, and their total number.

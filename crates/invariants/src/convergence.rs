@@ -52,7 +52,7 @@ pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
         divergences.push(Divergence {
             service: removed.clone(),
             slot: None,
-            message: "it is gone and has tasks".into(),
+            message: "it was removed but still has tasks".into(),
             explained: false,
         });
     }
@@ -60,7 +60,7 @@ pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
         divergences.push(Divergence {
             service: task.service_id.clone(),
             slot: Some(task.slot_key()),
-            message: format!("task {} is wanted on node {}, {message}", task.id, node.id),
+            message: format!("task {} should still run on node {}, {message}", task.id, node.id),
             explained: false,
         });
     }
@@ -86,7 +86,7 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
     }
 }
 
-const UPDATE_IN_PROGRESS: &str = "its update goes on";
+const UPDATE_IN_PROGRESS: &str = "its update is in progress";
 
 fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>) {
     let mut slots: BTreeMap<SlotKey, Vec<&Arc<Task>>> = BTreeMap::new();
@@ -112,7 +112,7 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
             // A job's task may have completed although it was told to stop.
             [] if slot.run.is_some() && tasks.iter().any(|t| t.status.state == TaskState::Complete) => {}
             [] if may_end(tasks) || !is_fillable(snapshot, service, slot) => {}
-            [] => report("no task is wanted".into(), false),
+            [] => report("the slot has no task that should run".into(), false),
             [task] if slot.run.is_some() => {
                 if task.status.state != TaskState::Complete {
                     report(
@@ -129,7 +129,7 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
             }
             // A start-first update stalls if there is no capacity for two tasks.
             _ => {
-                report(format!("{} tasks are wanted", desired.len()), desired.iter().any(|t| is_explained(snapshot, t)))
+                report(format!("{} tasks should run", desired.len()), desired.iter().any(|t| is_explained(snapshot, t)))
             }
         }
         filled.push(slot);
@@ -158,7 +158,7 @@ fn slot_count_mismatch(snapshot: &Snapshot, service: &Service, filled: &[&SlotKe
                 _ => service.completions_of(run.unwrap_or_default()),
             };
             let filled = of_run.count() as u64;
-            (filled != desired).then(|| format!("{filled} slots are filled of {desired}"))
+            (filled != desired).then(|| format!("{filled} of {desired} slots are filled"))
         }
         // Nodes that joined later wait for the next run.
         Mode::GlobalJob if service.spec.cron.is_some() => None,
@@ -198,7 +198,7 @@ fn task_divergence(snapshot: &Snapshot, service: &Service, task: &Task, paused: 
     let current = spec.is_equivalent_to(target) && are_same_ports(&task.host_ports, &service.host_ports());
     let (state, desired) = (task.status.state, task.desired);
     if (state, desired) != (TaskState::Running, TaskState::Running) {
-        Some(format!("task {} is {state}, and wanted {desired} ({})", task.id, task.status.err))
+        Some(format!("task {} is {state}, but should be {desired} ({})", task.id, task.status.err))
     } else if !current && !paused {
         Some(format!("task {} is outdated", task.id))
     } else {

@@ -75,7 +75,9 @@ impl HistoryChecker {
         let assigned = self.assigned.get(node);
         let unexpected = held.into_iter().filter(|id| assigned.is_none_or(|g| !g.contains(id)));
         unexpected
-            .map(|id| Violation::new("S22", format!("node {node} has {id}, and no task there was given it")))
+            .map(|id| {
+                Violation::new("S22", format!("node {node} has {id}, which was not assigned to any of its tasks"))
+            })
             .collect()
     }
 }

@@ -54,13 +54,13 @@ pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
     }
     let for_managers = matches!(call.access, AccessClass::Managers | AccessClass::Raft);
     match (for_managers, call.certificate) {
-        (true, Role::Worker) => violation("S25", "whose certificate says worker"),
+        (true, Role::Worker) => violation("S25", "which has a worker certificate"),
         // Raft must admit a caller that this replica is too old to know.
         (true, Role::Manager)
             if (call.access == AccessClass::Managers || call.issued_from <= before.index())
                 && node.is_none_or(|n| !acts_as_manager(n)) =>
         {
-            violation("S25", "which is no manager")
+            violation("S25", "which is not a manager")
         }
         _ => Vec::new(),
     }
@@ -74,7 +74,7 @@ pub fn check_claims(call: &ObservedCall, without_claims: bool, with_claims: bool
         return Vec::new();
     }
     let message = format!(
-        "{} by node {}: let in {without_claims}, with claims about the caller {with_claims}",
+        "{} by node {}: authorized without claims about the caller: {without_claims}, with them: {with_claims}",
         call.path, call.caller
     );
     vec![Violation::new("S26", message)]

@@ -43,7 +43,7 @@ pub fn check_network_view(snapshot: &Snapshot, node: &NodeId, view: &NetworkView
             let differs = attached.iter().filter(|(id, runs)| known.get(**id) != Some(*runs)).map(|(id, _)| *id);
             let differs: Vec<&TaskId> =
                 differs.chain(known.keys().copied().filter(|id| !attached.contains_key(id))).collect();
-            report(format!("has another picture of tasks {differs:?} on network {}", network.spec.name));
+            report(format!("has an outdated view of tasks {differs:?} on network {}", network.spec.name));
         }
     }
     for service in snapshot.services().filter(|s| !s.endpoint.ports.is_empty()) {

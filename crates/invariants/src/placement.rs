@@ -29,7 +29,8 @@ pub fn check_drained(
         };
         !t.status.state.is_terminal() && since.is_some_and(|s| now.since(*s) > bound)
     });
-    late.map(|t| Violation::new("S18", format!("task {} is wanted on a node that is drained or gone", t.id))).collect()
+    late.map(|t| Violation::new("S18", format!("task {} should still run on a node that is drained or removed", t.id)))
+        .collect()
 }
 
 /// S18: no task should run on a node that has been unsuitable for `bound`. A node is unsuitable if it fails the task's
@@ -39,7 +40,7 @@ pub fn check_drained(
 pub fn check_node_suitability(snapshot: &Snapshot, now: Timestamp, bound: Duration) -> Vec<Violation> {
     let late = tasks_on_unsuitable_nodes(snapshot).filter(|(_, node, _)| now.since(node.meta.updated_at) >= bound);
     let violation = |(task, node, message): (&Task, &Node, String)| {
-        Violation::new("S18", format!("task {} is wanted on node {}, {message}", task.id, node.id))
+        Violation::new("S18", format!("task {} should still run on node {}, {message}", task.id, node.id))
     };
     late.map(violation).collect()
 }
@@ -63,11 +64,11 @@ fn unsuitable_reason(task: &Task, spec: &TaskSpec, node: &Node) -> Option<String
         return Some(format!("which does not meet `{constraint}`"));
     }
     if task.for_node.as_ref().is_some_and(|id| *id != node.id) {
-        return Some("which it is not for".into());
+        return Some("which it does not belong to".into());
     }
     let platforms = placement.map_or(&[][..], |p| &p.platforms);
     let runs = |p: &Platform| node.description.as_ref().is_some_and(|d| p.allows(&d.platform));
-    (!platforms.is_empty() && !platforms.iter().any(runs)).then(|| "whose platform its image does not exist for".into())
+    (!platforms.is_empty() && !platforms.iter().any(runs)).then(|| "whose platform its image does not support".into())
 }
 
 /// Checks S19 and S20 on the nodes to which the commit assigned tasks: reservations fit, and no port is published
@@ -92,7 +93,7 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
 fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
     let id = &node.id;
     if node.status.state != NodeState::Ready || node.spec.availability != Availability::Active {
-        out.push(Violation::new("S18", format!("a task was placed on node {id}, which takes none")));
+        out.push(Violation::new("S18", format!("a task was placed on node {id}, which is not schedulable")));
     }
     for task in placed {
         if let Some(message) = unsuitable_reason(task, &task.spec, node) {
@@ -158,7 +159,7 @@ fn check_generic(
             let assigned: i64 = task.generic.iter().filter(|g| g.kind() == requested.kind).map(amount).sum();
             if assigned != requested.amount {
                 report(format!(
-                    "task {} was given {assigned} {} and asked for {}",
+                    "task {} was assigned {assigned} {} but requested {}",
                     task.id, requested.kind, requested.amount
                 ));
             }

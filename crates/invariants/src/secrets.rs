@@ -11,14 +11,14 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
         for dependency in service.spec.task.dependencies() {
             if snapshot.get(&ObjectId::from(&dependency)).is_none() {
                 let name = &service.spec.name;
-                out.push(Violation::new("S23", format!("service {name} uses {dependency}, which is not there")));
+                out.push(Violation::new("S23", format!("service {name} uses {dependency}, which does not exist")));
             }
         }
     }
     let secrets = snapshot.secrets().map(|s| s.payload_id());
     for id in secrets.chain(snapshot.configs().map(|c| c.payload_id())) {
         if snapshot.payload(&id).is_none() {
-            out.push(Violation::new("S23", format!("{id} is current, and its data is not there")));
+            out.push(Violation::new("S23", format!("{id} is current, but its data does not exist")));
         }
     }
 }
@@ -35,5 +35,5 @@ pub fn check_pruned(snapshot: &Snapshot) -> Vec<Violation> {
     };
     let ids = snapshot.payloads().map(|p| &p.id);
     let unused = ids.filter(|id| !is_current(id) && !by_task(id) && !by_service(id));
-    unused.map(|id| Violation::new("S22", format!("{id} is kept, and nobody has it"))).collect()
+    unused.map(|id| Violation::new("S22", format!("{id} is kept but unused"))).collect()
 }

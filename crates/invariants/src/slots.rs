@@ -67,7 +67,10 @@ pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after
         let was_held_back = |t: &Task| before.task(&t.id).is_some_and(|t| t.is_held_back());
         for (key, new) in started.iter().filter(|(_, new)| was_held_back(new)) {
             if desired.get(key).is_some_and(|tasks| tasks.len() > 1) {
-                out.push(Violation::new("S17", format!("standby task {} may run beside the task it replaces", new.id)));
+                out.push(Violation::new(
+                    "S17",
+                    format!("standby task {} may run alongside the task it replaces", new.id),
+                ));
             }
         }
     }
@@ -104,5 +107,8 @@ fn desired_tasks_by_slot<'a>(snapshot: &'a Snapshot, service: &ServiceId) -> BTr
 
 fn too_many(service: &ServiceId, slot: &SlotKey, desired: &[&Arc<Task>]) -> Violation {
     let ids: Vec<&str> = desired.iter().map(|t| t.id.as_str()).collect();
-    Violation::new("S17", format!("{slot} of service {service} has {} wanted tasks: {}", ids.len(), ids.join(", ")))
+    Violation::new(
+        "S17",
+        format!("{slot} of service {service} has {} tasks that should run: {}", ids.len(), ids.join(", ")),
+    )
 }

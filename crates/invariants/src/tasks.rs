@@ -20,7 +20,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, out: &mut Vec<Vio
 fn check_created(task: &Task, out: &mut Vec<Violation>) {
     let state = task.status.state;
     if state > TaskState::Assigned {
-        out.push(Violation::new("S13", format!("task {} was made in state {state}", task.id)));
+        out.push(Violation::new("S13", format!("task {} was created in state {state}", task.id)));
     }
 }
 

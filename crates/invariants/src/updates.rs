@@ -119,7 +119,10 @@ fn check_replacements(
     // A slot that is already in flight may start over, for example as stop-first when there was no capacity for two
     // tasks.
     if parallelism != 0 && in_flight > parallelism && in_flight > slots_in_flight(before, service) {
-        let message = format!("{in_flight} tasks of service {} are on their way, and {parallelism} may be", service.id);
+        let message = format!(
+            "{in_flight} tasks of service {} are being replaced, but the parallelism is {parallelism}",
+            service.id
+        );
         out.push(Violation::new("S21", message));
     }
 }
@@ -159,7 +162,7 @@ fn check_rollback(before: &Service, after: &Service, out: &mut Vec<Violation>) {
             && p.endpoint == after.spec.endpoint
     });
     if begins && !is_previous {
-        let message = format!("service {} was rolled back to something else than it was before", after.id);
+        let message = format!("service {} was rolled back to a spec other than its previous one", after.id);
         out.push(Violation::new("S21", message));
     }
 }

@@ -58,7 +58,7 @@ fn early_address_reuse_is_a_violation() {
     let mut fixture = Fixture::new();
     assert!(fixture.put([task(10, 2, Running).into()]).is_empty());
     assert!(fixture.put([task(10, 2, Failed).into()]).is_empty());
-    assert_eq!(fixture.put([task(11, 2, Running).into()]), ["S33"], "at once");
+    assert_eq!(fixture.put([task(11, 2, Running).into()]), ["S33"], "immediate reuse");
     // Most other addresses were held: earlier, in between, or in the same commit.
     let mut fixture = Fixture::new();
     fixture.put([task(10, 2, Running).into(), task(11, 3, Running).into()]);
@@ -67,7 +67,7 @@ fn early_address_reuse_is_a_violation() {
     fixture.put([task(12, 4, Failed).into(), task(13, 5, Failed).into(), task(14, 2, Failed).into()]);
     assert!(fixture.put([task(15, 6, Running).into()]).is_empty());
     assert!(fixture.put([task(15, 6, Failed).into()]).is_empty());
-    assert_eq!(fixture.put([task(16, 6, Running).into()]), ["S33"], "three were left out");
+    assert_eq!(fixture.put([task(16, 6, Running).into()]), ["S33"], "three addresses were skipped");
 }
 
 // Promise: S32, S34
@@ -119,11 +119,11 @@ fn stale_network_view_is_a_violation() {
         check_network_view(&fixture.store.snapshot(), &node, &view).len()
     };
     assert_eq!(violations(&fixture, &[], &[]), 0);
-    assert_eq!(violations(&fixture, &[&known.id], &[]), 1, "nothing of its is there");
+    assert_eq!(violations(&fixture, &[&known.id], &[]), 1, "the node has no task on the network");
     fixture.put([task(10, 2, TaskState::Running).into()]);
     assert_eq!(violations(&fixture, &[], &[&record(10, true)]), 1, "it does not know its network");
-    assert_eq!(violations(&fixture, &[&known.id], &[]), 1, "nor who is there");
-    assert_eq!(violations(&fixture, &[&known.id], &[&record(10, false)]), 1, "nor that it runs");
+    assert_eq!(violations(&fixture, &[&known.id], &[]), 1, "it does not know the task");
+    assert_eq!(violations(&fixture, &[&known.id], &[&record(10, false)]), 1, "it does not know that the task is ready");
     assert_eq!(violations(&fixture, &[&known.id], &[&record(10, true), &record(11, false)]), 1, "one that is gone");
     assert_eq!(violations(&fixture, &[&known.id], &[&record(10, true)]), 0);
 }

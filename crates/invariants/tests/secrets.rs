@@ -67,9 +67,9 @@ fn s23_detects_missing_secret_or_data() {
         |changes| check_state(&apply_commits(vec![changes]).0).iter().map(ToString::to_string).collect::<Vec<_>>();
     assert!(violated(vec![put(secret(1)), put(payload(1)), put(service(spec(None, None)))]).is_empty());
     let gone = violated(vec![put(service(spec(None, None)))]);
-    assert_eq!(gone, [format!("S23: service web uses secret {}, which is not there", "k".repeat(25))]);
+    assert_eq!(gone, [format!("S23: service web uses secret {}, which does not exist", "k".repeat(25))]);
     let empty = violated(vec![put(secret(2)), put(payload(1))]);
-    assert_eq!(empty, [format!("S23: secret {} version 2 is current, and its data is not there", "k".repeat(25))]);
+    assert_eq!(empty, [format!("S23: secret {} version 2 is current, but its data does not exist", "k".repeat(25))]);
 }
 
 // Promise: S22
@@ -82,7 +82,7 @@ fn s22_detects_unused_data() {
     assert_eq!(kept(with(put(service(spec(Some(1), None))))), 0);
     assert_eq!(kept(with(put(service(spec(Some(2), None))))), 1);
     let rolled = Service { previous_spec: Some(service(spec(Some(1), None)).spec), ..service(spec(Some(2), None)) };
-    assert_eq!(kept(with(put(rolled))), 0, "one may want to go back");
+    assert_eq!(kept(with(put(rolled))), 0, "it is needed for a rollback");
     assert_eq!(kept(with(put(task(spec(Some(1), None), TaskState::Running)))), 0);
     assert_eq!(kept(with(put(task(spec(Some(1), None), TaskState::Shutdown)))), 1);
     assert_eq!(kept(vec![put(payload(1))]), 1, "its secret is gone");

@@ -107,7 +107,7 @@ fn exceeding_parallelism_is_a_violation() {
     let mut fixture = Fixture::new(service(2));
     assert_eq!(fixture.commit(replace(1..=2)), [""; 0], "two at once");
     let third = fixture.commit(replace(3..=3));
-    assert!(third[0].starts_with("3 tasks of service") && third[0].ends_with("and 2 may be"), "{third:?}");
+    assert!(third[0].starts_with("3 tasks of service") && third[0].ends_with("the parallelism is 2"), "{third:?}");
     let mut fixture = Fixture::new(service(2));
     assert_eq!(fixture.commit(replace(1..=4)).len(), 1, "all at once");
 }
@@ -222,6 +222,6 @@ fn rollback_must_restore_the_previous_spec() {
     };
     let four = Mode::Replicated { replicas: 4 };
     assert_eq!(rolled_back(image("v1"), four.clone()), [""; 0]);
-    assert!(rolled_back(image("v0"), four)[0].contains("to something else than it was before"));
+    assert!(rolled_back(image("v0"), four)[0].contains("to a spec other than its previous one"));
     assert_eq!(rolled_back(image("v1"), Mode::Replicated { replicas: 5 }).len(), 1, "another number of replicas");
 }

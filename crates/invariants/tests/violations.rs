@@ -136,7 +136,7 @@ fn deleting_a_live_task_is_a_violation() {
     let mut down = node('n');
     down.status.state = NodeState::Down;
     fixture.put(down);
-    assert!(fixture.change(remove()).is_empty(), "nobody could say that it stopped");
+    assert!(fixture.change(remove()).is_empty(), "a node that is down cannot report the end");
 }
 
 // Promise: S12, S14
@@ -324,7 +324,7 @@ fn task_on_an_unsuitable_node_is_a_violation() {
     let late = |fixture: &Fixture, now| {
         check_node_suitability(&fixture.snapshot(), Timestamp(now), Duration::from_nanos(100)).len()
     };
-    assert_eq!(late(&fixture, 500), 0, "the service asks for nothing any more");
+    assert_eq!(late(&fixture, 500), 0, "the service no longer has the constraint");
     let mut constrained = service();
     Arc::make_mut(&mut constrained.spec.task).placement = Some(constraints("node.labels.disk==ssd"));
     fixture.put(constrained);
@@ -423,7 +423,7 @@ fn equal_indexes_mean_equal_states() {
     assert!(check_same_state(&a.snapshot(), &b.snapshot()).is_empty());
     assert_eq!(state_hash(&a.snapshot()), state_hash(&b.snapshot()));
     b.put(node('x'));
-    assert!(check_same_state(&a.snapshot(), &b.snapshot()).is_empty(), "other indexes say nothing");
+    assert!(check_same_state(&a.snapshot(), &b.snapshot()).is_empty(), "different indexes are not compared");
     let mut c = Fixture::new();
     c.put(node('y'));
     let violations = check_same_state(&b.snapshot(), &c.snapshot());
@@ -438,12 +438,12 @@ fn convergence_check_describes_differences() {
         let found = fixture.divergences();
         assert!(found.iter().any(|u| u.contains(expected)), "{expected}: {found:?}");
     };
-    has(&fixture, "0 slots are filled of 1");
+    has(&fixture, "0 of 1 slots are filled");
     fixture.put(with(task('t', TaskState::Pending), |t| t.status.err = "no suitable node".into()));
-    has(&fixture, "is pending, and wanted running (no suitable node)");
+    has(&fixture, "is pending, but should be running (no suitable node)");
     assert!(check_converged(&fixture.snapshot()).unwrap_err()[0].explained);
     fixture.put(task('t', TaskState::Assigned));
-    has(&fixture, "is assigned, and wanted running");
+    has(&fixture, "is assigned, but should be running");
     fixture.put(task('t', TaskState::Running));
     assert_eq!(fixture.divergences(), Vec::<String>::new());
     let mut changed = service();
@@ -464,7 +464,7 @@ fn convergence_check_describes_differences() {
     fixture.put(service());
     fixture.put(with(task('t', TaskState::Running), |t| t.desired = TaskState::Shutdown));
     has(&fixture, "should stop");
-    has(&fixture, "no task is wanted");
+    has(&fixture, "no task that should run");
     fixture.put(with(task('t', TaskState::Shutdown), |t| t.desired = TaskState::Shutdown));
     fixture.change(vec![Change::Remove(id::<ServiceId>('s').into())]);
     has(&fixture, "L5: service");

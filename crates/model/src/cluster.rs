@@ -396,7 +396,7 @@ impl fmt::Debug for RootCa {
 }
 impl fmt::Debug for AttestationKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GrantKey").field("required", &self.required).finish_non_exhaustive()
+        f.debug_struct("AttestationKey").field("required", &self.required).finish_non_exhaustive()
     }
 }
 impl fmt::Debug for JoinTokens {
@@ -460,7 +460,7 @@ mod tests {
         let new = root(&pem("NEW"));
         cluster.security.root_rotation =
             Some(RootRotation { new, cross_signed_pem: String::new(), started_at: Timestamp(1) });
-        assert_eq!(urls(&cluster), ["b"], "the one of now is still the old root");
+        assert_eq!(urls(&cluster), ["b"], "the current root is still the old one");
         cluster.spec.external_cas.remove(1);
         assert!(!cluster.uses_external_ca());
         assert!(
@@ -480,7 +480,7 @@ mod tests {
         cluster.set_node_cert_expiry(2 * DAY, day(20));
         cluster.set_node_cert_expiry(DAY, day(30));
         assert_eq!(cluster.certificates_expire_by(day(40)), day(100));
-        assert_eq!(cluster.certificates_expire_by(day(100)), day(101), "and no longer");
+        assert_eq!(cluster.certificates_expire_by(day(100)), day(101), "the longer validity no longer applies");
     }
 
     #[test]

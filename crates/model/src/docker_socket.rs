@@ -77,7 +77,7 @@ mod tests {
         let mut container = ContainerSpec { mounts, ..ContainerSpec::default() };
         container.replace_docker_socket("/s");
         assert_eq!(container.mounts[..2], others);
-        assert_eq!(container.mounts[2], mount(MountKind::Bind, "/s"), "its target and its options are the user's");
+        assert_eq!(container.mounts[2], mount(MountKind::Bind, "/s"), "the target and options are unchanged");
     }
 
     // Promise: docker-socket

@@ -108,7 +108,7 @@ fn with_size_limit(
     move |reference| {
         let text = value(reference)?;
         remaining = remaining.checked_sub(text.len()).ok_or_else(|| {
-            format!("the templates of a container put in more than {} bytes", limits::EXPANDED_BYTES_MAX)
+            format!("the container's templates expand to more than {} bytes", limits::EXPANDED_BYTES_MAX)
         })?;
         Ok(text)
     }
@@ -131,7 +131,7 @@ fn expand_field(
     use TemplateValue::{Config, Env, Secret};
     if let Some(reference) = template.values().find(|v| matches!(v, Env(_) | Secret(_) | Config(_))) {
         return Err(error(format!(
-            "{{{{{reference}}}}} is for the data of secrets and configs only; give the container the value as a secret or config"
+            "{{{{{reference}}}}} can only be used in secret and config templates; pass the value to the container as a secret or config"
         )));
     }
     let expanded = template.render(|reference| value(reference).map(String::into_bytes));
@@ -195,9 +195,12 @@ mod tests {
             (spec("{{.Nope}}", &[]), "expanding hostname failed: the template uses {{.Nope}} in line 1"),
             (
                 spec("", &["PASSWORD=hunter2{{"]),
-                "expanding env failed: expanding env \"PASSWORD\": the template has an action",
+                "expanding env failed: expanding env \"PASSWORD\": the template has an unclosed action",
             ),
-            (spec("", &["A={{secret \"s\"}}"]), "expanding env failed: expanding env \"A\": {{secret \"s\"}} is for"),
+            (
+                spec("", &["A={{secret \"s\"}}"]),
+                "expanding env failed: expanding env \"A\": {{secret \"s\"}} can only be used in",
+            ),
         ] {
             let error = bad.expanded(|_| Ok(String::new())).unwrap_err().to_string();
             assert!(error.starts_with(prefix) && !error.contains("hunter2"), "{error}");

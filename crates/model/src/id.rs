@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 /// An error from parsing an ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an id: an id is 25 characters of 0-9 and a-z")]
+#[error("invalid ID `{0}`: expected 25 characters of 0-9 and a-z")]
 pub struct InvalidId(pub String);
 
 macro_rules! ids {

@@ -278,7 +278,7 @@ mod tests {
             assert!(!task(|_| {}).is_equivalent_to(&task(other)), "{case}");
         }
         let [first, last] = [["A=1", "A=2"], ["A=2", "A=1"]].map(|env| task(|c| c.env = texts(&env)));
-        assert!(!first.is_equivalent_to(&last), "the last of two counts");
+        assert!(!first.is_equivalent_to(&last), "the last duplicate wins");
         let forced = TaskSpec { force_update: 1, ..task(|_| {}) };
         assert!(!forced.is_equivalent_to(&task(|_| {})));
     }

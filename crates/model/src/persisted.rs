@@ -60,11 +60,11 @@ mod tests {
     fn attack_15_deep_nesting_is_rejected() {
         assert!(decode::<NodeDescription>(b"\x80").is_err(), "fields are missing");
         for depth in [DEPTH_MAX, 1000, 20_000] {
-            let error = decode::<TaskStatus>(&nested(depth)).expect_err("it is too deep");
+            let error = decode::<TaskStatus>(&nested(depth)).expect_err("the nesting is too deep");
             assert!(error.to_string().contains("depth limit"), "{depth}: {error}");
         }
         let valid = rmp_serde::to_vec_named(&TaskStatus::default()).expect("plain data encodes");
-        assert_eq!(decode::<TaskStatus>(&valid).expect("it is honest"), TaskStatus::default());
+        assert_eq!(decode::<TaskStatus>(&valid).expect("a valid status decodes"), TaskStatus::default());
     }
 
     /// These types run the same validation for user input and for stored data. Stricter validation would stop managers
@@ -129,9 +129,10 @@ mod tests {
     /// Asserts that each string decodes and re-encodes unchanged.
     fn assert_round_trips<T: serde::de::DeserializeOwned + serde::Serialize>(texts: &[&str]) {
         for text in texts {
-            let bytes = rmp_serde::to_vec_named(text).expect("a text encodes");
-            let value: T = decode(&bytes).unwrap_or_else(|e| panic!("{text:?} was read once: {e}"));
-            assert_eq!(rmp_serde::to_vec_named(&value).expect("it encodes"), bytes, "{text:?} is kept as it is");
+            let bytes = rmp_serde::to_vec_named(text).expect("a string encodes");
+            let value: T =
+                decode(&bytes).unwrap_or_else(|e| panic!("{text:?} was accepted by an earlier release: {e}"));
+            assert_eq!(rmp_serde::to_vec_named(&value).expect("it encodes"), bytes, "{text:?} re-encodes unchanged");
         }
     }
 }

@@ -47,7 +47,7 @@ pub struct RoutePolicy {
 /// A host that only services with a certain label may route.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error(
-    "requests for {host} are for services with the label {label}={value}: the swarm's label swarmlite.route.reserved says so"
+    "the host {host} is reserved for services with the label {label}={value}; see the swarm label swarmlite.route.reserved"
 )]
 pub struct ReservedHost {
     /// The host.
@@ -119,26 +119,22 @@ pub struct Backoff {
 pub enum HostAccessDenied {
     /// Privileged mode.
     #[error(
-        "the swarm's policy does not let services be privileged: an operator allows it with the swarm label \
-         swarmlite.policy.privileged=allow"
+        "the swarm's policy does not allow privileged services; to allow them, set the swarm label swarmlite.policy.privileged=allow"
     )]
     Privileged,
     /// A device.
     #[error(
-        "the swarm's policy does not let services have the device {0}: an operator allows it by naming it in the swarm label \
-         swarmlite.policy.devices"
+        "the swarm's policy does not allow the device {0}; to allow it, add it to the swarm label swarmlite.policy.devices"
     )]
     Device(String),
     /// A custom `/dev/shm` size.
     #[error(
-        "the swarm's policy does not let services choose the size of /dev/shm: an operator allows it with the largest size as \
-         the swarm label swarmlite.policy.shm-size"
+        "the swarm's policy does not allow setting the size of /dev/shm; to allow it, set the swarm label swarmlite.policy.shm-size to the maximum size"
     )]
     ShmSize,
     /// A `/dev/shm` size above the maximum.
     #[error(
-        "the swarm's policy lets services have a /dev/shm of at most {max} bytes, and this one wants {requested}: an operator \
-         allows more with the swarm label swarmlite.policy.shm-size"
+        "the swarm's policy limits /dev/shm to at most {max} bytes, but the service requests {requested}; to allow more, raise the swarm label swarmlite.policy.shm-size"
     )]
     ShmSizeTooLarge {
         /// The requested size in bytes.
@@ -147,10 +143,7 @@ pub enum HostAccessDenied {
         max: u64,
     },
     /// GPUs.
-    #[error(
-        "the swarm's policy does not let services have GPUs: an operator allows it with the swarm label \
-         swarmlite.policy.gpus=allow"
-    )]
+    #[error("the swarm's policy does not allow GPUs; to allow them, set the swarm label swarmlite.policy.gpus=allow")]
     Gpus,
 }
 

@@ -42,12 +42,12 @@ pub enum InvalidRaftSettings {
     SlowFollowers(u64),
     /// The heartbeat tick is out of range.
     #[error(
-        "Raft.HeartbeatTick is {0}: it must be at least 1 and at most {HEARTBEAT_TICK_MAX}, which is enough for any two places on Earth"
+        "Raft.HeartbeatTick is {0}: it must be at least 1 and at most {HEARTBEAT_TICK_MAX}, which covers any network latency on Earth"
     )]
     Heartbeat(i64),
     /// The election tick is out of range.
     #[error(
-        "Raft.ElectionTick is {0}: it must be at least 1 and at most {ELECTION_TICK_MAX}, or what waits for a new leader would give up before there is one"
+        "Raft.ElectionTick is {0}: it must be at least 1 and at most {ELECTION_TICK_MAX}, or requests would time out before a new leader is elected"
     )]
     Election(i64),
     /// The election tick is not greater than the heartbeat tick.

@@ -378,9 +378,9 @@ impl DependencyFile<'_> {
 fn reserved_reason(path: &str) -> Option<&'static str> {
     let under = |dir: &str| path == dir || is_below(path, dir);
     if under("/proc") || under("/sys") {
-        return Some("nothing can be put under /proc or /sys");
+        return Some("files cannot be mounted under /proc or /sys");
     }
-    (path == SECRETS_DIR || path == "/run").then_some("it is a directory that secrets are put in")
+    (path == SECRETS_DIR || path == "/run").then_some("this directory is reserved for secrets")
 }
 
 fn is_below(path: &str, dir: &str) -> bool {

@@ -139,13 +139,13 @@ checked_text!(Signal, 0);
 
 /// The error for an unknown signal name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid signal {0:?}: give a name such as SIGHUP")]
+#[error("invalid signal {0:?}: use a name such as SIGHUP")]
 pub struct InvalidSignal(pub String);
 
 /// The error for an invalid value of the [`UpdateBy::LABEL`] label.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid value {0:?} of the label {label}: give roll, keep, signal, or signal:<name> such as signal:SIGUSR1",
+    "invalid value {0:?} of the label {label}: use roll, keep, signal, or signal:<name> such as signal:SIGUSR1",
     label = UpdateBy::LABEL
 )]
 pub struct InvalidUpdateBy(pub String);

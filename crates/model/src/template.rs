@@ -62,13 +62,13 @@ pub enum InvalidTemplate {
     #[error("the data of a template must be text (UTF-8)")]
     NotText,
     /// `{{` without `}}`.
-    #[error("the template has an action that does not end: {{{{ without }}}} in line {line}")]
+    #[error("the template has an unclosed action: {{{{ without }}}} in line {line}")]
     UnclosedAction {
         /// The line on which the action starts.
         line: usize,
     },
     /// `{{if}}` without `{{end}}`.
-    #[error("the template has a condition that does not end: {{{{if}}}} without {{{{end}}}} in line {line}")]
+    #[error("the template has an unclosed condition: {{{{if}}}} without {{{{end}}}} in line {line}")]
     UnclosedIf {
         /// The line on which the condition starts.
         line: usize,

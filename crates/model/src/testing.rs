@@ -155,5 +155,5 @@ fn dependency(name: &str) -> DependencySpec {
 
 /// Returns a secret or config payload with the given data.
 pub fn payload(id: PayloadId, data: impl Into<Arc<[u8]>>) -> Payload {
-    Payload { id, meta: Meta::default(), data: Data::of_config(data).expect("at least a byte, and not too many") }
+    Payload { id, meta: Meta::default(), data: Data::of_config(data).expect("the data has a valid size") }
 }

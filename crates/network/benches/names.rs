@@ -27,7 +27,7 @@ fn timed<T>(label: &str, times: usize, work: impl FnOnce() -> T) -> T {
     let since = Instant::now();
     let result = work();
     let each = since.elapsed() / u32::try_from(times).unwrap();
-    println!("{label}: {each:?} each, {:.0} a second", 1.0 / each.as_secs_f64());
+    println!("{label}: {each:?} each, {:.0} per second", 1.0 / each.as_secs_f64());
     result
 }
 
@@ -47,8 +47,8 @@ fn main() {
     let mut changed = desired.clone();
     put_container(&mut changed, &front, (7, 700), "service7.0.x", "10.0.99.99", false);
     let (desired, changed) = (Arc::new(desired), Arc::new(changed));
-    timed("first word of 100,000 containers", 1, || dns.update(desired.clone()));
-    timed("one that changed", 1, || dns.update(changed.clone()));
+    timed("initial load of 100,000 containers", 1, || dns.update(desired.clone()));
+    timed("update of one container", 1, || dns.update(changed.clone()));
     timed("rules of 1,000 services", 1, || vip_rules(&changed, [&front]));
 
     for name in ["service7", "tasks.service7", "service7.5.x"] {
@@ -92,10 +92,6 @@ fn main() {
         })
     });
     latencies.sort_unstable();
-    println!(
-        "half within {:?}, 999 of 1,000 within {:?}",
-        latencies[latencies.len() / 2],
-        latencies[latencies.len() / 1000 * 999]
-    );
+    println!("p50 {:?}, p99.9 {:?}", latencies[latencies.len() / 2], latencies[latencies.len() / 1000 * 999]);
     runtime.block_on(tasks.shutdown(Duration::from_secs(5)));
 }

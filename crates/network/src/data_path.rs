@@ -128,7 +128,7 @@ impl DataPath {
         let state = match env.disk.read(&path).await? {
             None => DriverState::default(),
             Some(bytes) => rmp_serde::from_slice(&bytes).map_err(|error| {
-                let text = format!("{} does not hold what the network driver remembers: {error}", path.display());
+                let text = format!("{} is not a valid network driver state file: {error}", path.display());
                 io::Error::new(io::ErrorKind::InvalidData, text)
             })?,
         };
@@ -186,7 +186,7 @@ impl DataPath {
             let mut wake_at = resync_at;
             let result = self.reconcile().await;
             if let Err(error) = &result {
-                tracing::warn!(%error, "this node's networks are not as they should be; trying again");
+                tracing::warn!(%error, "failed to configure this node's networks; retrying");
                 wake_at = resync_at.min(Instant::now() + RETRY_DELAY);
             }
             self.last_error.send_replace(result.err());
@@ -401,7 +401,7 @@ impl DataPath {
         let bytes = rmp_serde::to_vec_named(&state).map_err(|error| failed(io::Error::other(error)))?;
         match self.disk.write_atomic(&self.path, bytes.into(), 0o600).await.map_err(failed) {
             Err(error) if is_removal => {
-                tracing::warn!(%error, "what containers have left is not forgotten for good yet")
+                tracing::warn!(%error, "failed to save the network driver's state after a removal; the next change will save it")
             }
             written => written?,
         }
@@ -489,8 +489,7 @@ impl DataPath {
         let mut outcome = Ok(());
         for steps in steps.chunk_by(|one, next| one.network == next.network) {
             let applied = tokio::time::timeout(APPLY_TIMEOUT, self.fabric.apply(steps)).await;
-            let timed_out =
-                |_| Err(FabricError::new(format!("change network {}", steps[0].network), "it takes too long"));
+            let timed_out = |_| Err(FabricError::new(format!("change network {}", steps[0].network), "timed out"));
             match applied.unwrap_or_else(timed_out) {
                 Ok(()) => steps.iter().for_each(|step| apply_step(&mut known.overlays, step)),
                 Err(error) => outcome = outcome.and(Err(error)),
@@ -520,7 +519,7 @@ impl DataPath {
             return Ok(());
         }
         let changed = tokio::time::timeout(APPLY_TIMEOUT, self.fabric.change_ingress(changes)).await;
-        let timed_out = |_| Err(FabricError::new("change the ingress network", "it takes too long"));
+        let timed_out = |_| Err(FabricError::new("change the ingress network", "timed out"));
         changed.unwrap_or_else(timed_out)?;
         changes.iter().for_each(|change| known.ingress.apply(change));
         Ok(())
@@ -567,7 +566,7 @@ impl DataPath {
         if after != *before
             && let Err(error) = self.persist(after, true).await
         {
-            tracing::warn!(%error, "containers that have ended are still remembered");
+            tracing::warn!(%error, "failed to remove the endpoints of stopped containers");
         }
     }
 }
@@ -643,7 +642,7 @@ impl DataPath {
         }
         let clients = endpoint.addresses.iter().map(|address| (network.id.clone(), address.addr()));
         let (hold, data_path) = (self.dns.hold(clients.collect()), Arc::clone(self));
-        self.tasks.spawn("a new container's virtual addresses", async move {
+        self.tasks.spawn("VIP rules for a new container", async move {
             let _hold = hold;
             while data_path.state.borrow().sandboxes().contains_key(sandbox.as_str()) {
                 match data_path.update_vip_rules(&sandbox).await {
@@ -666,9 +665,9 @@ impl DataPath {
         };
         for sandbox in before.sandboxes().into_iter().filter_map(has_left) {
             let data_path = Arc::clone(self);
-            self.tasks.spawn("a container leaves a network", async move {
+            self.tasks.spawn("remove VIP rules", async move {
                 if let Err(error) = data_path.update_vip_rules(&sandbox).await {
-                    tracing::debug!(%error, "a container keeps virtual addresses of a network that it left");
+                    tracing::debug!(%error, "failed to remove a container's VIP rules for a network that it left");
                 }
             });
         }

@@ -153,9 +153,9 @@ mod tests {
             [11, 12, 21, 31, 32].into_iter().filter(is_ready).collect::<Vec<_>>()
         };
         assert_eq!(ready(&[]), [11, 12, 21, 31]);
-        assert_eq!(ready(&[1]), [12, 21, 31], "the others have nobody else");
+        assert_eq!(ready(&[1]), [12, 21, 31], "services 2 and 3 have no other ready task");
         assert_eq!(ready(&[2]), [11, 21, 31]);
-        assert_eq!(ready(&[1, 2]), [11, 12, 21, 31], "all are as good as none");
+        assert_eq!(ready(&[1, 2]), [11, 12, 21, 31], "avoiding all nodes has no effect");
         assert!(Arc::ptr_eq(&desired, &desired.avoiding(&BTreeSet::new())));
     }
 }

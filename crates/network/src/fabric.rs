@@ -63,7 +63,7 @@ pub trait Fabric: Send + Sync + 'static {
     /// Opens DNS sockets inside a container, and a network for queries to the engine's resolver there. Returns `None`
     /// if the sandbox does not exist.
     async fn open_container_dns(&self, _sandbox: &str) -> Result<Option<(DnsSockets, Arc<dyn Net>)>, FabricError> {
-        Err(FabricError::new("answer inside containers", "there are none"))
+        Err(FabricError::new("start a DNS server in a container", "this fabric has no containers"))
     }
     /// Returns true if the sandbox exists.
     async fn sandbox_exists(&self, sandbox: &str) -> bool;

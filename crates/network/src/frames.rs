@@ -15,7 +15,10 @@ const MAX_MESSAGE_BYTES: usize = 1 << 30;
 pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let length = usize::try_from(from.read_u32().await?).unwrap_or(usize::MAX);
     if length > MAX_MESSAGE_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a message of {length} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("a message of {length} bytes exceeds the size limit"),
+        ));
     }
     let mut bytes = vec![0; length];
     from.read_exact(&mut bytes).await?;
@@ -29,6 +32,6 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> i
 pub async fn write<T: Serialize>(to: &mut (impl AsyncWrite + Unpin), message: &T) -> io::Result<()> {
     let bytes = rmp_serde::to_vec_named(message).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_MESSAGE_BYTES);
-    to.write_u32(length.ok_or_else(|| io::Error::other("a message that is too long"))?).await?;
+    to.write_u32(length.ok_or_else(|| io::Error::other("the message exceeds the size limit"))?).await?;
     to.write_all(&bytes).await
 }

@@ -12,7 +12,7 @@ pub struct Mac(pub [u8; 6]);
 
 /// An error from parsing a [`Mac`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a MAC address: one looks like 02:42:0a:00:01:05")]
+#[error("`{0}` is not a MAC address: use the form 02:42:0a:00:01:05")]
 pub struct InvalidMac(String);
 
 // === impl Mac ===

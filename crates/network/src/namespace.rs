@@ -52,5 +52,5 @@ pub(crate) async fn on_thread<T: Send + 'static>(
         let _runtime = runtime.enter();
         let _ = done.send(work());
     })?;
-    outcome.await.unwrap_or_else(|_| Err(io::Error::other("a thread broke off")))
+    outcome.await.unwrap_or_else(|_| Err(io::Error::other("the worker thread panicked")))
 }

@@ -201,7 +201,7 @@ impl EncryptedTunnels {
             Some(Ok(_)) => "the managers have sent no key yet",
             Some(Err(reason)) => &reason.clone(),
         };
-        Err(io::Error::other(format!("the network is encrypted, which this node cannot do: {reason}")))
+        Err(io::Error::other(format!("the network is encrypted, but its tunnel on this node is not ready: {reason}")))
     }
 }
 
@@ -232,7 +232,9 @@ impl EncryptedTunnel {
             match self.tap.read(&mut buffer) {
                 Ok(None) => {}
                 Ok(Some(frame)) => self.send(frame, &mut encryptor, &mut datagrams, rand),
-                Err(error) => return tracing::debug!(network = %self.network, %error, "an encrypted tunnel ends"),
+                Err(error) => {
+                    return tracing::debug!(network = %self.network, %error, "failed to read from an encrypted tunnel's TAP device; stopping");
+                }
             }
         }
     }
@@ -281,7 +283,7 @@ impl EncryptedTunnel {
         };
         match decryptor.decrypt(header, datagram, is_sender_valid) {
             Ok(segment) => reassembler.add(&segment, header.sequence_positions(), |frame| self.tap.write(frame)),
-            Err(reason) => tracing::trace!(network = %self.network, %from, ?reason, "a datagram is dropped"),
+            Err(reason) => tracing::trace!(network = %self.network, %from, ?reason, "dropped an encrypted datagram"),
         }
     }
 
@@ -317,7 +319,7 @@ impl SharedSocket {
                     shared.udp.wait();
                 }
                 // An ICMP error for an earlier datagram. The socket is still usable.
-                Err(error) => tracing::trace!(%error, "an encrypted datagram did not arrive"),
+                Err(error) => tracing::trace!(%error, "received an error for an encrypted datagram"),
             }
         }
     }

@@ -111,10 +111,10 @@ fn connection_survives_while_backend_exists() {
     let (tcp, udp) = (6, 17);
     let allows = |protocol, to, at| now.allows(None, &flow(protocol, to, at));
     assert!(allows(tcp, "10.1.0.2", "10.1.0.11") && allows(udp, "10.1.0.2", "10.1.0.11"));
-    assert!(allows(tcp, "10.1.0.2", "10.1.0.12"), "one that is not ready keeps its connections");
-    assert!(!allows(udp, "10.1.0.2", "10.1.0.12"), "and what is none goes to another");
+    assert!(allows(tcp, "10.1.0.2", "10.1.0.12"), "a task that is not ready keeps its connections");
+    assert!(!allows(udp, "10.1.0.2", "10.1.0.12"), "UDP flows move to a ready task");
     assert!(!allows(tcp, "10.1.0.2", "10.1.0.13"));
-    assert!(allows(tcp, "10.1.0.9", "10.1.0.13"), "no virtual address");
+    assert!(allows(tcp, "10.1.0.9", "10.1.0.13"), "the destination is not a VIP");
     let after = VipRules::default();
     assert!(!after.allows(Some(&now), &flow(tcp, "10.1.0.2", "10.1.0.11")), "its service is gone");
 }
@@ -127,7 +127,7 @@ fn published_port_targets_ready_tasks() {
     put_service(&mut desired, &ingress, 1, "web", "10.0.0.2");
     publish(&mut desired, &ingress, 1, 8080);
     let before = mesh_rules(&desired, []);
-    assert!(!before.full_script().as_str().contains("tcp_8080"), "as closed as any other");
+    assert!(!before.full_script().as_str().contains("tcp_8080"), "a port without backends is closed");
     put_container(&mut desired, &ingress, (1, 1), "web.1", "10.0.0.5", true);
     put_container_on(&mut desired, &ingress, "192.0.2.2", (1, 2), "web.2", "10.0.0.6", true);
     let both = mesh_rules(&desired, []);
@@ -142,7 +142,7 @@ add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xf
 
     // The service prefers tasks on the node that receives the connection.
     desired.services.values_mut().for_each(|service| Arc::make_mut(service).prefer_local = true);
-    assert!(!mesh_rules(&desired, []).forbids_more_than(&both), "whoever speaks to another node's already goes on");
+    assert!(!mesh_rules(&desired, []).forbids_more_than(&both), "existing flows to remote tasks continue");
     let own = mesh_rules(&desired, []).changes_from(&both).unwrap();
     let expected = "flush chain ip swarmlite_mesh tcp_8080
 add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.5 : 80
@@ -210,7 +210,7 @@ fn udp_flows_follow_port_changes() {
     assert!(allows(&first, udp, "10.0.0.5:80") && !allows(&first, udp, "10.0.0.5:81"));
     assert!(!allows(&closed, udp, "10.0.0.5:80") && !allows(&moved, udp, "10.0.0.5:80"));
     assert!(allows(&moved, udp, "10.0.0.6:80"));
-    assert!(allows(&closed, tcp, "10.0.0.5:80"), "a connection goes on while its container is there");
+    assert!(allows(&closed, tcp, "10.0.0.5:80"), "a connection continues while its container exists");
 }
 
 /// Builds a desired state with `services` services, each with `ports` ports and `tasks` ready tasks.

@@ -130,7 +130,7 @@ fn names_resolve_to_their_addresses() {
         assert_eq!(records(&found), set(expected), "{name} {kind:?}");
     }
     let none = respond_to(&names, &front, CLIENT, Transport::Udp, &query("99.0.1.10.in-addr.arpa", TYPE::PTR));
-    assert_eq!(records(&none), Err(RCODE::NameError), "an address of ours that nobody has");
+    assert_eq!(records(&none), Err(RCODE::NameError), "an unassigned address in a swarm subnet");
 }
 
 // Promise: network-ready
@@ -144,11 +144,9 @@ fn alias_resolves_to_reachable_containers() {
         }
     }
     let names = dns_state(desired);
-    for (name, expected, reason) in [
-        ("mq", "10.1.0.11", "it takes connections"),
-        ("new", "10.1.0.31", "it runs"),
-        ("next", "", "it is yet to start"),
-    ] {
+    for (name, expected, reason) in
+        [("mq", "10.1.0.11", "it is ready"), ("new", "10.1.0.31", "it runs"), ("next", "", "it is yet to start")]
+    {
         let found = respond_to(&names, &front, CLIENT, Transport::Udp, &query(name, TYPE::A));
         assert_eq!(records(&found), set(expected), "{name}: {reason}");
     }
@@ -162,7 +160,7 @@ fn names_are_scoped_to_the_clients_networks() {
         |names: &DnsState, network, from, name| respond_to(names, network, from, Transport::Udp, &query(name, TYPE::A));
     let names = dns_state(desired.clone());
     assert_eq!(lookup(&names, &front, CLIENT, "vault"), QueryOutcome::Forward);
-    assert_eq!(lookup(&names, &front, "10.1.0.12", "db"), QueryOutcome::Forward, "its neighbour is not on `back`");
+    assert_eq!(lookup(&names, &front, "10.1.0.12", "db"), QueryOutcome::Forward, "this client is not on `back`");
     assert_eq!(lookup(&names, &back, "10.2.0.51", "round"), QueryOutcome::Forward);
     assert_eq!(records(&lookup(&names, &hidden, "10.3.0.61", "vault")), set("10.3.0.2"));
     for name in ["web", "example.com", "8.8.8.8.in-addr.arpa"] {
@@ -182,7 +180,7 @@ fn names_are_scoped_to_the_clients_networks() {
     assert_eq!(lookup(&names, &hidden, "10.3.0.61", "example.com"), QueryOutcome::Forward);
     assert_eq!(records(&lookup(&names, &hidden, "10.3.0.61", "db")), set("10.2.0.2"));
     let gone = lookup(&names, &id(9), "10.3.0.61", "db");
-    assert_eq!(records(&gone), Err(RCODE::ServerFailure), "a network that this node has no more");
+    assert_eq!(records(&gone), Err(RCODE::ServerFailure), "the node no longer has the network");
 }
 
 #[test]
@@ -199,7 +197,7 @@ fn long_response_is_truncated_only_over_udp() {
             panic!("no reply")
         };
         let reply = Packet::parse(&bytes).unwrap();
-        assert_eq!(reply.opt().is_some(), edns.is_some(), "EDNS only for those who speak it");
+        assert_eq!(reply.opt().is_some(), edns.is_some(), "the response uses EDNS only if the query does");
         let distinct: BTreeSet<String> = reply.answers.iter().map(|record| format!("{:?}", record.rdata)).collect();
         assert_eq!(distinct.len(), reply.answers.len());
         (bytes.len(), reply.answers.len(), reply.has_flags(PacketFlag::TRUNCATION))
@@ -230,7 +228,7 @@ fn unknown_type_is_forwarded_or_empty() {
         let message = with_kind("web");
         let QueryOutcome::Reply(reply) = respond_raw(&message) else { panic!("{kind}: no reply") };
         assert_eq!((reply[3] & 0xf, &reply[4..12]), (0, &[0, 1, 0, 0, 0, 0, 0, 0][..]), "{kind}: no error, no records");
-        assert_eq!(reply[12..], message[12..], "{kind}: the question as it was");
+        assert_eq!(reply[12..], message[12..], "{kind}: the question is unchanged");
         // Two questions are a format error.
         let mut two = [&message[..], &message[12..]].concat();
         two[5] = 2;
@@ -275,7 +273,7 @@ fn malformed_query_is_rejected_or_ignored() {
     assert_eq!(code(&two), Err(RCODE::FormatError));
     let QueryOutcome::Reply(refused) = raw(&two.build_bytes_vec().unwrap()) else { panic!("no reply") };
     let repeated = Packet::parse(&refused).unwrap().questions;
-    assert_eq!(repeated.len(), 1, "clients take no answer without their question");
+    assert_eq!(repeated.len(), 1, "clients ignore a response without the question");
     assert_eq!(repeated[0].qname, two.questions[0].qname);
     let mut status = query("web", TYPE::A);
     *status.opcode_mut() = OPCODE::ServerStatusRequest;

@@ -128,7 +128,7 @@ fn containers_on_two_machines_reach_each_other() {
                 docker.arg("-H").arg(format!("unix://{}", socket.display())).args(["restart", "-t", "0", "web"]),
             )
         });
-        assert!(rest[0].docker("exec web ping -c 1 -W 1 192.0.2.1").is_ok(), "the way out of a container");
+        assert!(rest[0].docker("exec web ping -c 1 -W 1 192.0.2.1").is_ok(), "outbound traffic works");
         first.start_driver(test, DRIVER);
         restart.join().unwrap().unwrap();
     });

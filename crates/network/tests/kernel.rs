@@ -101,7 +101,7 @@ fn kernel_reports_uplink_mtu() {
             lab::ip(command);
         }
         let error = fabric.uplink(ip("203.0.113.1"), None).await.unwrap_err().to_string();
-        assert!(error.contains("no link of this machine has it"), "{error}");
+        assert!(error.contains("no interface of this host has it"), "{error}");
         for (data_path, peer, mtu) in [
             ("198.51.100.1", None, 1400),
             // This address is on the loopback interface and announced to routers.

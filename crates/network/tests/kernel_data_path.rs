@@ -126,13 +126,13 @@ fn kernel_new_container_reaches_service_by_name() {
     let until = |description: &str, condition: &dyn Fn() -> bool| {
         let since = std::time::Instant::now();
         while !condition() {
-            assert!(since.elapsed() < Duration::from_secs(20), "waited in vain until {description}");
+            assert!(since.elapsed() < Duration::from_secs(20), "timed out waiting until {description}");
             std::thread::sleep(Duration::from_millis(5));
         }
     };
     let is_accepted = "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
     let is_accepted = || lab.inside(CLIENT, || std::fs::read_to_string(is_accepted).unwrap().trim() == "1");
-    until("a packet out of turn ends no connection to a service", &is_accepted);
+    until("conntrack accepts out-of-window packets", &is_accepted);
 
     // External names go to the node's resolvers, or fail so that the engine tries the container's custom servers.
     assert_eq!(resolve(&lab, WEB, "example.com"), Ok(None));
@@ -146,13 +146,13 @@ fn kernel_new_container_reaches_service_by_name() {
         let args = ["netns", "exec", &lab.host(at), "nft", "list", "ruleset"];
         String::from_utf8(Command::new("ip").args(args).output().unwrap().stdout).unwrap()
     };
-    until("the new service has its virtual address", &|| rules(CLIENT).contains("10.0.1.3"));
+    until("the new service has its VIP rule", &|| rules(CLIENT).contains("10.0.1.3"));
     assert_eq!(lab.connect_with_greeting(CLIENT, "10.0.1.3:80").unwrap().1, WEB);
 
     // The container leaves the network and keeps running. Then the network is removed.
     assert!(rules(CLIENT).contains(DRIVER));
     driver_request(&runtime, &data_path, DriverRequest::Leave(endpoint(CLIENT)));
-    until("a container that left has no rules of ours", &|| rules(CLIENT).is_empty());
+    until("the container's rules are removed", &|| rules(CLIENT).is_empty());
     driver_request(&runtime, &data_path, DriverRequest::Leave(endpoint(WEB)));
     sender.send_replace(Some(Arc::new(no_networks())));
     let namespace = format!("{}-{}", lab.path("n"), network(1, "front", SUBNET).vni);

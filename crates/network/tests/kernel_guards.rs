@@ -63,10 +63,10 @@ fn kernel_only_swarm_nodes_can_send_to_tunnels() {
         socket.send_to(&frame, (NODES[1], 4789)).map(drop).map_err(|error| error.kind())
     };
     assert_eq!(send(vni), Err(ErrorKind::PermissionDenied));
-    assert_eq!(send(Vni(77)), Ok(()), "tunnels of others are theirs");
+    assert_eq!(send(Vni(77)), Ok(()), "other VNIs are not filtered");
 
     delete_table(&node, "inet swarmlite_tunnels");
-    assert!(reaches(), "nothing else keeps the stranger out");
+    assert!(reaches(), "only this table blocks the outsider");
     local.set_desired(&desired);
     assert!(!reaches());
 }
@@ -93,12 +93,12 @@ fn kernel_container_cannot_spoof_an_address() {
     ip(&format!("-n {} link set eth0 down", lab.host(WEB)));
     ip(&format!("-n {} addr add {WEB}/24 dev eth0", lab.host(SPOOFER)));
     ip(&format!("-n {} neigh flush all", lab.host(CLIENT)));
-    lab.connect(CLIENT, "10.0.1.5:80").expect_err("another answers for it");
+    lab.connect(CLIENT, "10.0.1.5:80").expect_err("the spoofed address is blocked");
 
     let namespace = format!("{}-{}", lab.host(NODES[0]), network(1, "front", "10.0.1.0/24").vni);
     delete_table(&namespace, "bridge swarmlite");
     ip(&format!("-n {} neigh flush all", lab.host(CLIENT)));
-    assert_eq!(lab.connect(CLIENT, "10.0.1.5:80").unwrap().1, SPOOFER, "nothing else keeps it from that");
+    assert_eq!(lab.connect(CLIENT, "10.0.1.5:80").unwrap().1, SPOOFER, "only this table blocks spoofing");
 }
 
 #[test]
@@ -127,10 +127,10 @@ fn kernel_outbound_mss_is_clamped_to_node_mtu() {
         let _client = lab.inside(CONTAINER, || TcpStream::connect((OUTSIDER, 80)).unwrap());
         SockRef::from(&listener.accept().unwrap().0).tcp_mss().unwrap()
     };
-    assert!(mss() > 1400, "nothing else sees to it");
+    assert!(mss() > 1400, "the MSS is not clamped without the rules");
     let local = TestNode::start(&lab, NODES[0]);
     let mut desired = DesiredNetworks { data_path: address(NODES[0]), ..no_networks() };
     put_network(&mut desired, 1, "front", "10.0.1.0/24");
     local.set_desired(&desired);
-    assert!(mss() <= 1360, "what fits into 1400 bytes");
+    assert!(mss() <= 1360, "the MSS fits an MTU of 1400");
 }

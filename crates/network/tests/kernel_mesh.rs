@@ -336,7 +336,7 @@ fn kernel_out_of_window_packet_causes_no_reset() {
     }
     ip(&format!("netns exec {} nft flush set ip swarmlite_mesh open", fixture.lab.host(NODES[0])));
     let ended = received_after(&mut streams[0], CONTAINERS[0]);
-    assert_eq!(ended, [(*node.ip(), false), (*node.ip(), true)].into(), "nothing else keeps the node from it");
+    assert_eq!(ended, [(*node.ip(), false), (*node.ip(), true)].into(), "only this rule prevents the reset");
 }
 
 #[test]
@@ -376,7 +376,7 @@ fn kernel_connections_drain_then_reset_on_loss() {
     let since = Instant::now();
     let reader = std::thread::spawn(move || waiting.read(&mut [0]).map_err(|error| error.kind()));
     fixture.sync();
-    assert_eq!(reader.join().unwrap(), Err(ErrorKind::ConnectionReset), "also who only waits for an answer");
+    assert_eq!(reader.join().unwrap(), Err(ErrorKind::ConnectionReset), "a blocked reader is reset too");
     assert!(check_echo(&mut busy).is_err() && since.elapsed() < Duration::from_secs(3), "{:?}", since.elapsed());
 }
 
@@ -461,7 +461,7 @@ fn kernel_interface_sysctls_are_restored() {
     let disturb = |fixture: &MeshFixture| NODES.iter().for_each(|node| drop(fixture.shell(node, is_strict)));
     disturb(&fixture);
     fixture.nodes.iter_mut().for_each(TestNode::restart);
-    assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "after a look");
+    assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "after a resync");
 
     fixture.nodes.iter().for_each(TestNode::run);
     // The first two rounds may be repaired by the nodes' initial checks.
@@ -470,10 +470,10 @@ fn kernel_interface_sysctls_are_restored() {
         let since = Instant::now();
         while NODES.iter().any(|node| fixture.shell(node, "cat /proc/sys/net/ipv4/conf/slwm*/rp_filter").contains('1'))
         {
-            assert!(since.elapsed() < Duration::from_secs(15), "strict filters stay");
+            assert!(since.elapsed() < Duration::from_secs(15), "rp_filter was not restored");
         }
     }
-    assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "while nobody looks");
+    assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "without a resync");
     assert_eq!(tunnels(&fixture), before, "the tunnels are the same");
 }
 

@@ -41,7 +41,7 @@ impl ProbeHost {
     /// Returns the payload and total size of the next probe.
     fn receive(&self) -> (String, u32) {
         let next = async { tokio::time::timeout(Duration::from_secs(5), self.probes.receive()).await };
-        let (text, bytes) = self.runtime.block_on(next).expect("one arrives").unwrap();
+        let (text, bytes) = self.runtime.block_on(next).expect("a probe arrives").unwrap();
         (String::from_utf8_lossy(&text).trim_end_matches('\0').to_owned(), bytes)
     }
 }

@@ -192,17 +192,17 @@ async fn kernel_removed_rules_are_restored() {
         assert!(listing.contains(part), "{part} is not in {listing}");
     }
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
-    assert_eq!(list(), listing, "nothing was made anew");
+    assert_eq!(list(), listing, "no rule was recreated");
     put_service(&mut desired, &front, 2, "db", "10.1.0.3");
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     let (first, changed) = (listing.lines().next().unwrap(), list());
     assert!(
         changed.starts_with(first) && changed.contains("chain to_0a010003"),
-        "the same table, and more in it: {changed}"
+        "the table was extended, not recreated: {changed}"
     );
     let gone =
         RuleManager::new(Namespace::at("/run/netns/slwt-none")).apply(vip_rules(&desired, [&front])).await.unwrap_err();
-    assert_eq!(gone.to_string(), "there is no network namespace at /run/netns/slwt-none");
+    assert_eq!(gone.to_string(), "network namespace /run/netns/slwt-none does not exist");
 }
 
 #[test]

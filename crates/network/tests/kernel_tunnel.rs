@@ -146,7 +146,7 @@ fn transfer(lab: &NetnsLab, (from, to): (&str, &str), at: &str, bytes: usize) {
         stream.set_write_timeout(Some(limit)).unwrap();
         stream.write_all(&secret).unwrap();
         drop(stream);
-        assert!(reader.join().unwrap() == secret, "what came is not what went");
+        assert!(reader.join().unwrap() == secret, "the received data differs from the sent data");
     });
 }
 
@@ -175,7 +175,10 @@ fn kernel_eavesdropper_sees_no_plaintext() {
         // A slow capture misses many packets.
         let has_captured = || eavesdropper.bytes.load(Ordering::Relaxed) > 1 << 17;
         while !has_captured() || !is_encrypted && !eavesdropper.saw_secret.load(Ordering::Relaxed) {
-            assert!(since.elapsed() < Duration::from_secs(20), "all passes by here, and in plain text it can be read");
+            assert!(
+                since.elapsed() < Duration::from_secs(20),
+                "the eavesdropper sees the traffic, and the secret if it is not encrypted"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
         assert_eq!(eavesdropper.saw_secret.load(Ordering::Relaxed), !is_encrypted);

@@ -25,7 +25,7 @@ pub trait Interfaces: Send + Sync + 'static {
 pub enum AddrError {
     /// The text is neither an address nor an interface.
     #[error(
-        "must specify a listening address or interface: `{0}` is neither an IP address nor an interface of this machine"
+        "must specify a listening address or interface: `{0}` is neither an IP address nor an interface of this host"
     )]
     NotFound(String),
     /// The port is invalid.

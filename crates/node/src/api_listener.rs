@@ -92,7 +92,7 @@ impl Listener for ApiSocket {
 }
 
 /// Binds the socket. At no point can anyone but its owner and the group open it.
-#[allow(clippy::disallowed_methods)] // the API's socket is this shell's own; the simulation has its own listener
+#[allow(clippy::disallowed_methods)] // daemon only; the simulation has its own listener
 pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiSocket, DaemonError> {
     use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
     let failed = |source| DaemonError::Socket { path: path.to_owned(), source };
@@ -118,7 +118,7 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
         remove_socket(path);
         // Never overwrites a file, in case --socket was mistyped.
         if std::fs::symlink_metadata(path).is_ok() {
-            return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, "there is a file of that name")));
+            return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, "a file with that name already exists")));
         }
         std::fs::rename(&staged, path).map_err(failed)?;
         Ok(ApiSocket(listener))
@@ -145,7 +145,7 @@ pub(crate) fn socket_path(inherited: &StdUnixListener) -> Option<PathBuf> {
 }
 
 /// Returns the group ID for the socket, or `None` to keep root's group.
-#[allow(clippy::disallowed_methods)] // one small file of the machine's, read once, by the shell of the real world
+#[allow(clippy::disallowed_methods)] // daemon only; reads one small file once
 fn socket_group(group: Option<&str>) -> Result<Option<u32>, DaemonError> {
     if let Some(id) = group.and_then(|g| g.parse().ok()) {
         return Ok(Some(id));
@@ -174,7 +174,7 @@ fn set_group(socket: &Path, gid: Option<u32>, named: Option<&str>) -> Result<(),
         (Ok(()), _) => Ok(()),
         // The daemon is not root, and the host happens to have the default group.
         (Err(error), None) => {
-            tracing::warn!(%error, group = DEFAULT_GROUP, "the socket is not given to the group");
+            tracing::warn!(%error, group = DEFAULT_GROUP, "failed to change the group of the API socket");
             Ok(())
         }
         (Err(source), Some(group)) => Err(DaemonError::GroupDenied { group: group.to_owned(), source }),
@@ -200,7 +200,7 @@ pub(crate) async fn bind_tcp(
     Ok((Box::new(open_port(tcp.addr).await.map_err(failed)?), Arc::new(gate)))
 }
 
-#[allow(clippy::disallowed_methods)] // as the socket: this shell's own
+#[allow(clippy::disallowed_methods)] // daemon only, like the socket
 pub(crate) async fn open_port(addr: SocketAddr) -> io::Result<TcpPort> {
     let (time, interval, retries) = KEEPALIVE;
     let keepalive = TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(retries);
@@ -226,7 +226,7 @@ pub(crate) async fn load_client_cas(path: &Path, env: &Env) -> Result<Vec<Certif
     let file = read_file(path, &*env.disk).await?;
     let found = file.certificates().map_err(|error| tls_file_error(path, error))?;
     if let Some(doubt) = found.iter().find_map(ca::ca_certificate_problem) {
-        tracing::warn!(file = %path.display(), doubt, "clients will not be known by this certificate");
+        tracing::warn!(file = %path.display(), doubt, "this CA certificate cannot verify clients");
     }
     Ok(found.to_vec())
 }
@@ -269,7 +269,7 @@ impl Authenticator for TlsGate {
         let tls = self.0.accept(stream).await?;
         let leaf = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         // The TLS configuration already requires a certificate. This is defense in depth.
-        let leaf = leaf.ok_or_else(|| io::Error::other("no client certificate was shown"))?;
+        let leaf = leaf.ok_or_else(|| io::Error::other("the client presented no certificate"))?;
         let caller = caller_of(leaf)?;
         Ok((Box::new(tls), caller))
     }
@@ -304,7 +304,7 @@ mod tests {
 
     // Promise: api-tcp-end
     #[tokio::test]
-    #[allow(clippy::disallowed_methods)] // a client of the port
+    #[allow(clippy::disallowed_methods)] // the test's client
     async fn accepted_connections_use_tcp_keepalive() {
         let port = open_port(SocketAddr::from(([127, 0, 0, 1], 0))).await.expect("a port");
         let _client = tokio::net::TcpStream::connect(port.local_addr().expect("an address")).await.expect("connected");
@@ -329,12 +329,12 @@ mod tests {
             let meta = std::fs::metadata(&path).expect("metadata");
             assert_eq!((meta.permissions().mode() & 0o777, meta.gid().to_string()), (0o660, own_group.clone()));
             assert!(matches!(bind_socket(&path, None).await, Err(DaemonError::SocketInUse { .. })));
-            assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 1, "nothing is left beside it");
+            assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 1, "no other files are left");
             // Drops the socket without removing it, like a crashed daemon. The next bind replaces it.
             drop(socket);
         }
         let missing = bind_socket(&path, Some("no-such-group")).await.err().expect("refused").to_string();
-        assert!(missing.contains("there is no group no-such-group"), "{missing}");
+        assert!(missing.contains("the group no-such-group does not exist"), "{missing}");
     }
 
     #[tokio::test]
@@ -358,13 +358,13 @@ mod tests {
     }
 
     #[tokio::test]
-    #[allow(clippy::disallowed_methods)] // a file in the way of a socket is made and looked at
+    #[allow(clippy::disallowed_methods)] // the test creates and reads a regular file
     async fn existing_file_is_not_overwritten() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("precious");
         std::fs::write(&path, "data").expect("written");
         let refused = bind_socket(&path, None).await.err().expect("refused").to_string();
-        assert!(refused.contains("there is a file of that name"), "{refused}");
+        assert!(refused.contains("a file with that name already exists"), "{refused}");
         assert_eq!(std::fs::read(&path).expect("still there"), b"data");
     }
 }

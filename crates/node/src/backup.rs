@@ -81,10 +81,10 @@ pub struct Backup {
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The file is not a backup.
-    #[error("this is no backup of Swarmlite")]
+    #[error("this file is not a Swarmlite backup")]
     NotABackup,
     /// The file is compressed.
-    #[error("this is compressed: unpack it first, for example with `gunzip`")]
+    #[error("this file is compressed: unpack it first, for example with `gunzip`")]
     Compressed,
     /// A newer release created the backup.
     #[error(
@@ -98,7 +98,7 @@ pub enum BackupError {
     #[error("the backup is damaged: {0}")]
     Damaged(String),
     /// The key belongs to another backup.
-    #[error("the key does not fit this backup of cluster {cluster}, made at {}", ca::format_utc(Duration::from_secs(*created_at)))]
+    #[error("the key does not match this backup of cluster {cluster}, made at {}", ca::format_utc(Duration::from_secs(*created_at)))]
     WrongKey {
         /// The cluster's ID.
         cluster: ClusterId,
@@ -118,9 +118,7 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// The data directory is not empty.
     #[error(
-        "the data directory {path} is not empty (it holds {found}): a backup is restored into an \
-         empty one. Have this machine start over first (the operator's guide says how, under Starting over), or give \
-         another --data-dir"
+        "the data directory {path} is not empty (it holds {found}): a backup can only be restored into an empty one. Reset this host first (see \"Starting over\" in the manual), or specify another --data-dir"
     )]
     NotEmpty {
         /// The directory.
@@ -153,7 +151,7 @@ pub enum RestoreError {
     #[error(transparent)]
     KeyStore(#[from] seal::KeyStoreError),
     /// The new manager's certificate could not be created.
-    #[error("cannot make the certificate of the new manager: {0}")]
+    #[error("cannot create the certificate of the new manager: {0}")]
     Certificate(String),
 }
 
@@ -206,7 +204,7 @@ impl Backup {
     /// Encodes and encrypts a state as a backup file.
     pub(crate) fn encrypt(mut header: BackupHeader, state: &Snapshot, key: &Key, rand: &dyn seams::Rand) -> Bytes {
         header.key_check = hex(&key.seal(rand, KEY_CHECK, &[]));
-        let header = serde_json::to_vec(&header).expect("a head is plain data, which always encodes");
+        let header = serde_json::to_vec(&header).expect("a header is plain data, which always encodes");
         let mut file = BytesMut::with_capacity(header.len() + 64);
         file.put_slice(MAGIC);
         file.put_u32(u32::try_from(header.len()).unwrap_or(u32::MAX));
@@ -222,7 +220,7 @@ impl Backup {
     /// [`BackupError`]. No part of the file is used in that case.
     pub fn decrypt(file: &Bytes, BackupKey(key): &BackupKey) -> Result<Backup, BackupError> {
         let (header, ciphertext) = BackupHeader::split(file)?;
-        let check = unhex(&header.key_check).ok_or_else(|| damaged("its key check is no text of ours"))?;
+        let check = unhex(&header.key_check).ok_or_else(|| damaged("its key check is not valid hex"))?;
         match key.open(KEY_CHECK, check.into()) {
             Ok(_) => {}
             Err(DecryptError::AuthenticationFailed) => {
@@ -239,7 +237,7 @@ impl Backup {
         let state = store.snapshot();
         match state.cluster() {
             Some(cluster) if cluster.id == header.cluster_id => Ok(Backup { header, state }),
-            _ => Err(damaged("it does not hold the cluster that it names")),
+            _ => Err(damaged("its state does not match the cluster ID in its header")),
         }
     }
 }
@@ -261,17 +259,17 @@ impl BackupHeader {
             return Err(BackupError::NotABackup);
         }
         if file.len() > BACKUP_BYTES_MAX {
-            return Err(damaged(format_args!("its {} bytes are too many", file.len())));
+            return Err(damaged(format_args!("it is too large ({} bytes)", file.len())));
         }
         let cut_off = || damaged("it is cut off");
         let length = file[MAGIC.len()..].first_chunk::<4>().ok_or_else(cut_off)?;
         let length = u32::from_be_bytes(*length) as usize;
         let begin = MAGIC.len() + 4;
         if length > MAX_HEADER_BYTES {
-            return Err(damaged("its head is too long"));
+            return Err(damaged("its header is too long"));
         }
         let header = file.get(begin..begin + length).ok_or_else(cut_off)?;
-        let unreadable = |e: serde_json::Error| damaged(format_args!("its head cannot be read: {e}"));
+        let unreadable = |e: serde_json::Error| damaged(format_args!("its header cannot be read: {e}"));
         let format: Format = serde_json::from_slice(header).map_err(unreadable)?;
         if format.format != FORMAT {
             return Err(BackupError::Format { found: format.format });
@@ -301,7 +299,7 @@ impl Node {
         let member = self.member().ok_or(SwarmError::NotInSwarm)?;
         let manager = member.manager();
         let manager = manager.ok_or_else(|| {
-            SwarmError::Unavailable("this node is not a manager: a backup is made on a manager".into())
+            SwarmError::Unavailable("this node is not a manager: create the backup on a manager".into())
         })?;
         let state = manager.client.current().await.map_err(|e| SwarmError::Unavailable(e.to_string()))?;
         let cluster = state.cluster();
@@ -364,7 +362,7 @@ pub async fn restore(
     if restored.is_err()
         && let Err(e) = layout.wipe(&*context.env.disk).await
     {
-        tracing::warn!(error = %e, "what is left of the failed restore could not be removed");
+        tracing::warn!(error = %e, "failed to clean up after the failed restore");
     }
     restored
 }

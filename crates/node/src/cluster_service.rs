@@ -71,7 +71,7 @@ impl ClusterService {
             Ok(Ok(view)) if met(&view) => Ok(Some(view.last_applied.unwrap_or_default())),
             Ok(Ok(_)) => Ok(None),
             Ok(Err(_)) => Err("this manager is stopping".into()),
-            Err(_) => Err(format!("the change of the Raft group is still under way after {MEMBERSHIP_TIMEOUT:?}")),
+            Err(_) => Err(format!("the Raft membership change is still in progress after {MEMBERSHIP_TIMEOUT:?}")),
         }
     }
 
@@ -79,7 +79,7 @@ impl ClusterService {
         let state = self.store.current().await.map_err(|e| e.to_string())?;
         let member = self.raft.view().nodes.get(&raft_id).map(|m| m.node_id.clone());
         if is_raft_id_taken(&state, member.as_deref(), node_id, raft_id) {
-            return Err(format!("Raft id {raft_id} is, or was, another node's; an id is never used again"));
+            return Err(format!("Raft id {raft_id} belongs or belonged to another node, and ids are never reused"));
         }
         self.set_manager(node_id, |node| {
             if node.spec.role != Role::Manager {
@@ -208,7 +208,9 @@ pub(crate) async fn report_locally(
 ) -> Result<pb::Accepted, ReportError> {
     let view = raft.view();
     if view.role == raft::Role::Leader && !view.leads_with_quorum(raft.config().quorum_timeout()) {
-        return Err(ReportError::Unavailable { reason: "this manager leads, but hears no majority".into() });
+        return Err(ReportError::Unavailable {
+            reason: "this manager is the leader but cannot reach a majority of the managers".into(),
+        });
     }
     reports.report(request).await
 }

@@ -26,7 +26,7 @@ pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store:
         if is_due(interval, applied, snapshot.max(requested)) {
             requested = applied;
             if let Err(error) = raft.trigger_snapshot().await {
-                tracing::debug!(%error, "no more snapshots");
+                tracing::debug!(%error, "stopped taking snapshots");
                 return;
             }
         }
@@ -34,7 +34,7 @@ pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store:
         if through > purged {
             purged = through;
             if let Err(error) = raft.purge_log(through).await {
-                tracing::debug!(%error, "the log is purged no more");
+                tracing::debug!(%error, "stopped purging the log");
                 return;
             }
         }

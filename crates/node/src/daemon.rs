@@ -159,12 +159,12 @@ pub async fn run_with_socket(
     };
     health.set_stopping();
     match &broken {
-        None => tracing::info!("stopping: leadership is handed over, containers keep running"),
-        Some(reason) => tracing::error!(reason, "Raft has stopped, and so does this daemon; containers keep running"),
+        None => tracing::info!("stopping: transferring leadership; containers keep running"),
+        Some(reason) => tracing::error!(reason, "Raft has stopped, so the daemon is stopping; containers keep running"),
     }
     node.shutdown().await;
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
-        tracing::warn!("some API connections did not end in time");
+        tracing::warn!("some API connections did not close in time");
     }
     remove_own_socket();
     health.close().await;
@@ -226,7 +226,7 @@ impl EngineDial for TcpEngine {
     }
 }
 
-#[allow(clippy::disallowed_methods)] // the machine's name is asked once, by the shell of the real world
+#[allow(clippy::disallowed_methods)] // daemon only; reads the host name once
 fn hostname() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();

@@ -66,7 +66,7 @@ impl DashboardPort {
             let (stream, remote) = tokio::select! {
                 biased;
                 () = tasks.stopped() => return,
-                accepted = accept_with_retry("a browser's connection", || self.listener.accept()) => accepted,
+                accepted = accept_with_retry("a dashboard connection", || self.listener.accept()) => accepted,
             };
             // A connection over the limit is closed before it uses any resources.
             let Some(slot) = slots.try_acquire(remote.ip()) else { continue };
@@ -79,8 +79,8 @@ impl DashboardPort {
                         let swarm = BrowserSession { node, api, caller, tasks: connections.clone() };
                         dashboard::serve(Box::new(stream), Arc::new(swarm), &connections).await;
                     }
-                    Ok(Err(error)) => tracing::debug!(%remote, %error, "a browser's connection is refused"),
-                    Err(_) => tracing::debug!(%remote, "a browser's connection is refused: no TLS handshake in time"),
+                    Ok(Err(error)) => tracing::debug!(%remote, %error, "dashboard connection refused"),
+                    Err(_) => tracing::debug!(%remote, "dashboard connection refused: the TLS handshake timed out"),
                 }
                 drop(slot);
             });
@@ -117,8 +117,8 @@ impl DashboardBackend for BrowserSession {
         let (here, mut outside) = tokio::io::duplex(PIPE_BYTES);
         let (mut inside, there) = tokio::io::duplex(PIPE_BYTES);
         let (api, node) = (self.api.clone(), self.node.clone());
-        self.tasks.spawn_graceful("dashboard's request", async move { api.serve_as(Box::new(there), caller).await });
-        self.tasks.spawn_graceful("dashboard's way to the API", async move {
+        self.tasks.spawn_graceful("dashboard request", async move { api.serve_as(Box::new(there), caller).await });
+        self.tasks.spawn_graceful("dashboard API pipe", async move {
             tokio::select! {
                 biased;
                 // Revoking the login ends everything in progress, including followed logs and shells, whose connection

@@ -54,7 +54,7 @@ pub struct DataPathConfig {
 pub(crate) async fn start(engine: &str, config: Option<&DataPathConfig>, tasks: &Tasks) -> Arc<NodeNetworks> {
     let mut networks = NodeNetworks::default();
     if let Err(reason) = connect(engine, config, &mut networks, tasks).await {
-        tracing::warn!("containers on this node cannot be on networks of the swarm: {reason}");
+        tracing::warn!("containers on this node cannot use swarm networks: {reason}");
         networks.unavailable = Some(reason);
     }
     Arc::new(networks)
@@ -67,7 +67,7 @@ async fn connect(
     tasks: &Tasks,
 ) -> Result<(), String> {
     if engine.contains("://") && !engine.starts_with("unix://") {
-        return Err(format!("its engine, {engine}, may be on another machine: run the daemon beside it"));
+        return Err(format!("its engine, {engine}, may be on another host: run the daemon on the engine's host"));
     }
     let DataPathConfig { dir, command } = config.cloned().ok_or("its daemon was started without a --network-socket")?;
     let (desired, heard) = (networks.for_data_path(tasks), networks.synced.subscribe());
@@ -97,7 +97,8 @@ fn stand_in(state: PathBuf, desired: watch::Receiver<Option<Arc<DesiredNetworks>
 
 /// Starts a process that outlives this one and does not receive the terminal's Ctrl-C.
 pub(crate) fn spawn(command: &[OsString]) -> io::Result<()> {
-    let (program, args) = command.split_first().ok_or_else(|| io::Error::other("nobody has said how"))?;
+    let (program, args) =
+        command.split_first().ok_or_else(|| io::Error::other("no command is configured to start the process"))?;
     let mut command = Command::new(program);
     command.args(args);
     for variable in ["NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID", "INVOCATION_ID"] {
@@ -140,7 +141,7 @@ pub async fn run_data_path(
 ) -> Result<DataPathExit, DaemonError> {
     let layout = Layout::new(&options.dir);
     let Some(_lock) = acquire_lock(&layout).await? else {
-        tracing::info!(dir = %options.dir.display(), "another process keeps the data path");
+        tracing::info!(dir = %options.dir.display(), "another data path process is already running");
         ready();
         return Ok(DataPathExit::Done);
     };
@@ -170,18 +171,18 @@ pub async fn run_data_path(
         () = stop => false,
         is_replaced = daemons.wait_until_unneeded(state) => is_replaced,
     };
-    tracing::info!(is_replaced, "this data path ends");
+    tracing::info!(is_replaced, "the data path process is stopping");
     // Daemons must still be connected, because the engine may be waiting for an address.
     if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {
-        tracing::warn!("some of the engine's requests were not answered in time");
+        tracing::warn!("some of the engine's requests did not complete in time");
     }
     if let Ok(data_path) = &backend
         && let Err(error) = data_path.reconcile().await
     {
-        tracing::warn!(%error, "networks are left as they are");
+        tracing::warn!(%error, "failed to reconcile networks before exiting; leaving them unchanged");
     }
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
-        tracing::warn!("some of the data path did not end in time");
+        tracing::warn!("some of the data path's background tasks did not stop in time");
     }
     if is_driver {
         remove_socket(&options.driver_socket);
@@ -237,7 +238,7 @@ async fn listen(path: &Path) -> Result<UnixListener, String> {
     match bind_socket(path, Some("0")).await {
         Ok(socket) => Ok(socket.into()),
         Err(DaemonError::SocketInUse { path }) => {
-            Err(format!("another process is the engine's driver for them at {}", path.display()))
+            Err(format!("another process is already the engine's network driver at {}", path.display()))
         }
         Err(DaemonError::Socket { path, source }) => Err(format!(
             "its daemon cannot listen at {}, where the engine looks for the driver: {source}; run the daemon as root",

@@ -42,19 +42,19 @@ pub enum FoundKeys {
 #[derive(Debug, thiserror::Error)]
 pub enum RetireError {
     /// A file could not be re-encrypted.
-    #[error("a file could not be sealed with the new data key: {0}")]
+    #[error("failed to re-encrypt a file with the new data key: {0}")]
     Disk(#[from] std::io::Error),
     /// The log still has entries encrypted with an older key.
     #[error("the Raft log could not be compacted: {0}")]
     Log(#[from] raft::WaitError),
     /// The manager that owns the log is not running.
-    #[error("the manager's part of this node does not run")]
+    #[error("the manager is not running on this node")]
     NoManager,
     /// A worker has an open Raft log, so it is being promoted or demoted.
-    #[error("this node's role is just changing")]
+    #[error("this node is being promoted or demoted")]
     RoleChanging,
     /// The node is stopping.
-    #[error("the node stops")]
+    #[error("the node is stopping")]
     Stopped,
     /// The key file could not be updated.
     #[error(transparent)]
@@ -111,7 +111,7 @@ impl DiskKeys {
     /// Returns a context whose disk and Raft logs are encrypted.
     pub fn encrypted_context(&self, unencrypted: &NodeContext) -> NodeContext {
         if cfg!(feature = "unsealed") {
-            tracing::error!("this build is for measurements only: what it writes to the disk is in the clear");
+            tracing::error!("this build is for benchmarks only: it writes unencrypted data to disk");
             return unencrypted.clone();
         }
         NodeContext {
@@ -185,7 +185,7 @@ impl DiskKeys {
             return Err(RetireError::RoleChanging);
         }
         self.store.retire_older(keep).await?;
-        tracing::info!(key = %keep, files, "everything on this node's disk is sealed with its new data key");
+        tracing::info!(key = %keep, files, "re-encrypted this node's disk with its new data key");
         Ok(())
     }
 }
@@ -230,7 +230,7 @@ mod tests {
         let log = encrypted.raft_logs.open(&layout.raft()).await.unwrap();
         assert!(
             matches!(keys.unlock_worker(Duration::ZERO, &tasks).await, Err(RetireError::RoleChanging)),
-            "the log is there still"
+            "the log is still open"
         );
         assert!(keys.store().is_locked().await);
         drop(log);
@@ -239,7 +239,10 @@ mod tests {
         assert!(keys.matches_lock(None).await);
         let file = context.env.disk.read(&layout.key_file()).await.unwrap().unwrap();
         let ids = ids(&file);
-        assert!(ids.len() == 1 && ids[0] > 1, "the first key, which sealed the log, is in the clear: {ids:?}");
+        assert!(
+            ids.len() == 1 && ids[0] > 1,
+            "the first key, which encrypted the log, is stored in plaintext: {ids:?}"
+        );
         let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&layout, &context).await else { panic!("it is open") };
         let read = keys.encrypted_context(&context).env.disk.read(&agent).await.unwrap();
         assert_eq!(read.as_deref(), Some(&b"mine"[..]));

@@ -30,7 +30,7 @@ pub enum DaemonError {
     },
     /// The engine is unreachable.
     #[error(
-        "{source} (start the Docker Engine, say where it is with --docker-host, or try swarmlite without one with --engine embedded)"
+        "{source} (start the Docker Engine, set its address with --docker-host, or try swarmlite without one with --engine embedded)"
     )]
     Engine {
         /// The cause.
@@ -59,8 +59,7 @@ pub enum DaemonError {
     },
     /// The HTTP proxy cannot bind a port.
     #[error(
-        "cannot listen on port {port} for services' routes: {source}; another web server may have it: stop that one, or give another \
-         --http-port or --https-port"
+        "cannot listen on port {port} for HTTP routes: {source}; another web server may be using it: stop that server, or choose another --http-port or --https-port"
     )]
     RoutePort {
         /// The port.
@@ -71,7 +70,7 @@ pub enum DaemonError {
     },
     /// The socket's group does not exist.
     #[error(
-        "there is no group {group} on this machine for the API's socket; make it (`groupadd {group}`), or name another with --socket-group"
+        "cannot set up the API socket: the group {group} does not exist on this host; create it (`groupadd {group}`), or choose another with --socket-group"
     )]
     NoGroup {
         /// The group's name.
@@ -79,7 +78,7 @@ pub enum DaemonError {
     },
     /// The socket's group cannot be set.
     #[error(
-        "cannot give the API's socket to the group {group}: {source}; run the daemon as root, or leave --socket-group out"
+        "cannot change the group of the API socket to {group}: {source}; run the daemon as root, or omit --socket-group"
     )]
     GroupDenied {
         /// The group's name.
@@ -125,8 +124,7 @@ pub enum DaemonError {
     },
     /// Raft has stopped.
     #[error(
-        "this manager cannot go on: {0}. Make room on its disk if that is full, or mend it. Started again, by you or by systemd, the \
-         daemon catches up by itself; its containers keep running meanwhile"
+        "this manager cannot continue: {0}. Free up space if its disk is full, or repair the disk. When you or systemd restart the daemon, it catches up automatically; its containers keep running in the meantime"
     )]
     Raft(String),
     /// The node's own state cannot be used.

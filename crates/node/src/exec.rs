@@ -54,7 +54,7 @@ fn tunnel(input: mpsc::Sender<pb::ManagerMessage>, output: Output) -> ExecTunnel
             ExecInput::Bytes(bytes) => manager_message::Body::Input(bytes.into()),
             ExecInput::End => manager_message::Body::InputEnd(pb::InputEnd {}),
         };
-        let gone = |_| ExecError { status: 410, message: "the command reads no more".into() };
+        let gone = |_| ExecError { status: 410, message: "the command no longer accepts input".into() };
         input.send(pb::ManagerMessage { body: Some(body) }).await.map_err(gone)?;
         Ok(input)
     });
@@ -85,7 +85,7 @@ async fn next_message(output: &mut Output) -> Result<Body, ExecError> {
 }
 
 fn invalid_response() -> ExecError {
-    ExecError { status: 500, message: "the node's answer could not be understood: is it of another release?".into() }
+    ExecError { status: 500, message: "invalid response from the node; it may be running a different release".into() }
 }
 
 fn call_to_proto(call: ExecCall) -> What {

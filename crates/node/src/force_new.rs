@@ -22,8 +22,8 @@ use store::{Snapshot, Store, Transaction};
 const KEY_IDS_AHEAD: u32 = 1 << 16;
 
 /// The status messages of nodes that have no session yet: a worker from a backup, and a manager of the old cluster.
-const RESTORED_NODE_MESSAGE: &str = "restored from a backup; not heard of since";
-const FORMER_MANAGER_MESSAGE: &str = "managed the cluster that this one was made of; not heard of since";
+const RESTORED_NODE_MESSAGE: &str = "restored from a backup; no heartbeat received since";
+const FORMER_MANAGER_MESSAGE: &str = "manager of the previous cluster; no heartbeat received since";
 
 /// An error from creating a new cluster from the old one's state.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ pub enum ForceNewError {
     #[error(transparent)]
     State(#[from] StateError),
     /// The state contains no cluster.
-    #[error("the Raft log and the snapshot hold no cluster: this manager had not been told of it yet")]
+    #[error("the Raft log and the snapshot hold no cluster: this manager had not received the cluster state yet")]
     NoCluster,
     /// The state rejected the required changes.
     #[error("the state cannot be changed: {0}")]
@@ -216,7 +216,7 @@ impl ForceNewIntent {
             from = ?last,
             services = state.services().count(),
             nodes = state.nodes().count(),
-            "this manager is a cluster of its own now, with the state that it had"
+            "created a new single-manager cluster from this manager's state"
         );
         membership.raft_id = self.raft_id;
         membership.listen_addr = self.listen_addr;
@@ -296,7 +296,7 @@ mod tests {
                 (&new.root_ca, &new.join_tokens, &new.spec, &new.id)
             );
             assert!(control::gossip_keys::may_replace(&old.gossip_keys, &new.gossip_keys));
-            assert_eq!(new.gossip_keys[1..], old.gossip_keys[..], "the old key still opens");
+            assert_eq!(new.gossip_keys[1..], old.gossip_keys[..], "the old key still decrypts");
         }
         assert!(
             new_cluster_transaction(

@@ -24,7 +24,7 @@ pub(crate) async fn publish(mut membership: watch::Receiver<Membership>, gossip:
         }
         for (key, value) in metadata {
             if let Err(e) = gossip.set_metadata(key, &value) {
-                tracing::warn!(error = %e, "this node's gossip keys are not told");
+                tracing::warn!(error = %e, "failed to publish this node's gossip key IDs");
             }
         }
         tokio::select! {

@@ -157,7 +157,7 @@ async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<
             continue;
         }
         let (host, port) = addr::host_name(text, addr::CONTROL_PORT).ok_or_else(|| {
-            SwarmError::Invalid(format!("`{text}` is not the address of a manager: give HOST:PORT or IP:PORT"))
+            SwarmError::Invalid(format!("`{text}` is not the address of a manager: specify HOST:PORT or IP:PORT"))
         })?;
         let addrs = match tokio::time::timeout(RESOLVE_TIMEOUT, context.env.net.resolve(host, port)).await {
             Ok(Ok(addrs)) if addrs.is_empty() => Err("it has no address".into()),
@@ -166,7 +166,7 @@ async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<
         };
         let addrs = addrs.map_err(|reason| {
             SwarmError::Unavailable(format!(
-                "cannot find the manager `{host}`: {reason}; check the name and this node's resolver, or give IP:PORT"
+                "cannot find the manager `{host}`: {reason}; check the name and this node's DNS resolver, or specify IP:PORT"
             ))
         })?;
         found.extend(addrs.into_iter().take(MAX_ADDRS_PER_NAME));

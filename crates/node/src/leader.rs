@@ -48,14 +48,14 @@ pub(crate) async fn run_while_leader(leader: LeaderParts) {
     loop {
         let Ok(view) = views.wait_for(|v| v.role == raft::Role::Leader).await.map(|v| v.clone()) else { return };
         let term = view.term;
-        tracing::info!(term, "this manager leads");
+        tracing::info!(term, "this manager is now the leader");
         let mut until = views.clone();
         tokio::select! {
             biased;
             lost = until.wait_for(|v| !v.leads_in(term)) => if lost.is_err() { return },
             () = lead(&leader, term) => {}
         }
-        tracing::info!(term, "this manager leads no more");
+        tracing::info!(term, "this manager is no longer the leader");
     }
 }
 
@@ -112,7 +112,7 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
         };
         tracing::info!(?step, "changing the Raft group");
         if let Err(reason) = apply_step(leader, store, term, &step).await {
-            tracing::warn!(?step, reason, "the Raft group could not be changed; trying again");
+            tracing::warn!(?step, reason, "failed to change the Raft group; retrying");
             if let MembershipChange::Promote { raft_id } = step {
                 deferred.insert(raft_id);
             }
@@ -142,7 +142,7 @@ async fn apply_step(
     let failed = |e: MembershipError| e.to_string();
     // Raft makes a change in the term in which it is requested, and the step was computed in this one.
     if !leader.raft.view().leads_in(term) {
-        return Err(format!("term {term} is over"));
+        return Err(format!("term {term} has ended"));
     }
     match step {
         MembershipChange::TransferLeadership => {

@@ -54,7 +54,7 @@ const CA_ROTATION: LeaderTask = LeaderTask {
 
 /// Makes certificate attestations mandatory once every node has one.
 const ATTESTATIONS: LeaderTask = LeaderTask {
-    name: "marks of certificates",
+    name: "certificate attestations",
     min_interval: DEFAULT_MIN_INTERVAL,
     warns: false,
     decide: |state, _, now| certificate_action(attestation::progress(state), ATTESTATION_LOG_INTERVAL, now),
@@ -129,9 +129,11 @@ fn replace_managers(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -
     let is_on = state.cluster().is_some_and(|c| c.spec.policy.autopilot.on);
     let step = is_on.then(|| autopilot::advise(state, &inputs.managers, now).step).flatten();
     match step.and_then(|step| Some((autopilot::transaction(state, &step, now)?, step))) {
-        Some((change, step)) => {
-            TaskAction::Propose { change, done: "autopilot changes who is a manager", step: Some(format!("{step:?}")) }
-        }
+        Some((change, step)) => TaskAction::Propose {
+            change,
+            done: "autopilot is changing the set of managers",
+            step: Some(format!("{step:?}")),
+        },
         None => TaskAction::Idle(AUTOPILOT_INTERVAL),
     }
 }
@@ -139,16 +141,14 @@ fn replace_managers(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -
 fn create_ingress(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
     let id = network::needs_initial_ingress(state).then(|| inputs.rand.id25().parse().expect("id25 makes ids"));
     match id.and_then(|id| network::create_ingress_after_upgrade(state, id, now)) {
-        Some(change) => TaskAction::Propose { change, done: "made the ingress network", step: None },
+        Some(change) => TaskAction::Propose { change, done: "created the ingress network", step: None },
         None => TaskAction::Idle(INGRESS_INTERVAL),
     }
 }
 
 fn release_attachments(state: &Snapshot, _: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
     match attachment::prune(state, now) {
-        Some(change) => {
-            TaskAction::Propose { change, done: "gave back addresses of a node that was removed", step: None }
-        }
+        Some(change) => TaskAction::Propose { change, done: "released the addresses of a removed node", step: None },
         None => TaskAction::Idle(ATTACHMENTS_INTERVAL),
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn unlock(
     match locked.unlock(key).map_err(internal)? {
         Ok(store) => Ok(DiskKeys::from_store(store, layout, context)),
         Err(wrong) => {
-            tracing::warn!(generation = wrong.generation, "this manager could not be unlocked: the key does not fit");
+            tracing::warn!(generation = wrong.generation, "failed to unlock this manager: wrong unlock key");
             Err(SwarmError::WrongUnlockKey)
         }
     }
@@ -39,7 +39,7 @@ pub(crate) async fn leave(force: bool, layout: &Layout, context: &NodeContext) -
                 tracing::warn!(error = %e, "some containers of the swarm could not be removed; `docker ps` shows them");
             }
         }
-        Err(reason) => tracing::warn!(reason, "the containers of the swarm are left; `docker ps` shows them"),
+        Err(reason) => tracing::warn!(reason, "the swarm's containers were not removed; `docker ps` shows them"),
     }
     Ok(())
 }

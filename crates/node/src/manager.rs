@@ -234,7 +234,7 @@ impl Manager {
     pub(crate) async fn stop(&self) {
         self.raft.shutdown(TRANSFER_TIMEOUT).await;
         if !self.tasks.shutdown(TRANSFER_TIMEOUT).await {
-            tracing::warn!("some of the manager's tasks did not end in time");
+            tracing::warn!("some of the manager's background tasks did not stop in time");
         }
     }
 }
@@ -287,7 +287,7 @@ impl LeaderClient for ManagerClient {
             Ok(Ok(response)) => match response.into_inner().outcome {
                 Some(Outcome::Accepted(accepted)) => Ok(accepted),
                 Some(Outcome::NotLeader(n)) => Err(ReportError::NotLeader { leader_addr: n.leader_addr }),
-                None => Err(unavailable("the leader's answer could not be understood".into())),
+                None => Err(unavailable("invalid response from the leader".into())),
             },
         }
     }

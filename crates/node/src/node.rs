@@ -31,12 +31,12 @@ pub enum OpenError {
     State(#[from] StateError),
     /// The certificates are unusable.
     #[error(
-        "this node's certificates cannot be used: {0}. Restore them, or start over and join again as a new node (the operator's guide says how, under Starting over)"
+        "this node's certificates cannot be used: {0}. Restore them, or reset this host and join again as a new node (see \"Starting over\" in the manual)"
     )]
     Identity(#[from] IdentityError),
     /// The certificates are missing.
     #[error(
-        "this node is in a swarm, but its certificates are missing in {0}. Restore them, or start over and join again as a new node (the operator's guide says how, under Starting over)"
+        "this node is in a swarm, but its certificates are missing in {0}. Restore them, or reset this host and join again as a new node (see \"Starting over\" in the manual)"
     )]
     NoIdentity(PathBuf),
     /// The data keys are unusable.
@@ -44,9 +44,7 @@ pub enum OpenError {
     Keys(#[from] KeyStoreError),
     /// The data keys are missing.
     #[error(
-        "this node is in a swarm, but its data keys are missing ({0}), and without them nothing in the data directory can be read. \
-         Restore the file, or start over and join again as a new node (the operator's guide says how, under Starting over). A data \
-         directory from before there was encryption at rest cannot be used any more either"
+        "this node is in a swarm, but its data keys are missing ({0}), and the data directory cannot be read without them. Restore the file, or reset this host and join again as a new node (see \"Starting over\" in the manual). A data directory from a release without encryption at rest can no longer be used either"
     )]
     NoKeys(PathBuf),
     /// A pending `--force-new-cluster` could not be completed.
@@ -168,7 +166,7 @@ impl Node {
         if self.refresh_addresses(&mut membership, identity.role)
             && let Err(error) = membership.save(layout, &*disk).await
         {
-            tracing::warn!(%error, "the next start looks for this node's addresses again");
+            tracing::warn!(%error, "failed to save this node's new addresses; the next start will detect them again");
         }
         self.warn_about_changed_settings(&membership);
         Ok(Member::start(self.member_parts(membership, identity, keys), &self.inner.tasks).await?)
@@ -186,7 +184,7 @@ impl Node {
         let advertise = found(membership.advertise_addr, interface);
         for (known, now) in [(&mut membership.listen_addr, listen), (&mut membership.advertise_addr, advertise)] {
             if let Some(now) = now {
-                tracing::info!("this machine has no longer {}: it is at {now} now", known.ip());
+                tracing::info!("this host no longer has the address {}: using {now} instead", known.ip());
                 *known = now;
             }
         }
@@ -206,8 +204,7 @@ impl Node {
             || config.gossip_port != *gossip_port;
         if is_new {
             tracing::warn!(
-                "the settings listen-addr, advertise-addr and gossip-port count when a node joins a swarm: this one goes on with \
-                 {listen_addr}, {advertise_addr} and {gossip_port} until it has left"
+                "the settings listen-addr, advertise-addr and gossip-port apply only when a node joins a swarm: this node keeps using {listen_addr}, {advertise_addr} and {gossip_port} until it leaves"
             );
         }
     }
@@ -233,7 +230,7 @@ impl Node {
             member.stop().await;
         }
         if !self.inner.tasks.shutdown(STOP_TIMEOUT).await {
-            tracing::warn!("some of the node's tasks did not end in time");
+            tracing::warn!("some of the node's background tasks did not stop in time");
         }
     }
 
@@ -447,7 +444,7 @@ impl Node {
         self.set_state(State::Active(member.clone()));
         drop(changing);
         if tokio::time::timeout(UNLOCK_TIMEOUT, member.wait_until_ready()).await.is_err() {
-            tracing::info!("this manager is unlocked; it waits for a majority of the managers");
+            tracing::info!("this manager is unlocked and is waiting for a majority of the managers");
         }
         Ok(())
     }
@@ -465,7 +462,7 @@ impl Node {
     /// Returns to the inactive state after a failed init or join.
     async fn roll_back(&self, error: SwarmError) -> SwarmError {
         if let Err(e) = self.inner.layout.wipe(&*self.inner.context.env.disk).await {
-            tracing::warn!(error = %e, "what is left of a failed join could not be removed");
+            tracing::warn!(error = %e, "failed to clean up after the failed join");
         }
         self.set_state(State::Inactive);
         error
@@ -473,7 +470,7 @@ impl Node {
 }
 
 fn busy() -> SwarmError {
-    SwarmError::Unavailable("another init, join or leave is under way on this node; wait for it to end".into())
+    SwarmError::Unavailable("another init, join or leave is in progress on this node; wait for it to finish".into())
 }
 
 fn member_error(e: MemberError) -> SwarmError {
@@ -491,8 +488,7 @@ fn cannot_listen(addr: SocketAddr, source: &io::Error) -> SwarmError {
         _ => source.to_string(),
     };
     SwarmError::Internal(format!(
-        "manager stopped: failed to listen on remote API address: listen tcp {addr}: bind: {reason} (another swarm, Docker's \
-         own say, may have the port; or choose another --listen-addr)"
+        "manager stopped: failed to listen on remote API address: listen tcp {addr}: bind: {reason} (another swarm, such as Docker's own, may be using the port; stop it, or choose another --listen-addr)"
     ))
 }
 
@@ -542,7 +538,7 @@ mod tests {
         node.init(InitOptions::default()).await.unwrap();
         let member = node.member().unwrap();
         let dropped = tokio::time::timeout(Duration::from_millis(1), member.save()).await;
-        assert!(dropped.is_err(), "it is on its way");
+        assert!(dropped.is_err(), "the write is still in flight");
         drop(member);
         node.leave(true).await.unwrap();
         // Longer than the delayed write takes.

@@ -217,8 +217,8 @@ mod tests {
         let other = ProbeRequest { id: "y".repeat(25), ..request.clone() };
         let long = [probe_payload(&request, &a), vec![0; 900]].concat();
         assert_eq!(sender(&request, &long), Some(a.clone()));
-        assert_eq!(sender(&request, &probe_payload(&request, &c)), None, "nobody asked it");
-        assert_eq!(sender(&request, &probe_payload(&other, &a)), None, "another check's");
+        assert_eq!(sender(&request, &probe_payload(&request, &c)), None, "not a peer of this check");
+        assert_eq!(sender(&request, &probe_payload(&other, &a)), None, "a probe of another check");
         assert_eq!(sender(&request, b"xxx"), None);
     }
 }

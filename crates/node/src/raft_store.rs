@@ -125,7 +125,7 @@ impl RaftStore {
             Some(pb::propose_response::Outcome::Conflict(bytes)) => Err(conflict(&bytes)),
             Some(pb::propose_response::Outcome::NotLeader(_)) => Ok(Attempt::Retry),
             Some(pb::propose_response::Outcome::Unknown(reason)) => Ok(Attempt::Unknown(reason)),
-            None => Ok(Attempt::Unknown("the leader's answer could not be understood".into())),
+            None => Ok(Attempt::Unknown("invalid response from the leader".into())),
         }
     }
 
@@ -334,7 +334,11 @@ async fn request_read_index(channels: &Channels, leader: &Member) -> Option<(u64
             }
         }
         Err(status) => {
-            tracing::debug!(leader = leader.addr, error = rpc::describe(&status), "the leader gave no read index");
+            tracing::debug!(
+                leader = leader.addr,
+                error = rpc::describe(&status),
+                "failed to get a read index from the leader"
+            );
             None
         }
     }

@@ -75,7 +75,7 @@ pub enum StateError {
     },
     /// The file is damaged.
     #[error(
-        "{path} is damaged ({source}): this node cannot tell which swarm it belongs to. Restore the file, or start over and join again as a new node (the operator's guide says how, under Starting over)"
+        "{path} is damaged ({source}): this node cannot tell which swarm it belongs to. Restore the file, or reset this host and join again as a new node (see \"Starting over\" in the manual)"
     )]
     Damaged {
         /// The file.

@@ -185,7 +185,10 @@ impl Node {
     /// Returns the manager, which relays calls to agents.
     fn relay_manager(&self) -> Result<Arc<Manager>, ExecError> {
         let manager = self.member().and_then(|m| m.manager());
-        manager.ok_or_else(|| ExecError { status: 503, message: "this node is not a manager: ask one".into() })
+        manager.ok_or_else(|| ExecError {
+            status: 503,
+            message: "this node is not a manager: send the request to a manager".into(),
+        })
     }
 
     fn signers(&self) -> Result<CertificateSigner, SwarmError> {

@@ -137,7 +137,7 @@ impl<'a> TaskRunner<'a> {
                 }
                 Err(error) => {
                     self.failures += 1;
-                    tracing::debug!(duty = task.name, %error, "a step could not be written; trying again in a moment");
+                    tracing::debug!(duty = task.name, %error, "failed to commit a leader task's step; retrying");
                     RETRY_BACKOFF.delay(self.failures)
                 }
             },
@@ -235,8 +235,8 @@ mod tests {
             attempts.iter().map(|at| at.duration_since(began).as_millis()).collect::<Vec<_>>()
         };
         let test = async {
-            assert_eq!(attempts(2).await, [250, 500], "a new leader waits a moment");
-            assert_eq!(attempts(4).await, [0, 250], "a change is looked at when it comes");
+            assert_eq!(attempts(2).await, [250, 500], "a new leader waits before its first pass");
+            assert_eq!(attempts(4).await, [0, 250], "a change triggers a pass immediately");
             store.rejections.store(6, Ordering::SeqCst);
             assert_eq!(attempts(5).await, [0, 250, 750, 1750, 3750, 5750, 7750]);
         };

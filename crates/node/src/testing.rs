@@ -71,7 +71,7 @@ impl Disk for FaultyDisk {
         self.inner.read(path).await
     }
 
-    #[allow(clippy::disallowed_methods)] // the write outlives whoever asked for it
+    #[allow(clippy::disallowed_methods)] // the write outlives its caller
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()> {
         let decrement = |left: u32| left.checked_sub(1);
         let should_fail = || self.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok();

@@ -59,15 +59,15 @@ async fn join_token_enforces_limits_and_sets_labels() {
     let node = state(&manager).await.node(&one.id()).expect("the node").spec.clone();
     assert_eq!((node.role, node.labels.get("zone").map(String::as_str)), (Role::Worker, Some("single")));
     let error = join(&two, &manager, &single).await.expect_err("there is no second use").to_string();
-    assert!(error.contains("the join token has been used as often as it may be"), "{error}");
+    assert!(error.contains("the join token has no uses left"), "{error}");
     let expired = token(&manager, "over", None, Some(Timestamp(2))).await;
-    let error = join(&two, &manager, &expired).await.expect_err("its time is over").to_string();
+    let error = join(&two, &manager, &expired).await.expect_err("the token has expired").to_string();
     assert!(error.contains("the join token has expired"), "{error}");
     // The error for a mistyped token.
     let wrong = single.replace("single", "simple");
-    let error = join(&two, &manager, &wrong).await.expect_err("it is none").to_string();
+    let error = join(&two, &manager, &wrong).await.expect_err("the token is invalid").to_string();
     assert!(error.contains("A valid join token is necessary to join this cluster"), "{error}");
-    assert_eq!(state(&manager).await.nodes().len(), 2, "nobody else is in");
+    assert_eq!(state(&manager).await.nodes().len(), 2, "no other node has joined");
     one.halt().await;
     two.halt().await;
 }
@@ -258,13 +258,13 @@ async fn dashboard_requires_an_unrevoked_login() {
         assert!(status == 200 && text.contains("require-trusted-types-for"), "{text}");
         for (head, status, part) in [
             (with("POST /enter", login), 200, "\"Name\":\"ann\""),
-            (with("POST /enter", "SWMWEB-1-x"), 401, "nobody gets in"),
-            (with("POST /enter", ""), 401, "nobody gets in"),
+            (with("POST /enter", "SWMWEB-1-x"), 401, "sign-in failed"),
+            (with("POST /enter", ""), 401, "sign-in failed"),
             (with("GET /api/nodes", login), 200, "door"),
-            (with("GET /api/nodes", "certificate"), 401, "log in"),
-            ("GET /api/nodes HTTP/1.1".to_owned(), 401, "log in"),
-            (with("POST /api/swarmlite/backup", login), 403, "takes an administrator's"),
-            (with("GET /api/nodes", login) + "\r\nOrigin: https://evil.example", 403, "another site"),
+            (with("GET /api/nodes", "certificate"), 401, "sign in again"),
+            ("GET /api/nodes HTTP/1.1".to_owned(), 401, "sign in again"),
+            (with("POST /api/swarmlite/backup", login), 403, "requires administrator access"),
+            (with("GET /api/nodes", login) + "\r\nOrigin: https://evil.example", 403, "cross-origin"),
         ] {
             let (actual, text) = browse(&pki, addr, &head).await;
             assert!(actual == status && text.contains(part), "{head}: {text}");
@@ -283,7 +283,10 @@ async fn dashboard_requires_an_unrevoked_login() {
         let mut seen = Vec::new();
         let ending = async {
             while !String::from_utf8_lossy(&seen).contains("\"All\":true") {
-                assert!(following.read_buf(&mut seen).await.expect("readable") > 0, "it ends before it begins");
+                assert!(
+                    following.read_buf(&mut seen).await.expect("readable") > 0,
+                    "the stream ended before its first message"
+                );
             }
             call_socket("DELETE", "/swarmlite/logins/ann", "").await;
             let _end = following.read_to_end(&mut seen).await;
@@ -327,5 +330,5 @@ async fn unusable_state_leaves_no_socket() {
     seams::real::FileDisk.write_atomic(&node_json, "noise".into(), 0o600).await.expect("written");
     let error = daemon::run(config, || panic!("it runs"), std::future::pending()).await.expect_err("refused");
     assert!(error.to_string().contains("data keys are missing"), "{error}");
-    assert!(!socket.exists(), "nobody would answer there");
+    assert!(!socket.exists(), "a failed start leaves no socket");
 }

@@ -1,5 +1,5 @@
 //! Encryption at rest: data keys, autolock and unlocking.
-#![allow(clippy::disallowed_methods)] // looks at the files behind the nodes' backs
+#![allow(clippy::disallowed_methods)] // reads the nodes' files directly
 
 use crate::support::{self, Host, new_net, until};
 use api::{InitOptions, JoinOptions, LocalState, NotManager, Swarm as _, SwarmError};

@@ -78,7 +78,7 @@ async fn renew(channels: &Channels, at: &Host, manager: &NodeId) -> Option<Peer>
     assert_eq!(
         response.role,
         ca::role_ou(chain.role).trim_start_matches("swarm-"),
-        "the answer and the certificate agree"
+        "the response and the certificate agree"
     );
     Some(Peer { node_id: chain.node_id, role: chain.role, cluster_id: chain.cluster_id })
 }
@@ -113,7 +113,7 @@ async fn attack_11_stale_leader_cannot_promote_a_worker() {
         tokio::join!(renewing, founder[0].halt())
     };
     let ((), signed) = (halting, renewing);
-    assert!(signed > 0, "somebody signed something");
+    assert!(signed > 0, "at least one renewal succeeded");
     // The node is still a worker.
     until("a leader", async || hosts[1].store().current().await.ok().map(|_| ())).await;
     let state = state(&hosts[1]).await;

@@ -60,7 +60,7 @@ async fn spare_replaces_a_lost_manager() {
     let mut hosts = swarm().await;
     let (lost, spare) = (hosts[2].id(), hosts[4].id());
     hosts[2].halt().await;
-    until("it to be advised to replace the lost one", async || {
+    until("autopilot to advise replacing the lost manager", async || {
         let found = state(&hosts[0]).await;
         let voters: BTreeSet<NodeId> =
             hosts[..3].iter().map(|h| h.node.as_ref().map_or(lost.clone(), |_| h.id())).collect();
@@ -68,7 +68,7 @@ async fn spare_replaces_a_lost_manager() {
         advise(&found, &RaftGroup { voters, reachable }, now(&hosts[0])).step
     })
     .await;
-    assert_eq!(role(&hosts[0], &spare).await, Some(Role::Worker), "off, it changes nothing");
+    assert_eq!(role(&hosts[0], &spare).await, Some(Role::Worker), "a disabled autopilot changes nothing");
     set_autopilot(&hosts[0], true).await;
     let voters = async |hosts: &[Host]| {
         let view = hosts[0].node().raft()?;
@@ -116,7 +116,7 @@ async fn on_join_policy_rebalances_tasks() {
     let (net, n) = (hosts[0].ip.rsplit('.').nth(1).and_then(|s| s.parse().ok()).expect("a net"), 3);
     let new = Host::start(net, n).await;
     new.join(&hosts[0], &token).await.expect("join");
-    until("the tasks to lie evenly", async || {
+    until("the tasks to be spread evenly", async || {
         let found = state(&hosts[0]).await;
         let tasks = running(&found, &id);
         let on = |host: &Host| tasks.iter().filter(|(_, node)| *node == host.id()).count();

@@ -50,7 +50,7 @@ async fn change(host: &Host, mut by: impl FnMut(&Cluster) -> Cluster) {
 }
 
 async fn rotate(host: &Host) {
-    until("the change to be begun", async || {
+    until("the CA rotation to start", async || {
         let cluster = cluster_of(host).await;
         let mut tx = Transaction::new(Timestamp(1));
         tx.update(host.node().begin_rotation(&cluster, NewRoot::Generated).await.expect("a new root"));
@@ -220,9 +220,9 @@ async fn ca_rotation_during_writes_loses_nothing() {
     let lost: Vec<_> = written.borrow().iter().filter(|id| state.service(id).is_none()).cloned().collect();
     assert_eq!(lost, [], "an acknowledged write is lost");
     assert_eq!(until_running(&hosts[0], &id, 4).await, before, "a task was restarted");
-    assert_eq!(*down.borrow(), BTreeSet::new(), "a node was called down");
+    assert_eq!(*down.borrow(), BTreeSet::new(), "a node was marked down");
     // The nodes report the new root CA, as `node ls` shows.
-    until("every node to say so", async || {
+    until("every node to report the new root CA", async || {
         let state = hosts[0].store().local();
         let reported_root =
             |n: &Arc<model::Node>| n.description.as_ref().and_then(|d| d.tls.clone()).map(|t| t.trust_root_pem);
@@ -255,7 +255,7 @@ async fn ca_rotation_waits_for_an_offline_node() {
     rotate(&hosts[0]).await;
     let rotating = cluster_of(&hosts[0]).await;
     for host in &hosts[..2] {
-        until("those that are there to move", async || {
+        until("the running nodes to switch to the new root CA", async || {
             let issuer = ca::describe_root(&rotating.signing_root().cert_pem);
             (Some(host.identity().issuer()) == issuer.as_ref()).then_some(())
         })
@@ -265,7 +265,7 @@ async fn ca_rotation_waits_for_an_offline_node() {
     let newcomer = Host::start_with(new_net(), 9, &clock).await;
     newcomer.join(&hosts[0], &rotating.join_tokens.worker).await.expect("join");
     assert_eq!(newcomer.identity().root_pem, rotating.trusted_roots_pem());
-    assert!(cluster_of(&hosts[0]).await.security.root_rotation.is_some(), "one is still awaited");
+    assert!(cluster_of(&hosts[0]).await.security.root_rotation.is_some(), "the rotation still waits for one node");
     assert_eq!(rotating.join_tokens, old.join_tokens);
 
     hosts[2].boot().await;
@@ -296,7 +296,9 @@ async fn expired_worker_errors_and_sole_manager_renews() {
     until("the manager to be one again", async || (hosts[0].node().local().state == LocalState::Manager).then_some(()))
         .await;
     let worker = hosts[1].id();
-    let LocalState::Error(message) = hosts[1].node().local().state else { panic!("its certificate is over") };
+    let LocalState::Error(message) = hosts[1].node().local().state else {
+        panic!("the worker's certificate should have expired")
+    };
     assert!(
         message.starts_with("Swarm certificates have expired. To replace them, leave the swarm and join again."),
         "{message}"
@@ -387,12 +389,13 @@ async fn attack_08_demoted_certificate_is_denied() {
     set_role(&hosts[0], &id, Role::Worker).await;
     let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);
     for at in [0, 1] {
-        until("it to be out of the group, and no door to be open", async || {
+        until("the old certificate to be denied", async || {
             (call_manager_rpcs(&channels(&hosts[0], stolen.clone()), &hosts[at]).await == denied).then_some(())
         })
         .await;
     }
-    until("it to know", async || (hosts[2].node().local().state == LocalState::Worker).then_some(())).await;
+    until("the node to become a worker", async || (hosts[2].node().local().state == LocalState::Worker).then_some(()))
+        .await;
     // After a new promotion, only the new certificate has manager rights.
     set_role(&hosts[0], &id, Role::Manager).await;
     until("it to be back in the group", async || {
@@ -413,7 +416,7 @@ async fn attack_08_demoted_certificate_is_denied() {
 
 // Promise: manager-retry
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(clippy::disallowed_methods)] // somebody else's program on the node's port
+#[allow(clippy::disallowed_methods)] // simulates another process on the node's port
 async fn promotion_retries_until_the_port_is_free() {
     let mut hosts = cluster(1, 1, &OffsetClock::default(), 90 * DAY).await;
     let taken =
@@ -452,7 +455,10 @@ async fn demotion_marks_no_node_down() {
     let before = until_running(&hosts[0], &id, 5).await;
     for _ in 0..2 {
         set_role(&hosts[0], &hosts[1].id(), Role::Worker).await;
-        until("it to know", async || (hosts[1].node().local().state == LocalState::Worker).then_some(())).await;
+        until("the node to become a worker", async || {
+            (hosts[1].node().local().state == LocalState::Worker).then_some(())
+        })
+        .await;
         all_ready(&hosts[0], 5).await;
         set_role(&hosts[0], &hosts[1].id(), Role::Manager).await;
         until("it to be back in the group", async || {
@@ -461,7 +467,7 @@ async fn demotion_marks_no_node_down() {
         })
         .await;
     }
-    assert_eq!(*down.borrow(), BTreeSet::new(), "a node was called down");
+    assert_eq!(*down.borrow(), BTreeSet::new(), "a node was marked down");
     assert_eq!(until_running(&hosts[0], &id, 5).await, before, "a task was restarted");
     tasks.shutdown(WAIT_TIMEOUT).await;
     for host in &mut hosts {
@@ -530,14 +536,14 @@ async fn attack_12_another_nodes_raft_id_is_rejected() {
         None
     };
     let reason = try_join(taken).await.expect("it is refused");
-    assert!(reason.contains("another node's; an id is never used again"), "{reason}");
+    assert!(reason.contains("another node, and ids are never reused"), "{reason}");
     // The ID stays reserved after its owner has left the group.
     let id = hosts[1].id();
     set_role(&hosts[0], &id, Role::Worker).await;
     until("it to be out", async || state(&hosts[0]).await.node(&id).is_some_and(|n| n.manager.is_none()).then_some(()))
         .await;
     let reason = until("it to be refused", async || try_join(taken).await).await;
-    assert!(reason.contains("another node's; an id is never used again"), "{reason}");
+    assert!(reason.contains("another node, and ids are never reused"), "{reason}");
     for host in &mut hosts {
         host.halt().await;
     }

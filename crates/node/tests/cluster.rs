@@ -73,8 +73,10 @@ async fn nodes_are_promoted_and_demoted_and_leave() {
 
     set_role(&hosts, 1, Role::Worker).await;
     voters(&hosts, 2).await;
-    until("the demoted node to know", async || (hosts[1].node().local().state == LocalState::Worker).then_some(()))
-        .await;
+    until("the demoted node to become a worker", async || {
+        (hosts[1].node().local().state == LocalState::Worker).then_some(())
+    })
+    .await;
     assert!(hosts[1].node().store().is_err(), "a worker has no store");
     // Promoted again, it joins as a new Raft member.
     set_role(&hosts, 1, Role::Manager).await;
@@ -109,7 +111,7 @@ async fn leave_stops_containers_concurrently() {
     hosts[0].store().propose(tx).await.expect("the service is created");
     until_running(&hosts[0], &id, 4).await;
     let began = tokio::time::Instant::now();
-    let error = async || until("it to say so", async || hosts[0].node().store().err()).await;
+    let error = async || until("the node to report that it is leaving", async || hosts[0].node().store().err()).await;
     let (left, error) = tokio::join!(hosts[0].node().leave(true), error());
     left.expect("it leaves");
     assert_eq!(error, NotManager::Leaving);

@@ -47,7 +47,7 @@ fn with_external_cas(mut cluster: Cluster, cas: &[ExternalCa]) -> Cluster {
 
 /// Runs `swarm ca --rotate` and waits until every node has switched.
 async fn rotate(host: &Host, cas: &[ExternalCa], to: impl Fn() -> NewRoot) -> Result<(), SwarmError> {
-    until("the change to be begun", async || {
+    until("the CA rotation to start", async || {
         let cluster = with_external_cas(cluster_of(host).await, cas);
         match host.node().begin_rotation(&cluster, to()).await {
             Err(e) => Some(Err(e)),
@@ -69,7 +69,7 @@ fn external_root(root: &RootCa) -> NewRoot {
 }
 
 async fn until_attestations_required(host: &Host) {
-    until("marks to be needed", async || {
+    until("attestations to be required", async || {
         cluster_of(host).await.security.attestation.is_some_and(|g| g.required).then_some(())
     })
     .await;
@@ -176,7 +176,10 @@ async fn external_ca_signs_joins_renewals_and_promotions() {
     assert_ne!(call_manager_rpcs(&stolen, &hosts[0]).await, DENIED, "the control");
     set_role(&hosts[0], &id, Role::Worker).await;
     until_role(&hosts[1], Role::Worker).await;
-    until("no door to be open", async || (call_manager_rpcs(&stolen, &hosts[0]).await == DENIED).then_some(())).await;
+    until("the old certificate to be denied", async || {
+        (call_manager_rpcs(&stolen, &hosts[0]).await == DENIED).then_some(())
+    })
+    .await;
     set_role(&hosts[0], &id, Role::Manager).await;
     until_role(&hosts[1], Role::Manager).await;
     until_voters(&hosts[0], 3).await;
@@ -221,20 +224,20 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
         rpc::node_ca_client(channel.clone()).issue_node_certificate(request).await
     };
     for (mood, message) in [
-        (CaBehavior::Rejects, "it refused: not on a Sunday (code 5200)"),
-        (CaBehavior::Garbage, "is none of cfssl's signing service"),
-        (CaBehavior::Oversized, "its answer is longer than 256 KiB"),
-        (CaBehavior::Slow, "no answer within"),
+        (CaBehavior::Rejects, "it rejected the request: not on a Sunday (code 5200)"),
+        (CaBehavior::Garbage, "is not from a cfssl signing service"),
+        (CaBehavior::Oversized, "its response is longer than 256 KiB"),
+        (CaBehavior::Slow, "no response within"),
         (CaBehavior::OtherKey, "it is for another key than the one that was sent"),
-        (CaBehavior::OtherRoot, "none that the swarm's root signed"),
-        (CaBehavior::Promotes, "it names another node, role or swarm"),
-        (CaBehavior::Unattested, "its names are not the ones that were asked for"),
+        (CaBehavior::OtherRoot, "not a client and server certificate signed by the swarm's root CA"),
+        (CaBehavior::Promotes, "its node, role or swarm differs from the request"),
+        (CaBehavior::Unattested, "its names differ from the requested ones"),
     ] {
         ca.set_behavior(mood);
         let rejection = request_certificate().await.expect_err("there is no certificate");
         assert_eq!(rejection.code(), Code::Unavailable, "{mood:?}: {rejection}");
         let text = rejection.message();
-        let prefix = format!("no certificate from the swarm's external certificate authority: {}", ca.url);
+        let prefix = format!("cannot get a certificate from the swarm's external certificate authority: {}", ca.url);
         assert!(text.contains(&prefix) && text.contains(message), "{mood:?}: {text}");
         let state = state(&hosts[0]).await;
         assert_eq!(state.nodes().len(), 1, "{mood:?}: nothing is left behind");
@@ -246,9 +249,9 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
     tokio::select! {
         biased;
         response = request_certificate() => panic!("it does not answer: {response:?}"),
-        () = until("the authority to be asked", async || (ca.requests().len() > before).then_some(())) => {}
+        () = until("the CA to receive the request", async || (ca.requests().len() > before).then_some(())) => {}
     }
-    until("the admission to be taken back", async || {
+    until("the admission to be rolled back", async || {
         let state = state(&hosts[0]).await;
         let left = state.cluster()?.security.tokens["once"].uses_left;
         (state.nodes().len() == 1 && left == Some(1)).then_some(())
@@ -377,7 +380,8 @@ async fn init_with_external_ca_attests_first_certificate() {
     let token = cluster_of(&hosts[0]).await.join_tokens.worker;
     let message = late.join(&hosts[0], &token).await.expect_err("nobody signs").to_string();
     assert!(
-        message.contains(&ca.url) && message.contains("its certificate must be of the root that it signs under"),
+        message.contains(&ca.url)
+            && message.contains("its server certificate must be issued by the root that it signs for"),
         "{message}"
     );
     hosts.push(late);

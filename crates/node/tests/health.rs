@@ -45,7 +45,7 @@ impl Port {
     }
 
     async fn until(&self, path: &str, status: u16, body: &str) {
-        until(&format!("{path} to say {body}"), async || {
+        until(&format!("{path} to report {body}"), async || {
             (self.get(path).await == (status, body.to_owned())).then_some(())
         })
         .await;
@@ -161,7 +161,7 @@ async fn manager_metrics_describe_the_swarm() {
         "swarmlite_raft_elections_total 1",
         "swarmlite_certificates_failing 0",
     ];
-    until("the figures", async || {
+    until("the expected metrics", async || {
         let (_, text) = manager_port.get("/metrics").await;
         expected.iter().all(|line| text.lines().any(|l| l == *line)).then_some(())
     })

@@ -1,5 +1,5 @@
 //! Key rotation and disaster recovery, from a backup or from one manager after quorum loss.
-#![allow(clippy::disallowed_methods)] // looks at the nodes' directories behind their backs
+#![allow(clippy::disallowed_methods)] // reads the nodes' directories directly
 
 use crate::support::{self, Host, cluster, create, state, until, until_running};
 use api::{InitOptions, JoinOptions, LocalState, Swarm as _, SwarmError};
@@ -97,7 +97,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
         assert!(after.contains(task), "{task:?} was restarted: {after:?}");
     }
     let now = state(&new).await;
-    assert_eq!(now.services().count(), 1, "what came after the backup is gone");
+    assert_eq!(now.services().count(), 1, "changes after the backup are gone");
     assert_eq!(now.node(&old_manager).unwrap().spec.role, Role::Worker);
     // The cluster works: it accepts writes, joins with the old token, and restarts.
     let more = create(&new, "more", 2).await;
@@ -125,7 +125,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
         hosts.iter().all(|h| found.iter().any(|(_, node)| *node == h.id())).then_some(())
     })
     .await;
-    until("gossip hears them", async || {
+    until("gossip to see the workers", async || {
         let live = again.node().gossip()?.live;
         hosts.iter().all(|h| live.contains(&h.id())).then_some(())
     })
@@ -142,7 +142,7 @@ async fn invalid_backup_is_rejected_without_changes() {
     put_secret(&hosts[0]).await;
     let key = new_key();
     let file = back_up(&hosts[0], &key).await;
-    assert!(!file.windows(SECRET.len()).any(|w| w == SECRET), "it can be read");
+    assert!(!file.windows(SECRET.len()).any(|w| w == SECRET), "the backup contains the secret in plaintext");
     assert_eq!(Backup::decrypt(&file, &key).unwrap().state.secrets().count(), 1);
 
     let wrong = Backup::decrypt(&file, &new_key()).unwrap_err();
@@ -297,13 +297,17 @@ async fn shared_keys_rotate_and_offline_node_catches_up() {
         .await;
     };
     let all_connected = |hosts: &[&Host]| hosts.iter().all(|h| h.node().gossip().unwrap().live.len() == hosts.len());
-    until("everybody hears everybody", async || all_connected(&hosts.iter().collect::<Vec<_>>()).then_some(())).await;
+    until("all nodes to see each other", async || all_connected(&hosts.iter().collect::<Vec<_>>()).then_some(())).await;
     encrypted_network(&hosts).await;
     rotate(&hosts).await;
     for host in &hosts {
         let gossip = host.node().gossip().unwrap();
-        assert_eq!(gossip.live.len(), 3, "somebody is not heard");
-        assert_eq!((gossip.counters["UnknownKey"], gossip.counters["Forged"]), (0, 0), "somebody was ahead of others");
+        assert_eq!(gossip.live.len(), 3, "a node is missing from gossip");
+        assert_eq!(
+            (gossip.counters["UnknownKey"], gossip.counters["Forged"]),
+            (0, 0),
+            "a node used a key before the others had it"
+        );
     }
     let down = state(&hosts[0]).await.nodes().filter(|n| n.status.state != NodeState::Ready).count();
     assert_eq!(down, 0, "a rotation put a node down");
@@ -318,7 +322,10 @@ async fn shared_keys_rotate_and_offline_node_catches_up() {
     rotate(&hosts[..2]).await;
     rotate(&hosts[..2]).await;
     hosts[2].boot().await;
-    until("it hears and is heard", async || all_connected(&hosts.iter().collect::<Vec<_>>()).then_some(())).await;
+    until("the returning node to rejoin gossip", async || {
+        all_connected(&hosts.iter().collect::<Vec<_>>()).then_some(())
+    })
+    .await;
     let keys = |h: &Host| h.node().gossip().unwrap().keys;
     assert_eq!((keys(&hosts[2]), keys(&hosts[0])), (vec![4], vec![4]));
     tokio::time::timeout(Duration::from_secs(30), async {

@@ -81,7 +81,7 @@ async fn join_resolves_a_manager_host_name() {
     }
     for remote in ["http://m1.example.org", "m1.example.org:0", "10.0.0.256"] {
         let error = join(remote).await.expect_err(remote);
-        let expected = format!("`{remote}` is not the address of a manager: give HOST:PORT or IP:PORT");
+        let expected = format!("`{remote}` is not the address of a manager: specify HOST:PORT or IP:PORT");
         assert_eq!(error, SwarmError::Invalid(expected));
     }
     join("m1.example.org:2377").await.expect("it joins");
@@ -164,7 +164,7 @@ async fn keep_old_snapshots_setting_is_applied() {
     let mut manager = init_manager(new_net(), InitOptions::default()).await;
     change(&manager, &|c| (c.spec.snapshot_interval, c.spec.raft.keep_old_snapshots) = (10, 2)).await;
     let three = until_snapshots(&manager, 3).await;
-    until("others in their place", async || {
+    until("the snapshots to be replaced", async || {
         change(&manager, &|c| c.spec.task_history_retention_limit += 1).await;
         let now = snapshots(&manager).await;
         // A new snapshot is written before the oldest is removed.
@@ -212,7 +212,7 @@ async fn old_snapshot_is_used_only_manually() {
     disk.write_atomic(&newest, "noise".into(), 0o600).await.expect("written");
     let error = manager.try_boot().await.expect_err("it is damaged").to_string();
     assert!(error.contains(&format!("the snapshot {} is damaged", newest.display())), "{error}");
-    assert!(error.contains("older ones (2, the last is "), "{error}");
+    assert!(error.contains("older snapshots (2, the latest is "), "{error}");
     disk.remove(&newest).await.expect("removed");
     let error = manager.try_boot().await.expect_err("there is a hole").to_string();
     assert!(error.contains("a snapshot is missing"), "{error}");
@@ -268,9 +268,12 @@ async fn raft_ticks_apply_when_a_manager_starts() {
     let ticks = RaftTicks { heartbeat: 3, election: 40 };
     change(&hosts[0], &|c| c.spec.raft.ticks = ticks).await;
     for host in &hosts {
-        until("it to have heard", async || (saved_membership(host).await.raft_ticks == ticks).then_some(())).await;
+        until("the node to save the new ticks", async || {
+            (saved_membership(host).await.raft_ticks == ticks).then_some(())
+        })
+        .await;
     }
-    assert_eq!([heartbeat(&hosts[0]), heartbeat(&hosts[1])], [one, one], "they run on as they are");
+    assert_eq!([heartbeat(&hosts[0]), heartbeat(&hosts[1])], [one, one], "running managers keep their timeouts");
     // A promoted worker and a joining manager need no restart.
     let token = state(&hosts[0]).await.cluster().expect("a cluster").join_tokens.manager.clone();
     let worker = hosts[2].id();
@@ -313,7 +316,7 @@ async fn snapshot_interval_setting_is_applied() {
     for n in 0..30 {
         change(&manager, &|c| c.spec.task_history_retention_limit = n).await;
     }
-    assert_eq!(snapshot(&manager), None, "ten thousand entries are far away");
+    assert_eq!(snapshot(&manager), None, "the default interval is 10,000 entries");
     change(&manager, &|c| c.spec.snapshot_interval = 20).await;
     let first = until("a snapshot", async || snapshot(&manager)).await;
     for n in 0..25 {

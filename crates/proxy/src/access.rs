@@ -30,7 +30,7 @@ impl Forwarder {
         if route.is_blocked() {
             // `service why` shows the details.
             let text = match route.is_active {
-                true => "nobody gets through this route: its service's labels are not understood",
+                true => "this route is closed because its service has invalid or unsupported labels",
                 false => "this route is not active",
             };
             return Some(text_response(StatusCode::FORBIDDEN, text));
@@ -69,12 +69,13 @@ impl Forwarder {
                     (!client.with_tls).then(|| self.redirect_to_https(target, *kind))
                 }
                 MiddlewareStep::Redirect(rewrite, kind) => redirect_by_pattern(rewrite, *kind, target, client),
-                MiddlewareStep::AllowList(networks) => (!is_allowed(networks, client.address))
-                    .then(|| text_response(StatusCode::FORBIDDEN, "this route is not for clients from your network")),
+                MiddlewareStep::AllowList(networks) => (!is_allowed(networks, client.address)).then(|| {
+                    text_response(StatusCode::FORBIDDEN, "this route does not allow clients from your network")
+                }),
                 MiddlewareStep::RateLimit(rate) => {
                     (!self.rate_limiter.try_acquire(format!("{service} {} {at}", route.name), client.address, *rate))
                         .then(|| {
-                            text_response(StatusCode::TOO_MANY_REQUESTS, "you ask more often than this route allows")
+                            text_response(StatusCode::TOO_MANY_REQUESTS, "the rate limit of this route was exceeded")
                         })
                 }
                 MiddlewareStep::BasicAuth(users) => {
@@ -87,7 +88,7 @@ impl Forwarder {
                         AuthResult::Rejected => Some(unauthorized()),
                         AuthResult::Busy => Some(text_response(
                             StatusCode::TOO_MANY_REQUESTS,
-                            "too many passwords are looked at: ask again",
+                            "too many login attempts are in progress: try again",
                         )),
                     }
                 }
@@ -109,7 +110,7 @@ impl Forwarder {
             }
         }
         if route.is_noop {
-            let mut response = text_response(StatusCode::IM_A_TEAPOT, "this route leads to no service");
+            let mut response = text_response(StatusCode::IM_A_TEAPOT, "this route has no backend service");
             change_response(response.headers_mut(), steps);
             return Some(response);
         }

@@ -260,14 +260,14 @@ impl Backend {
             let (sender, mut connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
             let lease = Http2Lease::exclusive(sender);
             let stream_limit = Arc::clone(&lease.stream_limit);
-            connections.spawn("connection of HTTP/2 to a task", async move {
+            connections.spawn("HTTP/2 backend connection", async move {
                 // Each request polls the connection, so the limit follows the task's settings.
                 let serving = poll_fn(|cx| {
                     stream_limit.store(connection.current_max_send_streams(), Ordering::Relaxed);
                     Pin::new(&mut connection).poll(cx)
                 });
                 if let Err(error) = serving.await {
-                    tracing::debug!(%error, "a connection to a task ended");
+                    tracing::debug!(%error, "backend connection failed");
                 }
             });
             return Ok(BackendSender::Http2(lease));
@@ -282,7 +282,7 @@ impl Backend {
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         let driver = async move {
             if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "a connection to a task ended");
+                tracing::debug!(%error, "backend connection failed");
             }
         };
         Ok(BackendSender::Http1(Http1Connection::new(sender, driver)))
@@ -298,7 +298,7 @@ impl Backend {
             });
         }
         if !std::mem::replace(&mut idle.reaper_running, true) {
-            connections.spawn("connections without requests", Arc::clone(self).close_idle());
+            connections.spawn("idle connection reaper", Arc::clone(self).close_idle());
         }
     }
 
@@ -372,7 +372,7 @@ impl InFlightRequest {
         }
         let BackendSender::Http1(mut connection) = sender else { return };
         let (task, tasks) = (Arc::clone(task), connections.clone());
-        connections.spawn("a connection that is not free yet", async move {
+        connections.spawn("draining backend connection", async move {
             if timeout(UPLOAD_DRAIN_TIMEOUT, connection.ready()).await == Ok(true) {
                 release(BackendSender::Http1(connection), &task, &tasks);
             }

@@ -81,7 +81,7 @@ impl Http1Connection {
 
     /// Moves the driver to a separate task.
     pub(crate) fn spawn_driver(&mut self, connections: &seams::Tasks) -> Option<JoinHandle<()>> {
-        self.driver.take().map(|driver| connections.spawn("connection to a task", driver))
+        self.driver.take().map(|driver| connections.spawn("backend connection", driver))
     }
 }
 

@@ -99,15 +99,18 @@ mod tests {
         let (missing, (near, mut far)) = (watch::Sender::new(None), duplex(64));
         let mut stream = BackendStream::new(Box::new(near), missing.subscribe());
         missing.send_replace(Some(Instant::now()));
-        assert!(timeout(MISSING_GRACE_PERIOD / 2, stream.read_u8()).await.is_err(), "it may be a mistake");
+        assert!(
+            timeout(MISSING_GRACE_PERIOD / 2, stream.read_u8()).await.is_err(),
+            "the read continues during the grace period"
+        );
         missing.send_replace(None);
-        assert!(timeout(2 * MISSING_GRACE_PERIOD, stream.read_u8()).await.is_err(), "it was one");
+        assert!(timeout(2 * MISSING_GRACE_PERIOD, stream.read_u8()).await.is_err(), "the container is back");
         far.write_all(b"hi").await.unwrap();
         missing.send_replace(Some(Instant::now()));
         tokio::time::advance(2 * MISSING_GRACE_PERIOD).await;
         let mut received = [0; 2];
         stream.read_exact(&mut received).await.unwrap();
-        assert_eq!(&received, b"hi", "what has come is read");
+        assert_eq!(&received, b"hi", "buffered data is still delivered");
         for _ in 0..2 {
             assert_eq!(stream.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
         }

@@ -59,7 +59,7 @@ impl Certificates {
 
 fn parse_certificate(pem: &Pem) -> Option<WebCertificate> {
     let read = WebCertificate::parse(pem.0.as_bytes());
-    read.inspect_err(|error| tracing::warn!(%error, "a certificate is of no use")).ok()
+    read.inspect_err(|error| tracing::warn!(%error, "ignoring invalid certificate")).ok()
 }
 
 #[cfg(test)]
@@ -82,7 +82,10 @@ mod tests {
         }
         let after = Certificates::update(&all, &[Pem("noise".into()), new]);
         let kept = all.find("a.org").zip(after.find("a.org"));
-        assert!(kept.is_some_and(|(previous, after)| Arc::ptr_eq(previous, after)), "it is not read again");
+        assert!(
+            kept.is_some_and(|(previous, after)| Arc::ptr_eq(previous, after)),
+            "an unchanged certificate is not parsed again"
+        );
         assert!(after.find("x.b.org").is_none());
     }
 }

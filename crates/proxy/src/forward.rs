@@ -81,14 +81,14 @@ impl ForwardError {
     pub(crate) fn into_response(self) -> Response<Body> {
         match self {
             ForwardError::ConnectionLost { service, error } => {
-                tracing::info!(service, %error, "a task did not answer");
-                text_response(StatusCode::BAD_GATEWAY, "the service's task ended the connection without an answer")
+                tracing::info!(service, %error, "backend closed the connection without a response");
+                text_response(StatusCode::BAD_GATEWAY, "the service's task closed the connection without a response")
             }
             ForwardError::Refused { service, error } => {
-                tracing::info!(service, %error, "no task takes connections");
+                tracing::info!(service, %error, "no task accepts connections");
                 text_response(
                     StatusCode::BAD_GATEWAY,
-                    "the service's tasks take no connections on the port of this route",
+                    "no task of the service accepts connections on the port of this route",
                 )
             }
             ForwardError::NoTask { service } => {
@@ -98,10 +98,10 @@ impl ForwardError {
             ForwardError::BodyTooLarge => payload_too_large(),
             ForwardError::TimedOut => text_response(
                 StatusCode::GATEWAY_TIMEOUT,
-                "the service's task did not answer in the time that its route gives",
+                "the service's task did not respond within the timeout of this route",
             ),
             ForwardError::RouteChanged => {
-                text_response(StatusCode::SERVICE_UNAVAILABLE, "the routes have changed at this moment: ask again")
+                text_response(StatusCode::SERVICE_UNAVAILABLE, "the route changed during the request: try again")
             }
         }
     }
@@ -346,12 +346,14 @@ impl Forwarder {
             (Some(client_upgrade), Some(backend_upgrade)) => {
                 protocol.into_iter().for_each(|protocol| set_upgrade(response.headers_mut(), protocol));
                 let (slot, busy) = (Arc::clone(slot), task.track_request());
-                self.tunnels.spawn_graceful("connection with another protocol", async move {
+                self.tunnels.spawn_graceful("upgraded connection", async move {
                     copy_upgraded(client_upgrade, backend_upgrade).await;
                     drop((slot, busy));
                 });
             }
-            (None, Some(_)) => return text_response(StatusCode::BAD_GATEWAY, "the task speaks another protocol"),
+            (None, Some(_)) => {
+                return text_response(StatusCode::BAD_GATEWAY, "the task switched protocols without an upgrade request");
+            }
             _ => {}
         }
         *response.version_mut() = Version::HTTP_11;
@@ -384,6 +386,6 @@ async fn copy_upgraded(client_upgrade: OnUpgrade, backend_upgrade: OnUpgrade) {
         Err(error) => Err(io::Error::other(error)),
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection with another protocol ended");
+        tracing::debug!(%error, "upgraded connection failed");
     }
 }

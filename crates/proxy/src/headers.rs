@@ -218,7 +218,7 @@ mod tests {
             ("upgrade", "h2c"),
             ("accept", "x"),
         ]);
-        assert_eq!(strip_hop_by_hop(&mut all), None, "nobody asked for the upgrade");
+        assert_eq!(strip_hop_by_hop(&mut all), None, "`Connection` does not request an upgrade");
         assert_eq!(all, headers(&[("host", "a.org"), ("te", "trailers"), ("accept", "x")]));
 
         let mut all = headers(&[("connection", "upgrade"), ("upgrade", "h2c")]);

@@ -26,7 +26,8 @@ pub(crate) async fn read_client_address(stream: &mut (impl AsyncRead + Unpin)) -
             header.push(stream.read_u8().await?);
         }
     }
-    let invalid = |_| io::Error::new(io::ErrorKind::InvalidData, "a balancer does not speak the PROXY protocol");
+    let invalid =
+        |_| io::Error::new(io::ErrorKind::InvalidData, "the load balancer did not send a valid PROXY protocol header");
     let (header, _length) = ProxyHeader::parse(&header, ParseConfig::default()).map_err(invalid)?;
     Ok(header.proxied_address().map(|client| client.source.ip()))
 }

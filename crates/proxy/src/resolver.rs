@@ -37,6 +37,6 @@ impl ResolvesServerCert for CertResolver {
 
 impl fmt::Debug for CertResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Newest")
+        f.write_str("CertResolver")
     }
 }

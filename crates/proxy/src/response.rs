@@ -26,7 +26,7 @@ pub(crate) fn text_response(status: StatusCode, text: &str) -> Response<Body> {
 
 /// Builds a 401 response with a basic auth challenge.
 pub(crate) fn unauthorized() -> Response<Body> {
-    let mut response = text_response(StatusCode::UNAUTHORIZED, "this page is for those who have a password");
+    let mut response = text_response(StatusCode::UNAUTHORIZED, "authentication required");
     response
         .headers_mut()
         .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"password\", charset=\"UTF-8\""));
@@ -35,7 +35,7 @@ pub(crate) fn unauthorized() -> Response<Body> {
 
 /// Builds a 413 response.
 pub(crate) fn payload_too_large() -> Response<Body> {
-    text_response(StatusCode::PAYLOAD_TOO_LARGE, "the request is longer than this route takes")
+    text_response(StatusCode::PAYLOAD_TOO_LARGE, "the request body exceeds the size limit of this route")
 }
 
 /// Removes the body of a generated response to a HEAD request. Backends omit the body themselves.
@@ -51,7 +51,7 @@ pub(crate) fn redirect(to: &str, kind: Redirect) -> Option<Response<Body>> {
         Redirect::Permanent => StatusCode::PERMANENT_REDIRECT,
         Redirect::Temporary => StatusCode::TEMPORARY_REDIRECT,
     };
-    let mut response = text_response(status, "this page is elsewhere");
+    let mut response = text_response(status, "redirecting");
     response.headers_mut().insert(LOCATION, to);
     Some(response)
 }

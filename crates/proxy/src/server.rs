@@ -197,7 +197,7 @@ impl Proxy {
                 accepted = seams::accept_with_retry("a client's connection", || entry_point.listener.accept_detached()) => accepted,
             };
             let Some(slot) = self.slots.try_acquire(remote.ip()) else {
-                tracing::warn!(%remote, "too many connections: one is closed");
+                tracing::warn!(%remote, "connection limit reached; closing the new connection");
                 continue;
             };
             let connections = self.connections.clone();
@@ -212,7 +212,7 @@ impl Proxy {
                 // Box the large future, so that it is not copied on every move.
                 let served = async { Box::pin(connections.serve(open()?, client, Arc::new(slot))).await };
                 if let Err(error) = served.await {
-                    tracing::debug!(%remote, %error, "a client's connection ended");
+                    tracing::debug!(%remote, %error, "client connection failed");
                 }
             });
         }
@@ -225,7 +225,7 @@ impl Proxy {
         let (clients, tunnels) = (clients.shutdown(limit), forwarder.tunnels.shutdown(limit));
         let (clients_ended, tunnels_ended) = tokio::join!(clients, tunnels);
         if !clients_ended || !tunnels_ended {
-            tracing::warn!("some connections of clients did not end in time");
+            tracing::warn!("some client connections did not close before the shutdown timeout");
         }
         forwarder.connections.shutdown(BACKEND_SHUTDOWN_TIMEOUT).await;
     }
@@ -243,8 +243,7 @@ impl ConnectionContext {
         let address = client.address.to_canonical();
         if self.forwarder.snapshot.borrow().balancers.iter().any(|known| known.contains(&address)) {
             let header = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream)).await?;
-            let header =
-                header.inspect_err(|error| tracing::info!(balancer = %address, %error, "a connection is closed"));
+            let header = header.inspect_err(|error| tracing::info!(balancer = %address, %error, "failed to read the PROXY protocol header; closing the connection"));
             client.address = header?.unwrap_or(address);
         }
         let (forwarder, requests, counts) = (self.forwarder.clone(), RequestTracker::default(), self.counts.clone());

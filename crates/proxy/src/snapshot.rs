@@ -210,8 +210,9 @@ impl RoutingSnapshot {
         let challenges = acme_responses.iter().filter_map(|(key, response)| {
             let host = key.strip_suffix(ca::ACME_PORT_SUFFIX)?;
             let certificate = ca::challenge_certificate(host, response);
-            let certificate =
-                certificate.inspect_err(|error| tracing::warn!(host, %error, "an authority cannot be answered"));
+            let certificate = certificate.inspect_err(
+                |error| tracing::warn!(host, %error, "failed to create the certificate for an ACME challenge"),
+            );
             Some((host.to_owned(), certificate.ok()?))
         });
         let challenges = challenges.collect();
@@ -312,7 +313,7 @@ mod tests {
         drop(task);
         assert!(
             RoutingSnapshot::update(&snapshot, config_with(none, None)).draining.is_empty(),
-            "nothing is under way with it"
+            "the backend has no requests in flight"
         );
     }
 

@@ -165,9 +165,9 @@ fn decode_leniently(path: &str) -> Option<String> {
 impl InvalidTarget {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            InvalidTarget::Host => "the request names no host, or more than one",
-            InvalidTarget::Path => "the request's path is none",
-            InvalidTarget::Tunnel => "there are no tunnels here",
+            InvalidTarget::Host => "the request must specify exactly one valid host",
+            InvalidTarget::Path => "the request path is invalid or ambiguous",
+            InvalidTarget::Tunnel => "the CONNECT method is not supported",
         }
     }
 }

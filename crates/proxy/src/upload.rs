@@ -43,7 +43,7 @@ pub(crate) struct UploadProgress {
 
 /// The error for a body that exceeds its route's limit.
 #[derive(Debug, thiserror::Error)]
-#[error("the body is longer than its route takes")]
+#[error("the request body exceeds the size limit of its route")]
 struct BodyTooLarge;
 
 // === impl UploadProgress ===
@@ -109,7 +109,7 @@ fn read_to_end(mut body: Incoming, tasks: &Tasks) {
     if body.is_end_stream() {
         return;
     }
-    tasks.spawn("a body that nobody wants", async move {
+    tasks.spawn("discard request body", async move {
         let reading = async { while let Ok(Some(Ok(_))) = timeout(DISCARD_IDLE_TIMEOUT, body.frame()).await {} };
         let _in_time = timeout(DISCARD_TIMEOUT, reading).await;
     });

@@ -42,7 +42,7 @@ async fn safe_request_is_retried_after_idle_close() {
     let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let began = Instant::now();
     while unanswered.load(Ordering::SeqCst) == 0 {
-        assert!(began.elapsed() < TEST_TIMEOUT, "no connection is used twice");
+        assert!(began.elapsed() < TEST_TIMEOUT, "no connection was reused");
         let response = send_request(&mut client, "GET / HTTP/1.1\nHost: a.org\n\n").await;
         assert_eq!((response.status(), response.body.as_str()), ("200", "x"));
     }
@@ -59,7 +59,7 @@ async fn client_reads_413_after_sending_whole_body() {
     let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let head = format!("POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: {}\r\n\r\n", body.len());
     client.write_all(head.as_bytes()).await.unwrap();
-    client.write_all(&body).await.expect("it is read to its end");
+    client.write_all(&body).await.expect("the proxy drains the body");
     assert_eq!(Message::read(&mut client).await.unwrap().status(), "413");
 }
 
@@ -106,7 +106,7 @@ async fn idle_http2_connections_shrink_to_one() {
     assert!(open.load(Ordering::SeqCst) > 1);
     let began = Instant::now();
     while open.load(Ordering::SeqCst) > 1 {
-        assert!(began.elapsed() < TEST_TIMEOUT, "they stay open");
+        assert!(began.elapsed() < TEST_TIMEOUT, "idle connections stay open");
         call(client.clone(), "/alone").await;
     }
     assert_eq!(open.load(Ordering::SeqCst), 1);

@@ -51,10 +51,14 @@ async fn traefik_labels_configure_middlewares() {
         assert!(response.body.contains(expected), "{expected}: {}", response.body);
     }
     assert!(!response.body.contains("x-gone"), "{}", response.body);
-    assert_eq!(world.get(&get("b.org", "")).await.status(), "403", "it could be the one that asks for a password");
+    assert_eq!(
+        world.get(&get("b.org", "")).await.status(),
+        "403",
+        "the undefined middleware might require authentication"
+    );
     let redirect = world.get(&get("c.org", "")).await;
     let there = ("307", Some("https://c.org/app/x"));
-    assert_eq!((redirect.status(), redirect.header("location")), there, "though there is no certificate yet");
+    assert_eq!((redirect.status(), redirect.header("location")), there, "redirects even without a certificate");
 }
 
 // Promise: proxy-labels
@@ -81,9 +85,13 @@ async fn sticky_cookie_selects_the_same_task() {
     let (_, sticky_id) = cookie.split_once('=').unwrap();
     for _ in 0..4 {
         let again = world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: swarmlite-task={sticky_id}\n\n")).await;
-        assert_eq!((&again.body, again.header("set-cookie")), (&first.body, first.header("set-cookie")), "as it was");
+        assert_eq!(
+            (&again.body, again.header("set-cookie")),
+            (&first.body, first.header("set-cookie")),
+            "the legacy cookie name still works"
+        );
     }
-    assert_ne!(world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.body, first.body, "others by turns");
+    assert_ne!(world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.body, first.body, "other clients are balanced");
     let redirect = world.get("GET /x?y HTTP/1.1\nHost: b.org\n\n").await;
     assert_eq!((redirect.status(), redirect.header("location")), ("307", Some("https://www.b.org/x?y")));
 }

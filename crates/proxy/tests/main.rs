@@ -53,7 +53,7 @@ impl TestProxy {
             let listener = TokioNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
             at.push(listener.local_addr().unwrap());
             let serving = Arc::clone(&proxy);
-            tasks.spawn("door", async move { serving.serve(EntryPoint { listener, port, with_tls }).await });
+            tasks.spawn("entry point", async move { serving.serve(EntryPoint { listener, port, with_tls }).await });
         }
         TestProxy { proxy, http_address: at[0], https_address: at[1], tasks }
     }
@@ -114,7 +114,7 @@ impl TestProxy {
 
 async fn send_request(stream: &mut BufReader<impl AsyncRead + AsyncWrite + Unpin>, request: &str) -> Message {
     stream.write_all(request.replace('\n', "\r\n").as_bytes()).await.unwrap();
-    Message::read(stream).await.expect("an answer")
+    Message::read(stream).await.expect("a response")
 }
 
 impl Message {
@@ -197,7 +197,7 @@ async fn proxy_protocol_supplies_client_address() {
     let response = world.get(text).await;
     assert!(response.body.contains("x-forwarded-for: 192.0.2.7"), "{}", response.body);
     world.proxy.configure(Config { services, ..Config::default() });
-    assert_eq!(world.get(text).await.status(), "400", "anybody could say so");
+    assert_eq!(world.get(text).await.status(), "400", "only listed load balancers may use the PROXY protocol");
 }
 
 // Promise: proxy-client
@@ -233,7 +233,7 @@ async fn trusted_proxy_headers_are_honored() {
     let mut stream = BufReader::new(world.tls("a.org", &[&pem], "http/1.1").await.unwrap());
     for host in ["a.org", "b.org"] {
         let response = send_request(&mut stream, &format!("GET / HTTP/1.1\nHost: {host}\n\n")).await;
-        assert_eq!(response.status(), "200", "it may have one name for all hosts: {host}");
+        assert_eq!(response.status(), "200", "a trusted proxy may use one server name for all hosts: {host}");
     }
 }
 
@@ -374,15 +374,15 @@ async fn prefers_local_task_and_fails_over() {
     let get = || async { world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.body };
     world.route(1, &[one, two]);
     for _ in 0..4 {
-        assert_eq!(get().await, "one", "it is on this node, and has nothing else to do");
+        assert_eq!(get().await, "one", "an idle local task is preferred");
     }
     world.route(0, &[one, two]);
     let mut others = vec![get().await, get().await];
     others.sort();
-    assert_eq!(others, ["one", "two"], "by turns");
+    assert_eq!(others, ["one", "two"], "remote tasks alternate");
     world.route(1, &[unreachable, two]);
     for _ in 0..4 {
-        assert_eq!(get().await, "two", "the nearer one takes no connections");
+        assert_eq!(get().await, "two", "the local task refuses connections");
     }
 }
 
@@ -581,7 +581,7 @@ async fn requests_fail_when_container_is_gone() {
     };
     let (response, ()) = tokio::join!(world.get("GET / HTTP/1.1\nHost: a.org\n\n"), losing);
     assert_eq!(response.status(), "502");
-    assert_eq!(tunnel.read_line(&mut String::new()).await.unwrap(), 0, "it has ended, too");
+    assert_eq!(tunnel.read_line(&mut String::new()).await.unwrap(), 0, "the tunnel is closed too");
 }
 
 // Promise: proxy-update
@@ -617,7 +617,7 @@ async fn certificate_enables_https_and_redirect() {
     let plain = "GET /x?y=z HTTP/1.1\nHost: a.org\n\n";
     assert_eq!(world.get(plain).await.status(), "200", "until there is a certificate");
     let [a, b] = ["a.org", "b.org"].map(|name| ca::self_signed(name, SystemClock.unix_now(), &OsRand).unwrap());
-    assert!(world.tls("a.org", &[&a], "http/1.1").await.is_err(), "it has none yet");
+    assert!(world.tls("a.org", &[&a], "http/1.1").await.is_err(), "the host has no certificate yet");
     let route = |host: &str| Service {
         name: host.into(),
         labels: [("swarmlite.route".to_owned(), host.to_owned())].into(),
@@ -629,14 +629,18 @@ async fn certificate_enables_https_and_redirect() {
     let services = vec![route("a.org"), route("b.org")];
     world.proxy.configure(Config { services, certificates, acme_responses: answers, ..Config::default() });
     let challenge = world.get("GET /.well-known/acme-challenge/token HTTP/1.1\nHost: c.org\n\n").await;
-    assert_eq!((challenge.status(), challenge.body.trim()), ("200", "token.key"), "an authority comes without TLS");
+    assert_eq!((challenge.status(), challenge.body.trim()), ("200", "token.key"), "the challenge is served over HTTP");
 
     let response = world.get(plain).await;
     assert_eq!((response.status(), response.header("location")), ("308", Some("https://a.org/x?y=z")));
     let mut stream = BufReader::new(world.tls("a.org", &[&a], "http/1.1").await.unwrap());
     let response = send_request(&mut stream, plain).await;
     let challenge = send_request(&mut stream, "GET /.well-known/acme-challenge/token HTTP/1.1\nHost: a.org\n\n").await;
-    assert_eq!((challenge.status(), challenge.body.trim()), ("200", "token.key"), "or is sent to the page with it");
+    assert_eq!(
+        (challenge.status(), challenge.body.trim()),
+        ("200", "token.key"),
+        "the challenge is also served over HTTPS"
+    );
     assert!(
         response.body.contains("x-forwarded-proto: https") && response.body.contains("x-forwarded-port: 443"),
         "{}",

@@ -239,9 +239,9 @@ mod tests {
         let before = member.adaptive.advance(member.clock);
         let after = member.adaptive.advance(member.clock + Duration::from_secs(3600));
         assert_eq!(after - before, ms(60));
-        assert!(after - before < RaftConfig::default().election_min, "nobody campaigns at once");
+        assert!(after - before < RaftConfig::default().election_min, "a stall does not trigger an election");
         let (clock, over) = (member.clock + Duration::from_secs(3600), before + ms(1));
-        assert_eq!(member.adaptive.remaining(clock, over), ms(240), "what was sent meanwhile is read first");
+        assert_eq!(member.adaptive.remaining(clock, over), ms(240), "pending messages are read first");
         assert_eq!(member.adaptive.remaining(clock + ms(500), over), Duration::ZERO);
     }
 
@@ -294,7 +294,7 @@ mod tests {
         let mut member = TestMember::new();
         member.heartbeat_after(ms(10));
         member.run_for(ms(800));
-        assert_eq!(member.update(2, false), 1.0, "the one of term 1 is gone");
+        assert_eq!(member.update(2, false), 1.0, "the leader of term 1 is down");
         member.run_for(ms(50));
         member.adaptive.on_leader_message(member.clock, 2);
         assert_eq!(member.adaptive.factor, 1.0);

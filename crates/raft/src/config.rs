@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(base.clone().with_ticks(1, 10), base);
         let slow = base.clone().with_ticks(3, 40);
         assert_eq!((slow.heartbeat, slow.election_min, slow.election_max), (ms(450), ms(640), ms(1600)));
-        assert_eq!(base.clone().with_ticks(1, 3), base, "ten for each tick of the heartbeat at least");
+        assert_eq!(base.clone().with_ticks(1, 3), base, "at least ten election ticks per heartbeat tick");
         assert_eq!(base.clone().with_ticks(2, 11), base.clone().with_ticks(2, 20));
         for heartbeat in 0..=5 {
             for election in 0..=50 {

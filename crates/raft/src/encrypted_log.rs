@@ -82,7 +82,7 @@ impl EncryptedLog {
     async fn read_record(&self, key: MetaKey) -> io::Result<Option<(KeyId, Bytes)>> {
         let Some(row) = self.inner.read_meta(key).await? else { return Ok(None) };
         let to_error = |e: DecryptError| damaged(format_args!("the record {key:?}: {e}"));
-        let id = key_id_of(&row).ok_or_else(|| damaged(format_args!("the record {key:?} is not sealed")))?;
+        let id = key_id_of(&row).ok_or_else(|| damaged(format_args!("the record {key:?} is not encrypted")))?;
         self.keyring.open(record_context(key), row).map(|plain| Some((id, plain))).map_err(to_error)
     }
 
@@ -290,25 +290,25 @@ mod tests {
         let swapped = MemoryLog::new();
         swapped.append(1, vec![rows[1].clone(), rows[0].clone()], Box::new(|_| ())).await.unwrap();
         let message = open(&swapped, &keys).await.err().unwrap().to_string();
-        assert!(message.contains("log entry 1: its seal is broken"), "{message}");
+        assert!(message.contains("log entry 1: it failed authentication"), "{message}");
 
         log.write_meta(MetaKey::Vote, Bytes::from("vote")).await.unwrap();
         let vote = inner.read_meta(MetaKey::Vote).await.unwrap().unwrap();
         inner.write_meta(MetaKey::Committed, vote).await.unwrap();
         let message = open(&inner, &keys).await.err().unwrap().to_string();
         assert!(
-            message.contains("the record Committed: its seal is broken") && message.contains("join again"),
+            message.contains("the record Committed: it failed authentication") && message.contains("join again"),
             "{message}"
         );
 
         let unencrypted = MemoryLog::new();
         unencrypted.append(1, vec![Bytes::from(vec![0x82; 100])], Box::new(|_| ())).await.unwrap();
         let message = open(&unencrypted, &keys).await.err().unwrap().to_string();
-        assert!(message.contains("not sealed in a form that this release reads"), "{message}");
+        assert!(message.contains("unsupported encryption format"), "{message}");
     }
 
     /// Copies the files in their current state, as they would be after `kill -9`.
-    #[allow(clippy::disallowed_methods)] // the files themselves, below everything
+    #[allow(clippy::disallowed_methods)] // accesses the files directly
     fn copy(from: &Path, to: &Path) {
         std::fs::create_dir_all(to).unwrap();
         for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {

@@ -216,7 +216,7 @@ mod tests {
         cache.append((5_001..=5_010).map(|index| (entry(index, 1), MAX_BYTES / 4)));
         assert_eq!(cache.0.lock().bytes, MAX_BYTES / 4 * 4);
         assert_eq!(summarize(cache.read(&(5_010..5_011), usize::MAX).unwrap()).len(), 1);
-        assert!(cache.read(&(5_000..5_011), usize::MAX).is_none(), "they begin before what is kept");
-        assert!(cache.read(&(5_011..5_012), usize::MAX).is_none(), "they are not there yet");
+        assert!(cache.read(&(5_000..5_011), usize::MAX).is_none(), "the range starts before the cache");
+        assert!(cache.read(&(5_011..5_012), usize::MAX).is_none(), "the range starts after the cache");
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 /// the Raft member stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cannot apply the committed entry {index}: {reason}; this manager stops rather than differ from the others: upgrade it"
+    "cannot apply the committed entry {index}: {reason}; this manager is stopping so that its state does not diverge from the others: upgrade it"
 )]
 pub struct ApplyError {
     /// The entry's log index.
@@ -23,7 +23,7 @@ pub enum OpenLogError {
     /// Acknowledged entries or votes are missing or damaged. If this member started, it could vote in conflict with its
     /// earlier votes and acknowledgments.
     #[error(
-        "the Raft log in {dir} is damaged: {reason}. This manager must not vote from it. Remove it from the swarm on another manager (node demote, node rm), and have this machine start over and join again as a new node (the operator's guide says how, under Starting over); if it is the only manager, restore the directory from a backup"
+        "the Raft log in {dir} is damaged: {reason}. This manager cannot safely vote with it. On another manager, remove this node from the swarm (node demote, node rm), then reset this host and join again as a new node (see \"Starting over\" in the manual). If it is the only manager, restore the directory from a backup"
     )]
     Damaged {
         /// The directory.
@@ -58,7 +58,7 @@ pub enum StartError {
     Storage(String),
     /// The log was purged up to a snapshot that is missing.
     #[error(
-        "cannot start Raft from its disk: the newest snapshot covers the log up to entry {covered}, and the log lacks everything up to entry {purged}: a snapshot is missing. Put it back; or remove this manager from the swarm on another one (node demote, node rm), delete its Raft directory and join again; if it is the only manager, restore the swarm from a backup (the operator's guide says what is left to do without one, under Disks)"
+        "cannot start Raft from its disk: the newest snapshot covers the log up to entry {covered}, but the log was purged up to entry {purged}: a snapshot is missing. Restore the file, or remove this node from the swarm on another manager (node demote, node rm), delete its Raft directory and join again; if it is the only manager, restore the swarm from a backup (without one, see \"Full or damaged disks\" in the manual)"
     )]
     MissingSnapshot {
         /// The last purged entry.
@@ -90,7 +90,7 @@ pub enum ProposeError {
     },
     /// This member is the leader but temporarily accepts no proposals, because it is transferring leadership or its
     /// lease has expired. It may resume in the same term. Nothing was appended.
-    #[error("this manager leads, but takes no proposals just now")]
+    #[error("this manager is the Raft leader but is temporarily not accepting proposals")]
     NotAccepting {
         /// The likely next leader, if known.
         leader: Option<(u64, Member)>,
@@ -174,7 +174,7 @@ pub enum MembershipError {
     LastVoter,
     /// The learner has not caught up with the log.
     #[error(
-        "manager {id} has not caught up with the log: {behind} entries behind after {waited:?}; try again when its connection is better"
+        "manager {id} has not caught up with the log: {behind} entries behind after {waited:?}; check its network connection and try again"
     )]
     NotCaughtUp {
         /// The learner's Raft ID.
@@ -201,10 +201,10 @@ pub enum MembershipError {
         addr: String,
     },
     /// Another change is in progress.
-    #[error("another change of the managers is under way: try again")]
+    #[error("another change to the set of managers is in progress: try again")]
     InProgress,
     /// No other voter is eligible to take over.
-    #[error("no other manager is up to date and reachable, so leadership cannot be handed over")]
+    #[error("cannot transfer leadership: no other manager is reachable and up to date")]
     NoSuccessor,
     /// The successor did not take over in time.
     #[error("manager {id} did not take over the leadership within {waited:?}")]

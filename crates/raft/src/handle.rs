@@ -205,7 +205,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             Ok(Some(Ok(done))) => Ok(Applied { index: done.log_id.index, response: done.data.0 }),
             Ok(Some(Err(e))) => Err(self.write_error(e)),
             Ok(None) => {
-                let why = self.stop_reason().unwrap_or_else(|| "it gave no answer".into());
+                let why = self.stop_reason().unwrap_or_else(|| "no response".into());
                 Err(ProposeError::Unknown { reason: format!("Raft stopped: {why}") })
             }
             Err(_) => Err(ProposeError::Unknown { reason: format!("no acknowledgement within {limit:?}") }),
@@ -395,8 +395,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
     pub async fn shutdown(&self, limit: Duration) {
         if self.view().role == Role::Leader {
             match self.transfer_leadership(limit).await {
-                Ok(to) => tracing::info!(to, "handed the leadership over"),
-                Err(e) => tracing::info!(error = %e, "stopping without handing the leadership over"),
+                Ok(to) => tracing::info!(to, "transferred leadership"),
+                Err(e) => tracing::info!(error = %e, "stopping without transferring leadership"),
             }
         }
         if RT::timeout(limit, self.inner.shutdown()).await.is_err() {
@@ -407,7 +407,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// Stops immediately, like a crash, without transferring leadership.
     pub async fn abort(&self) {
         if let Err(e) = self.inner.shutdown().await {
-            tracing::warn!(error = %e, "Raft ended badly");
+            tracing::warn!(error = %e, "Raft stopped with an error");
         }
     }
 

@@ -59,7 +59,9 @@ pub enum OfflineError {
     #[error("cannot read the Raft state from the disk: {0}")]
     Read(#[source] io::Error),
     /// Entries between the snapshot and the log are missing.
-    #[error("the Raft log begins at entry {first}, and the snapshot ends at {snapshot}: what was between them is lost")]
+    #[error(
+        "the Raft log begins at entry {first}, but the snapshot ends at {snapshot}: the entries in between are lost"
+    )]
     Gap {
         /// The first entry of the log.
         first: u64,
@@ -70,7 +72,7 @@ pub enum OfflineError {
     #[error("cannot rebuild the state: {0}")]
     State(String),
     /// The new group would not start ahead of the position on disk.
-    #[error("the new group would begin at {requested:?}, which is not ahead of what the disk holds ({on_disk:?})")]
+    #[error("the new group would begin at {requested:?}, which is not ahead of the position on disk ({on_disk:?})")]
     NotAhead {
         /// The requested starting position.
         requested: LogPosition,
@@ -203,7 +205,7 @@ impl OfflineStorage {
         let keep_old = self.files.old().await.map_err(OfflineError::Write)?.len();
         self.files.write::<RT>(&meta, state, keep_old).await.map_err(OfflineError::Write)?;
         if let Err(error) = log.purge(log_id).await {
-            tracing::warn!(%error, "the log of the former group is still there; the next start removes it");
+            tracing::warn!(%error, "failed to purge the log of the previous Raft group; the next start will remove it");
         }
         Ok(())
     }

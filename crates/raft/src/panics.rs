@@ -40,7 +40,9 @@ pub(crate) fn final_metrics<RT: AsyncRuntime>(
 /// Describes why a member has stopped.
 pub(crate) fn describe_fatal<RT: AsyncRuntime>(fatal: &Fatal<TypeConfig<RT>>) -> String {
     match fatal {
-        Fatal::Panicked => "its Raft has panicked (the log says where, before this): please report it".into(),
+        Fatal::Panicked => {
+            "Raft has panicked (see the earlier log output for the location): please report this bug".into()
+        }
         Fatal::StorageError(_) | Fatal::Stopped => fatal.to_string(),
     }
 }
@@ -52,5 +54,5 @@ pub(crate) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it did not say why")
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no panic message")
 }

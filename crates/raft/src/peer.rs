@@ -155,11 +155,11 @@ type Rpc<RT> = RPCError<TypeConfig<RT>>;
 impl<RT: AsyncRuntime> Peer<RT> {
     async fn exchange<R: DeserializeOwned>(&self, limit: Duration, call: PeerCall) -> Result<R, Rpc<RT>> {
         let Some(member) = self.addresses.get(self.target) else {
-            return Err(RPCError::Unreachable(Unreachable::from_string("it is no member any more")));
+            return Err(RPCError::Unreachable(Unreachable::from_string("the target is no longer a member")));
         };
         let response = self.transport.call(self.target, &member, call);
         match TypeConfig::<RT>::timeout(limit, response).await {
-            Ok(Ok(bytes)) => decode("a peer's answer", &bytes).map_err(|e| RPCError::Network(NetworkError::new(&e))),
+            Ok(Ok(bytes)) => decode("a peer's response", &bytes).map_err(|e| RPCError::Network(NetworkError::new(&e))),
             Ok(Err(e @ PeerError::Unreachable(_))) => Err(RPCError::Unreachable(Unreachable::new(&e))),
             Ok(Err(e @ PeerError::Failed(_))) => Err(RPCError::Network(NetworkError::new(&e))),
             Err(_) => Err(RPCError::Network(NetworkError::from_string(format!("no answer within {limit:?}")))),

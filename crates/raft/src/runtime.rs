@@ -32,7 +32,7 @@ pub(crate) struct AdaptiveRuntime<RT>(RT);
 
 /// The error for an elapsed timeout.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("it took too long")]
+#[error("timed out")]
 pub(crate) struct Elapsed;
 
 /// See [`AsyncRuntime::timeout`].

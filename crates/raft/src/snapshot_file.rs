@@ -105,13 +105,13 @@ impl SnapshotFiles {
 
 fn damaged(path: &Path, old: &[PathBuf], reason: &str) -> io::Error {
     let mut text = format!(
-        "the snapshot {} is damaged: {reason}. Remove this manager from the swarm on another one (node demote, node rm), and have this machine start over and join again as a new node (the operator's guide says how, under Starting over); if it is the only manager, restore the file from a backup",
+        "the snapshot {} is damaged: {reason}. On another manager, remove this node from the swarm (node demote, node rm), then reset this host and join again as a new node (see \"Starting over\" in the manual). If it is the only manager, restore the file from a backup",
         path.display()
     );
     if let Some(last) = old.last() {
         let (number, last) = (old.len(), last.display());
         text.push_str(&format!(
-            ". What it kept of older ones ({number}, the last is {last}) lacks what was written since: such a one is gone back to only by hand, when there is no backup (the operator's guide says how, under Disks)"
+            ". The older snapshots ({number}, the latest is {last}) lack later changes: fall back to one manually, and only if you have no backup (see \"Full or damaged disks\" in the manual)"
         ));
     }
     io::Error::new(io::ErrorKind::InvalidData, text)
@@ -139,7 +139,7 @@ fn unpack(bytes: Bytes) -> Result<(Bytes, Bytes), String> {
     let prefix = bytes.get(..PREFIX_BYTES).ok_or("it is cut off")?;
     let u32_at = |at: usize| prefix[at..at + 4].try_into().map(u32::from_le_bytes).unwrap_or_default();
     if &prefix[..8] != MAGIC {
-        return Err("it is no snapshot of a format that this release reads".into());
+        return Err("its format is not supported by this release".into());
     }
     let (header_len, header_crc, state_crc) = (u32_at(8) as usize, u32_at(12), u32_at(24));
     let state_len = prefix[16..24].try_into().map(u64::from_le_bytes).unwrap_or_default();
@@ -215,7 +215,7 @@ mod tests {
         let path = |index| dir.path().join(file_name::<TokioRuntime>(&meta(index)));
         FileDisk.write_atomic(&path(3), Bytes::from("noise"), 0o600).await.unwrap();
         let error = files.newest::<TokioRuntime>().await.unwrap_err().to_string();
-        let old = format!("older ones (2, the last is {})", path(2).display());
+        let old = format!("older snapshots (2, the latest is {})", path(2).display());
         assert!(error.contains("is damaged: it is cut off") && error.contains(&old), "{error}");
     }
 

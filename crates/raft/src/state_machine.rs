@@ -80,7 +80,7 @@ impl<RT: AsyncRuntime> StateMachineAdapter<RT> {
                 let applied =
                     applied.unwrap_or_else(|message| Err(ApplyError { index, reason: panic_message(&message) }));
                 applied.map_err(|e| {
-                    tracing::error!(index, error = %e, "Raft stops");
+                    tracing::error!(index, error = %e, "failed to apply a log entry; stopping Raft");
                     io::Error::other(e)
                 })?
             }
@@ -168,7 +168,7 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<RT>> for SnapshotBuilder<R
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<RT>, io::Error> {
         let encode = self.encode.get_mut().take();
-        let encode = encode.ok_or_else(|| io::Error::other("a captured state is encoded once"))?;
+        let encode = encode.ok_or_else(|| io::Error::other("this snapshot has already been built"))?;
         let (meta, files, keep_old) = (self.meta.clone(), self.files.clone(), self.keep_old);
         let build = async move {
             // Nothing awaits the enclosing task, so an uncaught panic would silently prevent all future snapshots.

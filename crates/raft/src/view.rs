@@ -247,7 +247,7 @@ mod tests {
         let mut fingerprint = ViewFingerprint::new(&m);
         assert!(!fingerprint.update(&m));
         m.heartbeat = Some(BTreeMap::from([(2, None)]));
-        assert!(!fingerprint.update(&m), "silence is told by asking");
+        assert!(!fingerprint.update(&m), "elapsed time is not a change");
         m.replication = Some(BTreeMap::from([(2, None)]));
         assert!(fingerprint.update(&m));
         m.last_log_index = Some(1);

@@ -71,7 +71,7 @@ async fn members_with_different_timeouts_interoperate() {
     let started = Instant::now();
     cluster.kill(leader);
     cluster.write("after").await;
-    println!("patient leader killed to next acknowledged write: {:?}", started.elapsed());
+    println!("leader with long timeouts killed to next acknowledged write: {:?}", started.elapsed());
     assert!(started.elapsed() > min_failover, "{:?}", started.elapsed());
 }
 
@@ -408,7 +408,7 @@ async fn unknown_command_stops_the_member() {
     assert!(matches!(outcome, Err(ProposeError::Unknown { .. })), "{outcome:?}");
     let error = raft.wait_view("never", LIMIT, |_| false).await.unwrap_err().to_string();
     assert!(error.contains("unknown command") && error.contains("upgrade"), "{error}");
-    assert_eq!(cluster.node(0).state().commands.len(), 1, "nothing is applied behind it");
+    assert_eq!(cluster.node(0).state().commands.len(), 1, "no later entry is applied");
 }
 
 #[tokio::test(flavor = "multi_thread")]

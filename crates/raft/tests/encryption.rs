@@ -1,5 +1,5 @@
 //! Members with encrypted disks: restarts, data key rotation and tampering.
-#![allow(clippy::disallowed_methods)] // looks at the files behind the disk's back
+#![allow(clippy::disallowed_methods)] // reads the files directly
 
 use crate::support::{AtRest, Cluster, LIMIT, ListMachine, PlainDialer, Stores};
 use bytes::Bytes;
@@ -80,13 +80,13 @@ async fn attack_20_tampered_snapshot_is_rejected() {
         corrupted[at] ^= 1;
         std::fs::write(&snapshot, corrupted).unwrap();
         let message = member(&dir, &stores).await.unwrap_err();
-        assert!(message.contains("its seal is broken") && message.contains("join again"), "{message}");
+        assert!(message.contains("it failed authentication") && message.contains("join again"), "{message}");
     }
     // A valid snapshot under another name would place the state at the wrong log position.
     std::fs::rename(&snapshot, snapshot.with_file_name(format!("{:020}-{:020}.snapshot", 99, 1))).unwrap();
     std::fs::write(snapshot.with_file_name(format!("{:020}-{:020}.snapshot", 99, 1)), &good).unwrap();
     let message = member(&dir, &stores).await.unwrap_err();
-    assert!(message.contains("its seal is broken"), "{message}");
+    assert!(message.contains("it failed authentication"), "{message}");
 }
 
 // Promise: rest-data-keys

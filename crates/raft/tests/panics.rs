@@ -33,7 +33,7 @@ impl LogStore for FaultyLog {
         self.0.read(range, bytes_max).await
     }
     async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
-        assert!(!self.1.log.load(Ordering::Relaxed), "the log panics, as it is told");
+        assert!(!self.1.log.load(Ordering::Relaxed), "injected log panic");
         self.0.append(first, entries, synced).await
     }
     async fn truncate(&self, from: u64) -> io::Result<()> {
@@ -55,7 +55,7 @@ impl LogStore for FaultyLog {
 
 impl StateMachine for FaultyMachine {
     fn apply(&self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
-        assert_ne!(command, b"panic", "the machine panics, as it is told");
+        assert_ne!(command, b"panic", "injected state machine panic");
         self.0.apply(index, command)
     }
     fn advance(&self, index: u64) {
@@ -63,7 +63,7 @@ impl StateMachine for FaultyMachine {
     }
     fn snapshot(&self) -> SnapshotFn {
         match self.1.snapshot.load(Ordering::Relaxed) {
-            true => Box::new(|| panic!("the snapshot panics, as it is told")),
+            true => Box::new(|| panic!("injected snapshot panic")),
             false => self.0.snapshot(),
         }
     }
@@ -115,7 +115,7 @@ async fn openraft_core_panic_is_reported() {
     fault.log.store(true, Ordering::Relaxed);
     let lost = raft.propose(Bytes::from("lost"), LIMIT).await.unwrap_err();
     assert!(matches!(lost, ProposeError::Unknown { .. }), "{lost}");
-    assert_stopped(&raft, "its Raft has panicked").await;
+    assert_stopped(&raft, "Raft has panicked").await;
 }
 
 // Promise: raft-panic
@@ -125,7 +125,7 @@ async fn state_machine_panic_stops_the_member() {
     let (raft, _) = leader(dir.path()).await;
     let lost = raft.propose(Bytes::from("panic"), LIMIT).await.unwrap_err();
     assert!(matches!(lost, ProposeError::Unknown { .. }), "{lost}");
-    assert_stopped(&raft, "the machine panics, as it is told").await;
+    assert_stopped(&raft, "injected state machine panic").await;
 }
 
 // Promise: raft-panic
@@ -135,5 +135,5 @@ async fn snapshot_panic_stops_the_member() {
     let (raft, fault) = leader(dir.path()).await;
     fault.snapshot.store(true, Ordering::Relaxed);
     raft.trigger_snapshot().await.unwrap();
-    assert_stopped(&raft, "the snapshot panics, as it is told").await;
+    assert_stopped(&raft, "injected snapshot panic").await;
 }

@@ -66,7 +66,7 @@ fn wait<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = poll() {
             return found;
         }
-        assert!(started.elapsed() < LIMIT, "waited in vain for {what}");
+        assert!(started.elapsed() < LIMIT, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -330,7 +330,7 @@ impl Writer {
     /// Simulates a power cut. The writer stays suspended until [`Writer::resume`].
     fn cut(&self) -> Cut {
         self.signal("-STOP");
-        wait("the writer to stand still", || self.is_stopped());
+        wait("the writer to stop", || self.is_stopped());
         let (image, copy) = (self.dir.join("disk.ext4"), self.dir.join("copy.ext4"));
         // A new file for each cut. A mount namespace that another process created meanwhile keeps the previous copy mounted, and
         // `mount` would reuse that loop device and show its cached, older content.

@@ -1,5 +1,5 @@
 //! Members connected by slow links, with real gRPC and virtual time.
-#![allow(clippy::disallowed_methods)] // the world that the members live in has tasks of its own
+#![allow(clippy::disallowed_methods)] // the simulated network spawns its own tasks
 
 use crate::support::ListMachine;
 use bytes::Bytes;
@@ -333,7 +333,7 @@ async fn stalled_follower_reduces_fault_tolerance() {
     // Heartbeats get through, but a large entry takes minutes.
     group.net.set(1, 2, 50_000);
     group.write(LARGE, LIMIT).await;
-    assert!(leader.view().keeps_up(2, limit), "it may still come");
+    assert!(leader.view().keeps_up(2, limit), "the follower is not stalled yet");
     while leader.view().keeps_up(2, limit) {
         assert!(leader.view().followers[&2].stuck_for < Some(LIMIT), "{:?}", leader.view());
         sleep(Duration::from_millis(100)).await;

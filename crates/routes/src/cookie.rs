@@ -52,21 +52,21 @@ impl Cookie {
 
     /// Sets an option from a `sticky.cookie.OPTION` label, with Traefik's semantics.
     pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
-        let invalid = |kind: &str| Err(format!("`{value}` is no {kind}"));
+        let invalid = |kind: &str| Err(format!("`{value}` is not a valid {kind}"));
         let flag = || parse_bool(value).ok_or_else(|| format!("`{value}` is neither `true` nor `false`"));
         let (attribute, setting) = match option {
             "name" if is_token(value) && !value.is_empty() => {
                 value.clone_into(&mut self.name);
                 return Ok(());
             }
-            "name" => return invalid("name of a cookie"),
+            "name" => return invalid("cookie name"),
             "secure" => ("Secure", flag()?.then(String::new)),
             "httponly" => ("HttpOnly", flag()?.then(String::new)),
             "samesite" => match value.to_ascii_lowercase().as_str() {
                 "none" => ("SameSite", Some("None".to_owned())),
                 "lax" => ("SameSite", Some("Lax".to_owned())),
                 "strict" => ("SameSite", Some("Strict".to_owned())),
-                _ => return Err(format!("`{value}` is not understood: write `none`, `lax` or `strict`")),
+                _ => return Err(format!("`{value}` is not supported: use `none`, `lax` or `strict`")),
             },
             // Zero means a session cookie. A negative value expires the cookie immediately.
             "maxage" => match value.parse::<i64>() {
@@ -76,8 +76,8 @@ impl Cookie {
             "domain" if is_token(value) => ("Domain", Some(value.to_owned()).filter(|domain| !domain.is_empty())),
             "domain" => return invalid("domain"),
             "path" if value.starts_with('/') && value.split('/').all(is_token) => ("Path", Some(value.to_owned())),
-            "path" => return invalid("path of a cookie"),
-            _ => return Err("this is not understood".to_owned()),
+            "path" => return invalid("cookie path"),
+            _ => return Err("this label is not supported".to_owned()),
         };
         match setting {
             Some(setting) => drop(self.attributes.insert(attribute, setting)),

@@ -60,7 +60,7 @@ impl ForwardAuth {
             "trustforwardheader" | "tls.insecureskipverify" | "preservelocationheader"
                 if parse_bool(value).is_some() => {}
             "forwardbody" | "preserverequestmethod" if parse_bool(value) == Some(false) => {}
-            _ => return Err(format!("`{value}` is not understood here")),
+            _ => return Err(format!("`{value}` is not supported for this option")),
         }
         Ok(())
     }
@@ -70,7 +70,7 @@ fn parse_header_name(name: &str) -> Result<String, String> {
     if is_forwardable_header(name) {
         Ok(name.to_ascii_lowercase())
     } else {
-        Err(format!("`{name}` is no header that can be passed on"))
+        Err(format!("`{name}` is not a header that can be forwarded"))
     }
 }
 
@@ -78,7 +78,7 @@ fn parse_header_name(name: &str) -> Result<String, String> {
 /// set labels could probe the networks of the nodes.
 fn parse_address(text: &str) -> Result<(AuthService, String), String> {
     let invalid =
-        || format!("`{text}` names no service of the swarm: write an address such as http://authelia:9091/api/verify");
+        || format!("`{text}` does not name a swarm service: use an address such as http://authelia:9091/api/verify");
     let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
     let (protocol, port) = match scheme {
         "http" => (Protocol::Http, 80),

@@ -18,10 +18,12 @@ pub struct Host(String);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostError {
     /// The name contains non-ASCII characters.
-    #[error("`{0}` is not written as DNS has it: write the name that begins with `xn--` (`idn2 {0}` tells it)")]
+    #[error("host name `{0}` contains non-ASCII characters: use its `xn--` form (`idn2 {0}` prints it)")]
     NotAscii(String),
     /// The name is not a valid host name.
-    #[error("`{0}` is no name of a host: letters, digits and hyphens between dots, such as `app.example.org`")]
+    #[error(
+        "`{0}` is not a valid host name: use letters, digits and hyphens separated by dots, such as `app.example.org`"
+    )]
     Invalid(String),
 }
 
@@ -121,7 +123,7 @@ mod tests {
         let long = format!("{}.org", "a".repeat(64));
         for text in ["", ".", "a..b", "a b", "http://a.org", "a.org/x", "a.org:80", "*", "a.*.org", "**.org", &long] {
             let error = text.parse::<Host>().unwrap_err().to_string();
-            assert!(error.contains("is no name of a host"), "{text}: {error}");
+            assert!(error.contains("is not a valid host name"), "{text}: {error}");
         }
         assert!("bücher.example".parse::<Host>().unwrap_err().to_string().contains("idn2 bücher.example"));
     }

@@ -184,9 +184,9 @@ impl Route {
     /// Checks that the rule is supported and names its hosts. Only a redirect to HTTPS may apply to all hosts.
     pub(crate) fn check_rule(&self, example: &str) -> Result<(), String> {
         match self.rule.unsupported_matcher() {
-            Some(condition) => Err(format!("`{condition}` is not understood")),
+            Some(condition) => Err(format!("`{condition}` is not supported")),
             None if self.rule.names_hosts() || self.is_https_redirect() => Ok(()),
-            None => Err(format!("it would take requests for all hosts: add {example}")),
+            None => Err(format!("the rule would match requests for all hosts: add {example}")),
         }
     }
 }

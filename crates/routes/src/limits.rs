@@ -71,7 +71,7 @@ pub fn is_allowed(networks: &[IpNet], address: IpAddr) -> bool {
 pub(crate) fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
     let one = |part: &str| {
         let network = part.parse::<IpNet>().or_else(|_| part.parse::<IpAddr>().map(IpNet::from));
-        network.map_err(|_| format!("`{part}` is no network, such as 10.0.0.0/8 or 192.0.2.7"))
+        network.map_err(|_| format!("`{part}` is not a valid network: use a value such as 10.0.0.0/8 or 192.0.2.7"))
     };
     crate::values::split_list(text).map(one).collect()
 }
@@ -107,7 +107,7 @@ mod tests {
         ] {
             assert_eq!(is_allowed(&office, address.parse().unwrap()), expected, "{address}");
         }
-        assert!(!is_allowed(&only(""), [10, 0, 0, 1].into()), "nobody is named");
+        assert!(!is_allowed(&only(""), [10, 0, 0, 1].into()), "an empty list allows no client");
         assert!(parse_networks("10.0.0.0/40").is_err() && parse_networks("office").is_err());
     }
 }

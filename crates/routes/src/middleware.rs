@@ -88,7 +88,7 @@ impl Middlewares {
             middleware.auth.iter_mut().for_each(|auth| auth.service.resolve(labels));
             let known = self.0.entry(name.clone()).or_insert_with(|| middleware.clone());
             if *known != middleware {
-                let text = "the labels of two other services say different things: define it beside this route";
+                let text = "two other services define this middleware differently: define it on the service that has this route";
                 known.errors.push((format!("traefik.http.middlewares.{name}.{}", middleware.kind), text.to_owned()));
             }
         }
@@ -136,7 +136,7 @@ impl<'a> MiddlewareScope<'a> {
                 "the swarm does not read Traefik's own configuration, so {define}, and remove `@{provider}` from the name"
             ),
         };
-        format!("there is no middleware `{name}`: {advice}")
+        format!("middleware `{name}` is not defined: {advice}")
     }
 
     fn apply_within(
@@ -157,18 +157,20 @@ impl<'a> MiddlewareScope<'a> {
             return Err(middleware.errors.clone());
         }
         if middleware.kind == "chain" {
-            let Some(depth) = depth.checked_sub(1) else { return fail(format!("the chain `{name}` has no end")) };
+            let Some(depth) = depth.checked_sub(1) else {
+                return fail(format!("chain `{name}` is recursive or nested too deeply"));
+            };
             let label = format!("traefik.http.middlewares.{}.chain.middlewares", local_name(name).unwrap_or_default());
             return middleware.chain.iter().try_for_each(|name| self.apply_within(name, &label, to, depth, remaining));
         }
         if middleware.kind == "basicauth" && middleware.step.is_none() {
-            return fail(format!("the middleware `{name}` names no users: give it `basicauth.users`"));
+            return fail(format!("middleware `{name}` has no users: set `basicauth.users`"));
         }
         if middleware.auth.as_ref().is_some_and(|auth| auth.service.host.is_empty()) {
-            return fail(format!("the middleware `{name}` does not say who decides: give it `forwardauth.address`"));
+            return fail(format!("middleware `{name}` has no auth service: set `forwardauth.address`"));
         }
         if to.cors().is_some() && middleware.cors != Cors::default() {
-            return fail(format!("two middlewares of the kind `{}` are not understood", middleware.kind));
+            return fail(format!("a router can have only one `{}` middleware with CORS options", middleware.kind));
         }
         to.steps.extend(middleware.steps().map_err(|text| vec![(label.to_owned(), text)])?);
         to.limits = to.limits.intersect(middleware.limits);
@@ -225,13 +227,16 @@ impl Middleware {
             kind.clone_into(&mut self.kind);
         }
         let known = if self.kind != kind {
-            Err(format!("a middleware does one thing, and this one is `{}`: give this another name", self.kind))
+            Err(format!(
+                "this middleware is already of kind `{}`: use a different middleware name for each kind",
+                self.kind
+            ))
         } else if !SUPPORTED_KINDS.contains(&kind) {
             if !self.errors.is_empty() {
                 // The first option has already reported the unsupported kind.
                 return;
             }
-            Err(format!("the swarm's routes have no `{kind}`"))
+            Err(format!("middleware kind `{kind}` is not supported"))
         } else if kind == "headers" {
             self.set_headers_option(option, label, value)
         } else {
@@ -286,7 +291,8 @@ impl Middleware {
             ("ratelimit", "average") => self.rate.0 = parse_number(value)?,
             ("ratelimit", "burst") => self.rate.2 = parse_number(value)?,
             ("ratelimit", "period") => {
-                self.rate.1 = parse_duration(value).ok_or_else(|| format!("`{value}` is no time, such as 1s or 1m"))?;
+                self.rate.1 = parse_duration(value)
+                    .ok_or_else(|| format!("`{value}` is not a valid duration: use a value such as 1s or 1m"))?;
             }
             ("buffering", "maxrequestbodybytes") => {
                 // In Traefik, zero means unlimited.
@@ -305,13 +311,13 @@ impl Middleware {
             // Take the header name from the label to preserve its case.
             let name = label.rsplit_once('.').map_or(label, |(_, name)| name);
             if !is_forwardable_header(name) || value.contains(|character: char| character.is_control()) {
-                let text = "this is no header: its name has letters, digits and hyphens, and its value is one line";
+                let text = "invalid header: the name must consist of letters, digits and hyphens, and the value must be a single line";
                 return Err(text.to_owned());
             }
             let headers = match direction {
                 "customrequestheaders" => &mut self.request_headers,
                 "customresponseheaders" => &mut self.response_headers,
-                _ => return Err("this is not understood".to_owned()),
+                _ => return Err("this label is not supported".to_owned()),
             };
             headers.insert(name.to_owned(), value.to_owned());
             return Ok(());
@@ -349,10 +355,10 @@ impl Middleware {
             ("custombrowserxssvalue", _) => ("X-XSS-Protection", value),
             ("contentsecuritypolicy", _) => ("Content-Security-Policy", value),
             ("contentsecuritypolicyreportonly", _) => ("Content-Security-Policy-Report-Only", value),
-            _ => return Err("this is not understood".to_owned()),
+            _ => return Err("this label is not supported".to_owned()),
         };
         if value.contains(|character: char| character.is_control()) {
-            return Err("the value of a header is one line".to_owned());
+            return Err("a header value must be a single line".to_owned());
         }
         self.response_headers.insert(name.to_owned(), value.to_owned());
         Ok(())
@@ -369,13 +375,13 @@ impl Middleware {
 }
 
 fn unsupported_value(value: &str) -> String {
-    format!("`{value}` is not understood here")
+    format!("`{value}` is not supported for this option")
 }
 
 /// Normalizes a path and adds the leading slash if it is missing.
 fn absolute_path(text: &str) -> Result<String, String> {
     let path = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
-    normal_path(&path).filter(|_| !text.is_empty()).ok_or_else(|| format!("`{text}` is no path"))
+    normal_path(&path).filter(|_| !text.is_empty()).ok_or_else(|| format!("`{text}` is not a valid path"))
 }
 
 fn parse_number<T: FromStr>(value: &str) -> Result<T, String> {
@@ -422,7 +428,7 @@ pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
     let users: Vec<String> = split_list(text).map(str::to_owned).collect();
     let cost = |user: &String| user.split_once(":$2")?.1.split('$').nth(1)?.parse::<u32>().ok();
     if let Some(cost) = users.iter().filter_map(cost).find(|cost| *cost > MAX_BCRYPT_COST) {
-        return Err(format!("a hash of cost {cost} takes too long for each login: `htpasswd -B -C 10` makes another"));
+        return Err(format!("bcrypt cost {cost} makes logins too slow: create a new hash with `htpasswd -B -C 10`"));
     }
     let is_valid = |user: &String| {
         user.split_once(':').is_some_and(|(name, hash)| {
@@ -430,7 +436,8 @@ pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
         })
     };
     if users.is_empty() || !users.iter().all(is_valid) {
-        let text = "this is no list of `name:hash`, as `htpasswd -B` prints it; in a Compose file each `$` is `$$`";
+        let text =
+            "expected a list of `name:hash` entries from `htpasswd -B`; in a Compose file, write each `$` as `$$`";
         return Err(text.to_owned());
     }
     Ok(users)

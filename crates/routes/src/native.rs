@@ -29,18 +29,22 @@ pub enum NativeRouteError {
     #[error(transparent)]
     Host(#[from] HostError),
     /// The route starts with a scheme such as `http://`.
-    #[error("`{0}` begins with a scheme: leave it out, a route is for both http and https")]
+    #[error("`{0}` begins with a scheme: remove it, because a route serves both HTTP and HTTPS")]
     Scheme(String),
     /// The port is invalid.
-    #[error("`{0}` is no port of a task: write a number from 1 to 65535 after `=`, such as `app.example.org=8080`")]
+    #[error(
+        "`{0}` is not a valid container port: use a number from 1 to 65535 after `=`, such as `app.example.org=8080`"
+    )]
     Port(String),
     /// The host is followed by `:PORT`.
     #[error(
-        "`{0}` names a port after its host: requests come to 80 and 443; the tasks' port stands after `=`, at the end"
+        "`{0}` has a port after the host: routes listen on ports 80 and 443; put the container port at the end, after `=`"
     )]
     Colon(String),
     /// The path is invalid.
-    #[error("`{0}` is no path: it has no `?` and no `#`, and two digits follow each `%`")]
+    #[error(
+        "`{0}` is not a valid path: it must not contain `?` or `#`, and each `%` must be followed by two hex digits"
+    )]
     Path(String),
 }
 
@@ -135,12 +139,12 @@ mod tests {
     #[test]
     fn errors_explain_the_syntax() {
         for (text, expected_text) in [
-            ("https://a.org", "leave it out"),
+            ("https://a.org", "remove it"),
             ("a.org:8080", "after `=`"),
             ("a.org=0", "1 to 65535"),
-            ("a.org=web", "`web` is no port"),
-            ("a.org/a?b", "no `?`"),
-            ("", "is no name of a host"),
+            ("a.org=web", "`web` is not a valid container port"),
+            ("a.org/a?b", "must not contain `?`"),
+            ("", "is not a valid host name"),
         ] {
             let error = text.parse::<NativeRoute>().unwrap_err().to_string();
             assert!(error.contains(expected_text), "{text}: {error}");

@@ -29,7 +29,7 @@ pub struct LabelError {
 
 impl fmt::Display for LabelError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "label {}: {}; nobody gets through route {}", self.label, self.message, self.route)
+        write!(f, "label {}: {}; route {} is closed", self.label, self.message, self.route)
     }
 }
 

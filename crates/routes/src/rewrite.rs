@@ -31,7 +31,7 @@ impl Rewrite {
         let from = RegexBuilder::new(from).size_limit(MAX_REGEX_BYTES).build();
         let from = from.map_err(|error| {
             let error = error.to_string();
-            format!("the pattern cannot be read: {}", error.lines().last().unwrap_or_default())
+            format!("invalid regular expression: {}", error.lines().last().unwrap_or_default())
         })?;
         Ok(Rewrite { regex: from, replacement: to.to_owned() })
     }

@@ -77,19 +77,21 @@ pub enum RuleError {
         rest: String,
     },
     /// The matcher is unknown.
-    #[error("there is no condition `{0}`: `Host`, `Path`, `PathPrefix` and `Method` are understood")]
+    #[error("unknown matcher `{0}`: `Host`, `Path`, `PathPrefix` and `Method` are supported")]
     Unknown(String),
     /// A matcher has no value.
     #[error("`{0}` takes one value, such as {0}(`{1}`)")]
     Values(&'static str, &'static str),
     /// A path is invalid.
-    #[error("`{0}` is no path: it begins with `/`, has no `//`, `.` or `..` segment, and two digits follow each `%`")]
+    #[error(
+        "`{0}` is not a valid path: it must begin with `/`, contain no `//`, `.` or `..` segment, and have two hex digits after each `%`"
+    )]
     Path(String),
     /// A host is invalid.
     #[error(transparent)]
     Host(#[from] HostError),
     /// The rule exceeds the size or nesting limit.
-    #[error("it is longer than {MAX_RULE_BYTES} bytes, or has more than {MAX_DEPTH} brackets in each other")]
+    #[error("the rule is longer than {MAX_RULE_BYTES} bytes or nested more than {MAX_DEPTH} levels deep")]
     TooLarge,
 }
 
@@ -398,7 +400,7 @@ impl<'a> RuleParser<'a> {
         let end = rest.find(|character: char| !character.is_ascii_alphanumeric()).unwrap_or(rest.len());
         let (name, rest) = rest.split_at(end);
         if name.is_empty() {
-            return Err(self.missing("a condition such as Host(`app.example.org`)"));
+            return Err(self.missing("a matcher such as Host(`app.example.org`)"));
         }
         self.rest = rest;
         if !self.consume("(") {
@@ -455,7 +457,7 @@ impl<'a> RuleParser<'a> {
                 character => value.push(character),
             }
         }
-        Err(self.missing("the value's second quote"))
+        Err(self.missing("the closing quote"))
     }
 }
 
@@ -482,7 +484,7 @@ mod tests {
         {
             assert_eq!(rule_matches(rule, host, path), expected, "{host}{path}");
         }
-        assert!(rule_matches("Host(`a.org`, `b.org`)", "b.org", "/"), "as version 2 has it");
+        assert!(rule_matches("Host(`a.org`, `b.org`)", "b.org", "/"), "Traefik 2 allows several values");
     }
 
     #[test]
@@ -517,7 +519,7 @@ mod tests {
                 "{rule}"
             );
         }
-        assert!(rule_matches("Path(`/ü`)", "a.org", "/%C3%BC"), "as requests have it");
+        assert!(rule_matches("Path(`/ü`)", "a.org", "/%C3%BC"), "the rule's path is normalized");
     }
 
     #[test]
@@ -551,17 +553,17 @@ mod tests {
     fn errors_give_position_and_cause() {
         let deep = format!("{}Path(`/`)", "!".repeat(40));
         for (rule, expected_text) in [
-            ("", "a condition such as Host(`app.example.org`) is missing at `the end`"),
+            ("", "a matcher such as Host(`app.example.org`) is missing at `the end`"),
             ("Host(a.org)", "a value in backticks is missing at `a.org)`"),
             ("Host('a.org')", "a value in backticks"),
-            ("Host(`a.org)", "the value's second quote is missing"),
+            ("Host(`a.org)", "the closing quote is missing"),
             ("Host()", "`Host` takes one value, such as Host(`app.example.org`)"),
             ("Host(`a.org`) Path(`/`)", "`&&` or `||` is missing at `Path(`/`)`"),
             ("(Host(`a.org`)", "`)` is missing at `the end`"),
-            ("HostSNI(`*`)", "there is no condition `HostSNI`"),
-            ("PathPrefix(`x`)", "`x` is no path"),
-            ("Host(`a b`)", "is no name of a host"),
-            (&deep, "more than 32 brackets"),
+            ("HostSNI(`*`)", "unknown matcher `HostSNI`"),
+            ("PathPrefix(`x`)", "`x` is not a valid path"),
+            ("Host(`a b`)", "is not a valid host name"),
+            (&deep, "more than 32 levels"),
         ] {
             let error = Rule::parse(rule).unwrap_err().to_string();
             assert!(error.contains(expected_text), "{rule}: {error}");

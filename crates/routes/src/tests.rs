@@ -74,7 +74,7 @@ fn invalid_route_does_not_affect_others() {
     assert_eq!(parsed.routes.len(), 1);
     let message = parsed.errors[0].to_string();
     assert!(message.starts_with("label swarmlite.route: `https://a.org` begins with a scheme"), "{message}");
-    assert!(message.ends_with("; nobody gets through route https://a.org"), "{message}");
+    assert!(message.ends_with("; route https://a.org is closed"), "{message}");
 }
 
 #[test]
@@ -125,7 +125,10 @@ fn middlewares_are_shared_across_services() {
     );
     let readings = read([&traefik, &web, &other]);
     assert!(!readings[1].routes[0].is_open);
-    assert!(readings[1].errors[0].message.contains("two other services say different things"), "{readings:?}");
+    assert!(
+        readings[1].errors[0].message.contains("two other services define this middleware differently"),
+        "{readings:?}"
+    );
 }
 
 #[test]
@@ -176,12 +179,12 @@ fn chain_expands_to_its_middlewares() {
     ];
     assert_eq!(parsed.routes[0].middlewares.steps, [strip(&["/x"]), response_headers(&headers)]);
     for (middleware, expected_text) in [
-        ("chain.middlewares=m", "has no end"),
-        ("basicauth.realm=x", "names no users"),
-        ("forwardauth.trustforwardheader=true", "does not say who decides"),
-        ("forwardauth.address=https://auth.example.org/verify", "names no service of the swarm"),
+        ("chain.middlewares=m", "is recursive"),
+        ("basicauth.realm=x", "has no users"),
+        ("forwardauth.trustforwardheader=true", "has no auth service"),
+        ("forwardauth.address=https://auth.example.org/verify", "does not name a swarm service"),
         ("basicauth.users=ann:$2y$20$x", "cost 20"),
-        ("digestauth.users=ann:x:1\ntraefik.http.middlewares.m.digestauth.realm=x", "have no `digestauth`"),
+        ("digestauth.users=ann:x:1\ntraefik.http.middlewares.m.digestauth.realm=x", "`digestauth` is not supported"),
     ] {
         let parsed = parse_labels(&format!(
             "traefik.http.routers.a.rule=Host(`a.org`)\ntraefik.http.routers.a.middlewares=m\ntraefik.http.middlewares.m.{middleware}"
@@ -299,7 +302,7 @@ fn services_on_one_host_get_distinct_cookies() {
     assert_ne!(cookie(later("shop")), cookie(later("blog")));
     assert_ne!(cookie(first("shop", "")), cookie(first("blog", "")));
     let backend = "\ntraefik.backend=web";
-    assert_eq!(cookie(first("shop", backend)), cookie(first("blog", backend)), "both lead to the same");
+    assert_eq!(cookie(first("shop", backend)), cookie(first("blog", backend)), "both routes have the same backend");
 }
 
 /// The requests must not fall through to a less strict route.
@@ -317,7 +320,7 @@ fn closed_route_still_matches_requests() {
         "traefik.http.router.shop.middlewares=auth
         traefik.http.routers.shop.rule=Host(`a.org`)",
     );
-    assert!(!parsed.routes[0].is_open, "the misspelt label may be the one that asks for a password: {parsed:?}");
+    assert!(!parsed.routes[0].is_open, "the misspelled label might require authentication: {parsed:?}");
 }
 
 /// Traefik 3 uses negative priorities for fallback pages.
@@ -413,22 +416,22 @@ fn unsupported_labels_close_the_route() {
             "middlewares.m.ipallowlist.ipstrategy.depth",
             "`1` is not",
         ),
-        (&format!("{middleware}.basicauth.users=ann:secret"), "middlewares.m.basicauth.users", "each `$` is `$$`"),
+        (&format!("{middleware}.basicauth.users=ann:secret"), "middlewares.m.basicauth.users", "each `$` as `$$`"),
         (
             &format!("{middleware}.headers.customrequestheaders.X-A=a\u{7}b"),
             "middlewares.m.headers.customrequestheaders.X-A",
-            "no header",
+            "invalid header",
         ),
-        ("routers.a.middlewares=auth@file", "routers.a.middlewares", "there is no middleware `auth@file`"),
+        ("routers.a.middlewares=auth@file", "routers.a.middlewares", "middleware `auth@file` is not defined"),
         ("routers.a.entrypoints=mqtt", "routers.a.entrypoints", "`web` is port 80"),
         ("routers.a.rule=PathPrefix(`/`)", "routers.a.rule", "requests for all hosts"),
-        ("routers.a.rule=HostRegexp(`a.+`)", "routers.a.rule", "`HostRegexp` is not understood"),
+        ("routers.a.rule=HostRegexp(`a.+`)", "routers.a.rule", "`HostRegexp` is not supported"),
         (
             "routers.a.tls=true\ntraefik.http.routers.a.entrypoints=web",
             "routers.a.tls",
             "needs the entry point `websecure`",
         ),
-        ("routers.a.tls.options=mtls@file", "routers.a.tls.options", "not understood"),
+        ("routers.a.tls.options=mtls@file", "routers.a.tls.options", "not supported"),
         (
             "routers.a.service=api@internal\ntraefik.http.services.api.loadbalancer.server.port=1",
             "routers.a.service",
@@ -439,7 +442,7 @@ fn unsupported_labels_close_the_route() {
             "routers.a.service",
             "must name one",
         ),
-        ("services.x.loadbalancer.server.weight=1", "services.x.loadbalancer.server.weight", "not understood"),
+        ("services.x.loadbalancer.server.weight=1", "services.x.loadbalancer.server.weight", "not supported"),
     ] {
         let parsed = parse_labels(&format!("{router}traefik.http.{more}"));
         assert!(parsed.routes.iter().all(|route| !route.is_open), "{more}");
@@ -449,14 +452,17 @@ fn unsupported_labels_close_the_route() {
         assert_eq!(error.route, "a");
     }
     for (text, expected_text) in [
-        ("traefik.http.services.x.loadbalancer.server.port=80", "label traefik.http.routers.x.rule: this is missing"),
+        (
+            "traefik.http.services.x.loadbalancer.server.port=80",
+            "label traefik.http.routers.x.rule: this label is missing",
+        ),
         (
             "traefik.frontend.rule=Host:a.org\ntraefik.frontend.auth.basic.usersFile=/etc/htpasswd",
-            "usersFile: this is not understood; nobody gets through route frontend",
+            "usersFile: this label is not supported; route frontend is closed",
         ),
-        ("traefik.frontend.entryPoints=http", "label traefik.frontend.rule: this is missing"),
+        ("traefik.frontend.entryPoints=http", "label traefik.frontend.rule: this label is missing"),
         ("traefik.frontend.rule=PathPrefix:/", "requests for all hosts"),
-        ("traefik.frontend.rule=Host:*.a.org", "no wildcards"),
+        ("traefik.frontend.rule=Host:*.a.org", "does not support wildcards"),
         ("traefik.tcp.routers.db.rule=HostSNI(`*`)", "`--publish`"),
     ] {
         let parsed = parse_labels(text);

@@ -61,7 +61,7 @@ pub(crate) fn reject_non_http_routers(labels: &Labels, parsed: &mut ParsedLabels
     for label in labels.keys() {
         let keys: Vec<&str> = label.split('.').collect();
         if let [_, "tcp" | "udp", "routers", name, "rule" | "entrypoints"] = keys[..] {
-            parsed.add_error(label, "only HTTP has routes: open a port for this with `--publish`", name);
+            parsed.add_error(label, "only HTTP routers are supported: publish a port with `--publish` instead", name);
         }
     }
 }
@@ -78,7 +78,7 @@ pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &
             Some(LabelKey::Service { name, option }) => {
                 service.services.entry(name).or_default().set(&option, label, value);
             }
-            Some(LabelKey::Other) => service.errors.push((label.clone(), "this is not understood".to_owned())),
+            Some(LabelKey::Other) => service.errors.push((label.clone(), "this label is not supported".to_owned())),
             Some(LabelKey::Middleware { .. }) | None => {}
         }
     }
@@ -96,7 +96,7 @@ pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &
 /// Describes an error for which Traefik ignores all labels of the service. The misspelled router may be the one that guards the others.
 fn invalid_for_traefik(option: &str, value: &str) -> Option<String> {
     if option == "priority" && value.parse::<i64>().is_err() {
-        return Some(format!("`{value}` is no priority: write a whole number"));
+        return Some(format!("`{value}` is not a valid priority: use an integer"));
     }
     let first = option.split(['.', '[']).next().unwrap_or(option);
     (!ROUTER_OPTIONS.contains(&first)).then(|| format!("unknown router option `{first}`: correct or remove the label"))
@@ -136,7 +136,13 @@ impl HttpLabels<'_> {
         let mut errors = [self.errors.clone(), router.errors.clone()].concat();
         let router_label = |option: &str| format!("traefik.http.routers.{name}.{option}");
         let Some((rule_label, rule_text)) = router.rule else {
-            return (None, vec![(router_label("rule"), "this is missing: write Host(`app.example.org`)".to_owned())]);
+            return (
+                None,
+                vec![(
+                    router_label("rule"),
+                    "this label is missing: set it to a rule such as Host(`app.example.org`)".to_owned(),
+                )],
+            );
         };
         let rule = match Rule::parse(rule_text) {
             Ok(rule) => rule,
@@ -245,7 +251,7 @@ impl<'a> Router<'a> {
             _ if option.starts_with("observability.") => {}
             // The whole service reports it.
             _ if invalid_for_traefik(option, value).is_some() => {}
-            _ => fail("this is not understood".to_owned()),
+            _ => fail("this label is not supported".to_owned()),
         }
     }
 }
@@ -267,7 +273,7 @@ impl TraefikService {
         match option {
             "loadbalancer.server.port" => match value.parse::<u16>() {
                 Ok(port) if port > 0 => self.port = Some(port),
-                _ => fail(format!("`{value}` is no port: write a number from 1 to 65535")),
+                _ => fail(format!("`{value}` is not a valid port: use a number from 1 to 65535")),
             },
             "loadbalancer.server.scheme" => match parse_protocol(value) {
                 Ok(protocol) => self.protocol = protocol,
@@ -284,7 +290,7 @@ impl TraefikService {
             _ if option.starts_with("loadbalancer.healthcheck.") => {}
             // Responses are always streamed without buffering.
             _ if option.starts_with("loadbalancer.responseforwarding.") => {}
-            _ => fail("this is not understood".to_owned()),
+            _ => fail("this label is not supported".to_owned()),
         }
     }
 }

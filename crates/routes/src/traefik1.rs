@@ -59,7 +59,7 @@ fn segment_of(key: &str) -> (&str, &str) {
 /// Builds a segment's route, which is closed if it has any error. A segment without a rule has no route, as in Traefik.
 fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<LabelProblem>) {
     let Some((rule_label, rule_text)) = segment.get("frontend.rule") else {
-        let text = "this is missing: write Host:app.example.org".to_owned();
+        let text = "this label is missing: set it to a rule such as Host:app.example.org".to_owned();
         return (None, vec![("traefik.frontend.rule".to_owned(), text)]);
     };
     if let Some((label, names)) = segment.get("frontend.entryPoints").filter(|(_, names)| !names.trim().is_empty())
@@ -177,13 +177,15 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
                 // An invalid priority could mean any value. Use the highest, so that no other route gets these
                 // requests.
                 route.priority = i64::MAX;
-                return Err(format!("`{value}` is no priority: write a whole number"));
+                return Err(format!("`{value}` is not a valid priority: use an integer"));
             }
         },
         "frontend.redirect.entryPoint" => {
             // The route stays on both ports, and only clients without TLS are redirected.
             if !parse_entry_points(value)?.https {
-                return Err(format!("requests are sent on to https alone, and `{value}` is not that"));
+                return Err(format!(
+                    "only redirects to HTTPS are supported, and `{value}` is not an HTTPS entry point"
+                ));
             }
             middlewares.to_https.get_or_insert(Redirect::Temporary);
         }
@@ -203,7 +205,8 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
         "frontend.passHostHeader" if parse_bool(value) == Some(true) => {}
         "port" => {
             let port = value.parse().ok().filter(|port| *port > 0);
-            route.port = Some(port.ok_or_else(|| format!("`{value}` is no port: write a number from 1 to 65535"))?);
+            route.port =
+                Some(port.ok_or_else(|| format!("`{value}` is not a valid port: use a number from 1 to 65535"))?);
         }
         "protocol" => route.protocol = parse_protocol(value)?,
         // The swarm does its own load balancing.
@@ -216,7 +219,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
         }
         _ if key.starts_with("backend.") || key.starts_with("frontend.headers.") => {}
         _ if key.starts_with("frontend.") || key == "portIndex" => {
-            return Err("this is not understood".to_owned());
+            return Err("this label is not supported".to_owned());
         }
         // `traefik.enable`, `traefik.tags` and `traefik.docker.network` only control how Traefik discovers and reaches
         // services.
@@ -229,7 +232,8 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
 fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
     let (mut rules, mut strip) = (Vec::new(), Vec::new());
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
-        let (name, values) = part.split_once(':').ok_or_else(|| format!("`{part}` has no `:`, as in Host:a.org"))?;
+        let (name, values) =
+            part.split_once(':').ok_or_else(|| format!("`{part}` is missing `:`, as in Host:a.org"))?;
         let mut values: Vec<String> = split_list(values).map(str::to_owned).collect();
         let (name, strips) = match name.trim() {
             "PathPrefixStrip" => ("PathPrefix", true),
@@ -246,7 +250,7 @@ fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
             values.extend(others);
         }
         if name == "Host" && values.iter().any(|host| host.starts_with('*')) {
-            return Err("Traefik 1 has no wildcards in `Host`, and takes no requests for this".to_owned());
+            return Err("Traefik 1 does not support wildcards in `Host`, so this rule matches no requests".to_owned());
         }
         rules.push(Rule::condition(name, &values).map_err(|error| error.to_string())?);
     }

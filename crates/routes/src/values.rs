@@ -44,6 +44,6 @@ pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
         "http" => Ok(Protocol::Http),
         "h2c" => Ok(Protocol::H2c),
         "https" => Ok(Protocol::Https),
-        _ => Err(format!("`{text}` is not understood: `http`, `https` and `h2c` are")),
+        _ => Err(format!("`{text}` is not supported: use `http`, `https` or `h2c`")),
     }
 }

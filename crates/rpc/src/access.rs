@@ -101,7 +101,7 @@ pub trait Admission: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessDenied {
     /// The RPC has no rule in the table.
-    #[error("permission denied: this RPC is not open to anybody")]
+    #[error("permission denied: this RPC is not in the authorization table")]
     Unlisted,
     /// The client presented no certificate.
     #[error("permission denied: this RPC needs a node certificate; join the swarm first")]
@@ -111,7 +111,7 @@ pub enum AccessDenied {
     Expired(String),
     /// The certificate chains to a root CA that is no longer trusted.
     #[error(
-        "permission denied: the certificate of node {0} is of a root that this swarm does not trust any more; renew it"
+        "permission denied: the certificate of node {0} was issued by a root CA that this swarm no longer trusts; renew it"
     )]
     UntrustedRoot(NodeId),
     /// The certificate belongs to another cluster.
@@ -226,11 +226,11 @@ mod tests {
         assert!(rpcs.len() > 10);
         for (path, streaming) in &rpcs {
             let rows: Vec<_> = TABLE.iter().filter(|row| row.path == path).collect();
-            assert_eq!(rows.len(), 1, "{path} needs one row in the authorisation table");
-            assert_eq!(rows[0].kind == RpcKind::Streaming, *streaming, "{path} has the wrong shape");
+            assert_eq!(rows.len(), 1, "{path} needs exactly one rule in the authorization table");
+            assert_eq!(rows[0].kind == RpcKind::Streaming, *streaming, "{path} has the wrong kind");
         }
         for row in TABLE {
-            assert!(rpcs.iter().any(|(path, _)| path == row.path), "{} is no RPC", row.path);
+            assert!(rpcs.iter().any(|(path, _)| path == row.path), "{} is not an RPC", row.path);
         }
     }
 
@@ -286,6 +286,6 @@ mod tests {
             }
         }
         let demoted = authorize(RequiredRole::Member, Some((&peer('w', manager), &issued)), &ours, &state).unwrap();
-        assert_eq!(demoted.map(|p| p.role), Some(Role::Worker), "the handler sees the rights of now");
+        assert_eq!(demoted.map(|p| p.role), Some(Role::Worker), "the handler sees the current role");
     }
 }

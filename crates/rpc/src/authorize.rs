@@ -222,7 +222,7 @@ impl HttpBody for AuthorizedBody {
             return Poll::Ready(frame);
         }
         let Err(denied) = self.connection.authorize(self.rule) else { return Poll::Ready(frame) };
-        tracing::debug!(remote = %self.connection.remote, path = self.rule.path, %denied, "stream cut");
+        tracing::debug!(remote = %self.connection.remote, path = self.rule.path, %denied, "stream terminated: no longer authorized");
         self.ended = true;
         let status = denied.status();
         Poll::Ready(Some(match self.direction {

@@ -81,7 +81,9 @@ impl Default for ChannelTimings {
 
 /// An error for a string that is not an IP address with a port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an address: give an IP address and a port, as in 192.0.2.1:2377 (host names are not resolved)")]
+#[error(
+    "`{0}` is not an address: specify an IP address and a port, such as 192.0.2.1:2377 (host names are not resolved)"
+)]
 pub struct InvalidAddress(pub String);
 
 /// An error from fetching the cluster's root certificate from a manager.

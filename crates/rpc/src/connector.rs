@@ -106,7 +106,10 @@ impl EstablishedStream {
     async fn new(mut tls: TlsStream<BoxStream>) -> io::Result<EstablishedStream> {
         let mut first = BytesMut::with_capacity(FIRST_BYTES_MAX);
         if tls.read_buf(&mut first).await? == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection without a word"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the server closed the connection without sending any data",
+            ));
         }
         Ok(EstablishedStream { first: first.freeze(), tls })
     }

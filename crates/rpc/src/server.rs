@@ -163,13 +163,13 @@ impl Server {
             // A connection over the limit is closed before it uses any resources.
             let Ok(permit) = self.connections.clone().try_acquire_owned() else {
                 let max = self.config.limits.connections_max;
-                warn_refused(&self.limit_warnings, remote, format_args!("too many, at most {max}"));
+                warn_refused(&self.limit_warnings, remote, format_args!("too many connections (limit {max})"));
                 continue;
             };
             let is_from_manager = self.config.admission.has_manager_at(remote.ip());
             let slots = if is_from_manager { &self.from_managers } else { &self.anonymous };
             let Some(slot) = slots.try_acquire(remote.ip()) else {
-                warn_refused(&self.limit_warnings, remote, format_args!("too many without a certificate"));
+                warn_refused(&self.limit_warnings, remote, format_args!("too many connections without a certificate"));
                 continue;
             };
             let open = self.config.limits.connections_max - self.connections.available_permits();
@@ -252,8 +252,8 @@ impl Server {
             let Some(slot) = &slot else { return std::future::pending().await };
             tokio::select! {
                 biased;
-                () = slot.wait_for_eviction() => "another needs its place",
-                () = tokio::time::sleep(limits.anonymous_lifetime) => "too long open",
+                () = slot.wait_for_eviction() => "evicted for a new connection",
+                () = tokio::time::sleep(limits.anonymous_lifetime) => "open for too long",
             }
         };
         tokio::select! {

@@ -22,7 +22,7 @@ const EXEC_MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 macro_rules! clients {
     ($($name:ident, $client:ident, $service:literal;)*) => {$(
-        #[doc = concat!("A client of the ", $service, " service, answers limited to [`RPC_MESSAGE_BYTES_MAX`].")]
+        #[doc = concat!("Creates a client of the ", $service, " service, with responses limited to [`RPC_MESSAGE_BYTES_MAX`].")]
         // Only the server limits requests. It rejects them with `OUT_OF_RANGE`, whereas tonic's client-side limit
         // breaks the stream, which would look like an unknown outcome.
         pub fn $name(channel: Channel) -> $client<Channel> {
@@ -33,7 +33,7 @@ macro_rules! clients {
 
 macro_rules! servers {
     ($($name:ident, $handler:ident, $server:ident, $limit:expr, $service:literal $(, $sent:expr)?;)*) => {$(
-        #[doc = concat!("The ", $service, " service on a handler, messages limited.")]
+        #[doc = concat!("Creates a server of the ", $service, " service, with message size limits.")]
         pub fn $name<T: $handler>(handler: T) -> $server<T> {
             $server::new(handler)
                 .max_decoding_message_size($limit)

@@ -77,11 +77,11 @@ async fn attack_05_token_is_not_sent_to_an_impostor() {
             Ok(root) => {
                 let mut client = node_ca_client(channels.anonymous(addr, &root).unwrap());
                 let request = IssueNodeCertificateRequest { token: token.clone(), ..Default::default() };
-                client.issue_node_certificate(request).await.expect_err("it has not the root's key");
+                client.issue_node_certificate(request).await.expect_err("the server lacks the root CA key");
             }
         }
     }
-    assert_eq!(*received.lock(), ["root", "root"], "the token was sent to nobody");
+    assert_eq!(*received.lock(), ["root", "root"], "the token was never sent");
     assert!(ours.received.lock().is_empty());
 }
 
@@ -114,7 +114,10 @@ async fn attack_14_oversized_requests_reach_no_handler() {
     request.metadata_mut().insert("x-long", "y".repeat(100 << 10).parse().unwrap());
     client.issue_node_certificate(request).await.unwrap_err();
     assert!(service.received.lock().is_empty());
-    client.issue_node_certificate(IssueNodeCertificateRequest::default()).await.expect("others are served");
+    client
+        .issue_node_certificate(IssueNodeCertificateRequest::default())
+        .await
+        .expect("valid requests are still served");
 }
 
 // Promise: limit-compressed
@@ -170,14 +173,14 @@ async fn attack_18_connection_limit_applies_to_members() {
     renew(&two).await.unwrap();
     let error = renew(&three).await.unwrap_err();
     assert!(swarmlite_rpc::not_sent(&error), "{error:?}");
-    renew(&one).await.expect("those that stand are served");
+    renew(&one).await.expect("existing connections are served");
     drop(one);
     let served = async {
         while renew(&three).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), served).await.expect("there is room again");
+    tokio::time::timeout(Duration::from_secs(30), served).await.expect("the closed connection frees a slot");
 }
 
 // Promise: limit-strangers

@@ -115,7 +115,7 @@ async fn a_renewed_identity_is_used_for_the_next_channel() {
     assert_eq!(call(first, propose).await.code(), Code::PermissionDenied);
     let connections = || world.net.connections.load(std::sync::atomic::Ordering::SeqCst);
     assert_eq!(call(channels.manager(MANAGER_ADDR).unwrap(), propose).await.code(), Code::PermissionDenied);
-    assert_eq!(connections(), 1, "the channel is kept");
+    assert_eq!(connections(), 1, "the channel is cached");
 
     identity.send_replace(Some(world.member('w', Role::Manager)));
     assert_eq!(call(channels.manager(MANAGER_ADDR).unwrap(), propose).await.code(), Code::Unimplemented);
@@ -132,7 +132,7 @@ async fn server_must_be_the_expected_node() {
     let right = channels.manager_node(MANAGER_ADDR, &id('m')).unwrap();
     assert_eq!(call(right, path).await.code(), Code::Unimplemented);
     let wrong = call(channels.manager_node(MANAGER_ADDR, &id('x')).unwrap(), path).await;
-    assert!(not_sent(&wrong) && describe(&wrong).contains("not the one that was wanted"), "{}", describe(&wrong));
+    assert!(not_sent(&wrong) && describe(&wrong).contains("not the expected node"), "{}", describe(&wrong));
 }
 
 #[tokio::test]

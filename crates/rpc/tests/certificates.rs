@@ -84,7 +84,7 @@ struct Streams {
 }
 
 impl Fixture {
-    #[allow(clippy::disallowed_methods)] // a call that goes on beside the test
+    #[allow(clippy::disallowed_methods)] // the call runs concurrently with the test
     async fn streams(&mut self) -> Streams {
         let channel = self.world.channels(Some(self.world.member('w', Role::Worker))).manager(MANAGER_ADDR).unwrap();
         let mut client = logs_client(channel);
@@ -103,7 +103,7 @@ impl Fixture {
     /// Asserts that both streams fail on their next message with the given code and text.
     async fn assert_both_terminated(&mut self, mut streams: Streams, code: Code, message: &str) {
         streams.up.send(PublishRequest::default()).await.unwrap();
-        assert_eq!(self.received.recv().await, Some(Err(code)), "the handler sees no more");
+        assert_eq!(self.received.recv().await, Some(Err(code)), "the handler receives no more messages");
         let error = streams.published.await.unwrap().unwrap_err();
         assert_eq!((error.code(), error.message().contains(message)), (code, true), "{error:?}");
         self.trigger.send_modify(|n| *n += 1);
@@ -156,7 +156,7 @@ async fn attack_08_root_removal_ends_open_streams() {
     assert!(logs_client(late).listen(ListenRequest::default()).await.is_ok());
 
     fixture.identity.send_replace(Some(moved(new.cert_pem.clone())));
-    let message = "of a root that this swarm does not trust any more";
+    let message = "issued by a root CA that this swarm no longer trusts";
     fixture.assert_both_terminated(Streams { up, published, down }, Code::Unauthenticated, message).await;
 }
 
@@ -221,7 +221,7 @@ impl Admission for CountingAdmission {
 
 /// Starts a unary call, waits for `checks` admission checks, optionally removes the node, and only then finishes the
 /// call.
-#[allow(clippy::disallowed_methods)] // a call that goes on beside the test
+#[allow(clippy::disallowed_methods)] // the call runs concurrently with the test
 async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32) {
     let (world, reached) = (TestCluster::new(), CountingCa::default());
     let (count, mut check_count) = watch::channel(0);
@@ -248,7 +248,7 @@ async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32)
         trigger.send(RenewNodeCertificateRequest::default()).await.unwrap();
     }
     let enough = tokio::time::timeout(Duration::from_secs(10), check_count.wait_for(|n| *n >= checks)).await;
-    assert!(enough.map(drop).is_ok(), "the manager has not judged {checks} pieces");
+    assert!(enough.map(drop).is_ok(), "the manager did not make {checks} admission checks");
     if removed {
         world.state.0.lock().remove(&id::<NodeId>('w'));
     }
@@ -293,7 +293,7 @@ async fn expiry_and_clock_skew_are_reported() {
     let worker = fixture.world.member('w', Role::Worker);
     let subject = "this node (wwwwwwwwwwwwwwwwwwwwwwwww)";
     for (what, now, message) in [(
-        "its own certificate has ended",
+        "the caller's certificate has expired",
         START + 25 * HOUR,
         format!(
             "cannot connect to 10.0.0.1:2377: the certificate of {subject} has expired at 2027-01-16T08:00:00Z; this \
@@ -321,7 +321,7 @@ async fn expiry_and_clock_skew_are_reported() {
     let short = fixture.world.identity('w', Role::Worker, 'c', &fixture.world.root, 2 * HOUR);
     fixture.world.clock.set(START + 5 * HOUR);
     let status = renew_error(&channels_at(&fixture.world, short, START)).await;
-    let message = "cannot secure the connection to 10.0.0.1:2377: the manager at 10.0.0.1:2377 says that this node's certificate has expired, or is not valid yet; compare the clocks";
+    let message = "cannot secure the connection to 10.0.0.1:2377: the manager at 10.0.0.1:2377 reports that this node's certificate has expired or is not valid yet; compare the two clocks";
     assert!(describe(&status).starts_with(message), "{}", describe(&status));
 }
 
@@ -347,7 +347,7 @@ async fn attack_09_forged_certificate_is_rejected() {
     for (known, is_rejected) in [(None, false), (Some(attestation_key), true), (None, false)] {
         channels.set_attestation_key(known);
         let message = describe(&renew_error(&channels).await);
-        assert_eq!(message.contains("was signed, but not granted by the swarm"), is_rejected, "{message}");
+        assert_eq!(message.contains("is signed but has no valid attestation from the swarm"), is_rejected, "{message}");
     }
 
     // Without a certificate, only the join RPCs are allowed.

@@ -149,7 +149,10 @@ impl Logs for BlockingLogs {
 
     async fn listen(&self, request: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
         self.started.notify_one();
-        self.resume_rx.lock().recv_timeout(Duration::from_secs(60)).map_err(|_| Status::aborted("all stood still"))?;
+        self.resume_rx
+            .lock()
+            .recv_timeout(Duration::from_secs(60))
+            .map_err(|_| Status::aborted("the test never released the handler"))?;
         IdleLogs.listen(request).await
     }
 
@@ -271,9 +274,9 @@ async fn anonymous_connections_have_count_and_time_limits() {
     let before = world.net.connections.load(Ordering::SeqCst);
     tokio::time::sleep(limits.anonymous_lifetime * 2).await;
     client.renew_node_certificate(renew()).await.unwrap();
-    assert_eq!(world.net.connections.load(Ordering::SeqCst), before, "the member's connection stands");
+    assert_eq!(world.net.connections.load(Ordering::SeqCst), before, "the member's connection stays open");
     joiner.get_root_certificate(GetRootCertificateRequest {}).await.unwrap();
-    assert_eq!(world.net.connections.load(Ordering::SeqCst), before + 1, "the stranger's was closed");
+    assert_eq!(world.net.connections.load(Ordering::SeqCst), before + 1, "the anonymous connection was closed");
 }
 
 // Promise: limit-strangers

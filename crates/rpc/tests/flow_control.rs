@@ -64,14 +64,14 @@ impl NodeCa for StubCa {
         &self,
         _: Request<GetRootCertificateRequest>,
     ) -> Result<Response<GetRootCertificateResponse>, Status> {
-        Err(Status::unimplemented("nobody joins"))
+        Err(Status::unimplemented("unused in this test"))
     }
 
     async fn issue_node_certificate(
         &self,
         _: Request<IssueNodeCertificateRequest>,
     ) -> Result<Response<IssueNodeCertificateResponse>, Status> {
-        Err(Status::unimplemented("nobody joins"))
+        Err(Status::unimplemented("unused in this test"))
     }
 
     async fn renew_node_certificate(
@@ -108,7 +108,7 @@ async fn assert_call_succeeds(channel: Channel) {
     let mut client = node_ca_client(channel);
     let call = client.renew_node_certificate(RenewNodeCertificateRequest::default());
     let response = tokio::time::timeout(Duration::from_secs(10), call).await;
-    assert_eq!(response.expect("the connection still moves").unwrap().into_inner().role, "heard");
+    assert_eq!(response.expect("the connection is not blocked").unwrap().into_inner().role, "heard");
 }
 
 // Promise: limit-windows
@@ -138,5 +138,5 @@ async fn unread_responses_do_not_block_other_calls() {
     }
     wait_until_stalled(&logs.sent).await;
     assert_call_succeeds(channel).await;
-    assert!(unread[0].next().await.is_some_and(|m| m.is_ok()), "and whoever reads on gets the rest");
+    assert!(unread[0].next().await.is_some_and(|m| m.is_ok()), "a stalled stream resumes when it is read");
 }

@@ -26,6 +26,6 @@ fn main() {
         let (_, sealed) = keyring.seal(b"raft entry 1", &plain);
         let seal = best(|| drop(black_box(keyring.seal(b"raft entry 1", black_box(&plain)))));
         let open = best(|| drop(black_box(keyring.open(b"raft entry 1", Bytes::copy_from_slice(&sealed)))));
-        println!("{bytes:7} bytes: sealed in {seal:?}, opened in {open:?}");
+        println!("{bytes:7} bytes: encrypted in {seal:?}, decrypted in {open:?}");
     }
 }

@@ -26,16 +26,16 @@ pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptError {
     /// The input is too short.
-    #[error("it is cut off")]
+    #[error("it is truncated")]
     Truncated,
     /// The version byte is unknown: another release wrote the input, or it is not encrypted.
-    #[error("it is not sealed in a form that this release reads (form {0}, not {VERSION})")]
+    #[error("it has an unsupported encryption format (version {0}, expected {VERSION})")]
     Version(u8),
     /// The required key is missing.
-    #[error("it is sealed with data key {0}, which this node does not have")]
+    #[error("it is encrypted with data key {0}, which this node does not have")]
     UnknownKey(KeyId),
     /// The authentication tag does not match.
-    #[error("its seal is broken: it was changed, moved here from another place, or sealed with another key")]
+    #[error("it failed authentication: it was modified, moved from another location, or encrypted with another key")]
     AuthenticationFailed,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn seal(cipher: &Cipher, key: KeyId, rand: &dyn Rand, framing: Framin
     let aad = associated_data(key, context);
     let tag = cipher
         .encrypt_in_place_detached(XNonce::from_slice(&nonce), &aad, &mut out[prefix.len() + HEADER_BYTES..])
-        .expect("the cipher refuses only pieces beyond 256 GiB, which do not fit memory");
+        .expect("encryption fails only above 256 GiB, which does not fit in memory");
     out.extend_from_slice(&tag);
     out
 }

@@ -66,7 +66,7 @@ impl EncryptedDisk {
         let bad = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
         if !file.starts_with(MAGIC) {
             return Err(bad(
-                "it is not sealed; it was written before there was encryption at rest, or is no file of ours".into(),
+                "it is not encrypted: it predates encryption at rest, or Swarmlite did not write it".into()
             ));
         }
         let ciphertext = file.split_off(MAGIC.len());
@@ -96,12 +96,12 @@ impl EncryptedDisk {
                 }
                 match self.reencrypt_file(&path, current).await {
                     Err(ReencryptError::Unreadable(error)) if backups.contains(&path) => {
-                        tracing::warn!(file = %path.display(), %error, "a safety copy is damaged; it is of no use, and can be removed");
+                        tracing::warn!(file = %path.display(), %error, "a backup copy is corrupt and unusable; you can delete it");
                     }
                     Err(ReencryptError::Unreadable(e) | ReencryptError::Disk(e)) => return Err(e),
                     Ok(Some(done)) => reencrypted += usize::from(done),
                     Ok(None) if depth < DEPTH_MAX => dirs.push((path, depth + 1)),
-                    Ok(None) => return Err(io::Error::other(format!("{} lies too deep", path.display()))),
+                    Ok(None) => return Err(io::Error::other(format!("{} is nested too deeply", path.display()))),
                 }
             }
         }

@@ -33,7 +33,7 @@ pub enum InvalidKey {
     #[error("invalid key string: it must begin with `{}`", .0.prefix())]
     Prefix(KeyFormat),
     /// The text after the prefix is not 32 bytes of base64.
-    #[error("invalid key string: after `{}` there must be 43 characters of base64; was it copied whole?", .0.prefix())]
+    #[error("invalid key string: after `{}` there must be 43 characters of base64; check that you copied the whole key", .0.prefix())]
     Base64(KeyFormat),
 }
 
@@ -157,7 +157,7 @@ mod tests {
             let message = Key::parse(KeyFormat::Unlock, &bad).unwrap_err().to_string();
             assert!(message.starts_with(starts), "{message}");
         }
-        assert!(Key::parse(KeyFormat::Backup, &text).is_err(), "an unlock key opens no backup");
+        assert!(Key::parse(KeyFormat::Backup, &text).is_err(), "an unlock key is not a backup key");
     }
 
     // Promise: rest-shown

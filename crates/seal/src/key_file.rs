@@ -103,7 +103,7 @@ pub(crate) fn encode(keys: &[DataKey], lock: Option<(u64, &Key)>, rand: &dyn Ran
 /// Parses a key file.
 pub(crate) fn parse(bytes: &[u8]) -> Result<KeyFile, KeyFileError> {
     if bytes.len() > BYTES_MAX {
-        return Err(damaged(format_args!("{} bytes are too many", bytes.len())));
+        return Err(damaged(format_args!("its size of {} bytes is too large", bytes.len())));
     }
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
@@ -122,12 +122,12 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<KeyFile, KeyFileError> {
             let ciphertext = STANDARD.decode(locked.keys).map_err(|_| damaged("the locked keys are not base64"))?;
             Ok(KeyFile::Locked(LockedKeys { generation: locked.generation, ciphertext: ciphertext.into() }))
         }
-        _ => Err(damaged("it holds neither keys nor locked keys, or both")),
+        _ => Err(damaged("it must hold either keys or locked keys, but has neither or both")),
     }
 }
 
 fn syntax_error(e: serde_json::Error) -> KeyFileError {
-    damaged(format_args!("line {}, column {} is not as it should be", e.line(), e.column()))
+    damaged(format_args!("invalid content at line {}, column {}", e.line(), e.column()))
 }
 
 fn validate_keys(list: Vec<JsonKey>) -> Result<Vec<DataKey>, KeyFileError> {
@@ -190,7 +190,7 @@ mod tests {
                 panic!("it is locked")
             };
             assert_eq!(locked.generation, 4);
-            assert!(locked.unlock(&Key::generate(&OsRand)).is_none(), "another key opens nothing");
+            assert!(locked.unlock(&Key::generate(&OsRand)).is_none(), "a different key does not unlock it");
             assert!(same(&keys, &locked.unlock(&kek).unwrap().unwrap()));
         }
     }
@@ -201,8 +201,8 @@ mod tests {
         let keys = keys(1);
         let file = encode(&keys, Some((1, &Key::generate(&OsRand))), &OsRand);
         let text = String::from_utf8(file.to_vec()).unwrap();
-        assert!(!text.contains(&STANDARD.encode(keys[0].key.as_bytes())), "the key is in it");
-        assert!(!text.contains("CreatedAt"), "part of the list is in it");
+        assert!(!text.contains(&STANDARD.encode(keys[0].key.as_bytes())), "the file contains the key");
+        assert!(!text.contains("CreatedAt"), "the file contains part of the key list");
     }
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
             (good.replace("\"Id\":2", "\"Id\":1"), "order of their ids"),
             (good.replace("\"Key\":\"", "\"Key\":\"AAAA"), "32 bytes of base64"),
             (good.replace("\"Keys\"", "\"Kyes\""), "damaged"),
-            (" ".repeat(100_000), "too many"),
+            (" ".repeat(100_000), "too large"),
         ] {
             let message = parse(bad.as_bytes()).err().map(|e| e.to_string()).unwrap_or_default();
             assert!(message.contains(expected), "{bad}: {message}");

@@ -64,7 +64,7 @@ struct State {
 
 /// The error for an incorrect unlock key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the key does not fit: the data keys are locked under another one (generation {generation})")]
+#[error("wrong unlock key: the data keys are locked with a different key (generation {generation})")]
 pub struct WrongKey {
     /// The generation of the correct key.
     pub generation: u64,
@@ -85,7 +85,7 @@ pub enum KeyStoreError {
         source: io::Error,
     },
     /// The file is corrupt or was written by a newer release.
-    #[error("the key file {} cannot be used: {reason}. Without it nothing in the data directory can be read: restore it, or start over and join again as a new node (the operator's guide says how, under Starting over)", path.display())]
+    #[error("the key file {} cannot be used: {reason}. The data directory is unreadable without it: restore it, or start over and join again as a new node (see \"Starting over\" in the manual)", path.display())]
     Unusable {
         /// The path of the key file.
         path: PathBuf,
@@ -93,7 +93,7 @@ pub enum KeyStoreError {
         reason: KeyFileError,
     },
     /// Too many keys are waiting to be retired.
-    #[error("the key file {} holds {KEYS_MAX} data keys already: older ones have to be out of use first", .0.display())]
+    #[error("the key file {} already holds {KEYS_MAX} data keys: older keys must be retired first", .0.display())]
     TooMany(PathBuf),
 }
 

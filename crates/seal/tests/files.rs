@@ -31,7 +31,7 @@ fn at(seconds: u64) -> Duration {
 
 async fn load(dir: &Path) -> LoadedKeyStore {
     let loaded = KeyStore::load(Arc::new(FileDisk), Arc::new(OsRand), dir.join("data-keys")).await;
-    loaded.expect("a good file").expect("there is one")
+    loaded.expect("a valid key file").expect("the key file exists")
 }
 
 async fn open(dir: &Path) -> Arc<KeyStore> {
@@ -81,16 +81,16 @@ async fn attack_25_file_is_encrypted_and_bound_to_its_path() {
     assert_eq!(fixture.read("agent/two").await.unwrap().unwrap(), Bytes::new());
     assert_eq!(fixture.read("agent/none").await.unwrap(), None);
     assert!(!contains_marker(&fixture.raw("agent/one")), "the marker is on the disk");
-    assert!(contains_marker(&fixture.raw("certificates/public.crt")), "what is public stays in the clear");
+    assert!(contains_marker(&fixture.raw("certificates/public.crt")), "public files stay unencrypted");
     let mode = std::fs::metadata(fixture.dir.path().join("agent/one")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
     std::fs::copy(fixture.dir.path().join("agent/one"), fixture.dir.path().join("agent/two")).unwrap();
     let message = fixture.read("agent/two").await.unwrap_err().to_string();
-    assert!(message.contains("its seal is broken"), "{message}");
+    assert!(message.contains("it failed authentication"), "{message}");
     std::fs::write(fixture.dir.path().join("agent/two"), "{}").unwrap();
     let message = fixture.read("agent/two").await.unwrap_err().to_string();
-    assert!(message.contains("it is not sealed"), "{message}");
+    assert!(message.contains("it is not encrypted"), "{message}");
 }
 
 #[tokio::test]
@@ -112,11 +112,11 @@ async fn attack_25_key_file_is_private_and_lockable() {
 
     let (first, second) = (lock(1), lock(2));
     assert!(fixture.keys.relock(Some(first.clone()), at(8)).await.unwrap());
-    assert!(!fixture.keys.relock(Some(first.clone()), at(9)).await.unwrap(), "it is locked under it already");
+    assert!(!fixture.keys.relock(Some(first.clone()), at(9)).await.unwrap(), "it is already locked with this key");
     assert!(fixture.keys.relock(Some(second.clone()), at(10)).await.unwrap());
     let LoadedKeyStore::Locked(locked) = load(fixture.dir.path()).await else { panic!("it is locked") };
     assert_eq!(locked.generation(), 2);
-    assert_eq!(locked.unlock(&first.key).unwrap().unwrap_err().generation, 2, "yesterday's key opens nothing");
+    assert_eq!(locked.unlock(&first.key).unwrap().unwrap_err().generation, 2, "the previous key no longer unlocks it");
     let keys = locked.unlock(&second.key).unwrap().unwrap();
     assert!(keys.is_locked_with(Some(&second)).await);
 
@@ -180,8 +180,12 @@ async fn corrupt_backup_does_not_block_reencryption() {
     std::fs::write(path(2), &corrupted).unwrap();
     fixture.keys.rotate(at(20)).await.unwrap();
     let message = fixture.disk.reencrypt(&[], &[path(1)]).await.unwrap_err().to_string();
-    assert!(message.contains("2.snapshot: its seal is broken"), "{message}");
-    assert_eq!(fixture.disk.reencrypt(&[], &[path(1), path(2)]).await.unwrap(), 1, "the first was done already");
+    assert!(message.contains("2.snapshot: it failed authentication"), "{message}");
+    assert_eq!(
+        fixture.disk.reencrypt(&[], &[path(1), path(2)]).await.unwrap(),
+        1,
+        "the first file was already re-encrypted"
+    );
     assert_eq!(fixture.raw("raft/snapshots/2.snapshot"), corrupted, "it is left as it is");
     fixture.keys.retire_older(fixture.keys.keyring().current()).await.unwrap();
     for n in [1, 3] {
@@ -203,7 +207,7 @@ async fn locking_works_at_the_key_limit() {
         }
     };
     assert_eq!(made, 16);
-    assert!(error.to_string().contains("older ones have to be out of use first"), "{error}");
+    assert!(error.to_string().contains("older keys must be retired first"), "{error}");
     assert!(fixture.keys.relock(Some(lock(1)), at(99)).await.unwrap());
     assert!(matches!(load(fixture.dir.path()).await, LoadedKeyStore::Locked(_)));
 }
@@ -226,10 +230,10 @@ async fn failed_write_forces_the_next_write() {
     let crashing = CrashingDisk { writes_left: 0.into(), last_write_persists: true };
     let loaded = KeyStore::load(Arc::new(crashing), Arc::new(OsRand), fixture.dir.path().join("data-keys")).await;
     let Ok(Some(LoadedKeyStore::Unlocked(keys))) = loaded else { panic!("it is open") };
-    keys.relock(Some(lock.clone()), at(8)).await.expect_err("the write fails, and reaches the disk all the same");
+    keys.relock(Some(lock.clone()), at(8)).await.expect_err("the write reports failure but is persisted");
     assert!(matches!(load(fixture.dir.path()).await, LoadedKeyStore::Locked(_)));
-    assert!(!keys.is_locked_with(None).await && !keys.is_locked_with(Some(&lock)).await, "nobody knows");
-    assert!(keys.relock(None, at(9)).await.is_err(), "it tries, although it was open before");
+    assert!(!keys.is_locked_with(None).await && !keys.is_locked_with(Some(&lock)).await, "the lock state is unknown");
+    assert!(keys.relock(None, at(9)).await.is_err(), "it writes again, although the last known state was unlocked");
 }
 
 /// An operation on the key store or the disk.
@@ -284,7 +288,7 @@ proptest! {
                         fixture.keys = match (load(fixture.dir.path()).await, &unlock) {
                             (LoadedKeyStore::Unlocked(keys), None) => keys,
                             (LoadedKeyStore::Locked(locked), Some(lock)) => locked.unlock(&lock.key).unwrap().unwrap(),
-                            _ => panic!("locked, or not, against what was asked for"),
+                            _ => panic!("the lock state differs from the requested one"),
                         };
                         fixture.disk = EncryptedDisk::new(Arc::new(FileDisk), fixture.dir.path(), CLEAR, fixture.keys.keyring());
                     }
@@ -385,5 +389,5 @@ async fn power_loss_during_rotation_loses_nothing() {
             keys.retire_older(keys.keyring().current()).await.unwrap();
         }
     }
-    assert!(completed, "no run came to its end");
+    assert!(completed, "no run completed");
 }

@@ -15,7 +15,7 @@ pub struct SystemClock;
 // === impl SystemClock ===
 
 impl Clock for SystemClock {
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this implements the I/O trait
     fn unix_now(&self) -> Duration {
         // A clock set before 1970 is broken. Returning zero makes every certificate check fail with an error instead of
         // a panic.

@@ -48,7 +48,10 @@ impl Pool {
             // tokio returns an error if it runs out of file descriptors, and panics if it cannot spawn threads.
             let built = catch_unwind(AssertUnwindSafe(|| builder.build())).ok().and_then(Result::ok);
             if built.is_none() {
-                tracing::warn!("the system gives no threads or files for `{}`: other threads do its work", self.name);
+                tracing::warn!(
+                    "failed to start the `{}` thread pool (out of threads or file descriptors); its work runs on other threads",
+                    self.name
+                );
             }
             built
         };

@@ -30,7 +30,7 @@ pub struct FileDisk;
 
 // === impl FileDisk ===
 
-#[allow(clippy::disallowed_methods)] // this is the seam
+#[allow(clippy::disallowed_methods)] // this implements the I/O trait
 async fn blocking<T: Send + 'static>(f: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(f).await.map_err(io::Error::other)?
 }
@@ -43,7 +43,7 @@ fn default_if_missing<T>(r: io::Result<T>, default: T) -> io::Result<T> {
 }
 
 #[async_trait]
-#[allow(clippy::disallowed_methods)] // this is the seam
+#[allow(clippy::disallowed_methods)] // this implements the I/O trait
 impl Disk for FileDisk {
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>> {
         let path = path.to_owned();
@@ -88,11 +88,11 @@ impl Disk for FileDisk {
     }
 }
 
-#[allow(clippy::disallowed_methods)] // this is the seam
+#[allow(clippy::disallowed_methods)] // this implements the I/O trait
 fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-    let dir = path.parent().ok_or_else(|| io::Error::other("a file path needs a directory"))?;
+    let dir = path.parent().ok_or_else(|| io::Error::other("the file path has no parent directory"))?;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let mut tmp = path.as_os_str().to_owned();
     tmp.push(".tmp");

@@ -29,7 +29,7 @@ pub trait Net: Send + Sync + 'static {
     /// DNS.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let _ = port;
-        Err(io::Error::new(io::ErrorKind::Unsupported, format!("there are no names in this network, so no `{host}`")))
+        Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot resolve `{host}`: this network has no DNS")))
     }
 }
 
@@ -83,7 +83,7 @@ struct TokioDatagramSocket(tokio::net::UdpSocket);
 // === impl TokioNet ===
 
 #[async_trait]
-#[allow(clippy::disallowed_methods)] // this is the seam
+#[allow(clippy::disallowed_methods)] // this implements the I/O trait
 impl Net for TokioNet {
     async fn connect(&self, to: SocketAddr) -> io::Result<BoxStream> {
         let stream = tokio::net::TcpStream::connect(to).await?;

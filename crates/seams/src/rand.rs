@@ -45,7 +45,7 @@ pub struct OsRand;
 // === impl OsRand ===
 
 impl Rand for OsRand {
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this implements the I/O trait
     fn fill(&self, buf: &mut [u8]) {
         use ::rand::Rng as _;
         ::rand::rng().fill_bytes(buf);

@@ -41,7 +41,7 @@ impl Tasks {
     }
 
     /// Spawns a task that runs to completion. The task must watch [`Tasks::stopped`] itself.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // the only place that spawns tasks
     pub fn spawn_graceful(
         &self,
         name: &'static str,

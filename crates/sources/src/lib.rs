@@ -152,16 +152,16 @@ mod tests {
         let (a, b) = (address("10.0.0.1"), address("10.0.0.2"));
         let first = slots.try_acquire(a).expect("a slot");
         let second = slots.try_acquire(address("::ffff:10.0.0.1"));
-        assert!(second.is_some() && slots.try_acquire(a).is_none(), "the source's own bound");
+        assert!(second.is_some() && slots.try_acquire(a).is_none(), "per-source limit");
         let third = slots.try_acquire(b);
-        assert!(third.is_some() && slots.try_acquire(b).is_none(), "the bound for all");
+        assert!(third.is_some() && slots.try_acquire(b).is_none(), "total limit");
         drop(first);
         let fourth = slots.try_acquire(b);
         assert!(fourth.is_some());
         assert_eq!(slots.shared.usage.lock().by_source.len(), 2);
         drop((second, third, fourth));
         let taken = slots.shared.usage.lock();
-        assert!(taken.total == 0 && taken.by_source.is_empty(), "nothing is kept");
+        assert!(taken.total == 0 && taken.by_source.is_empty(), "no state is left");
     }
 
     #[tokio::test]
@@ -170,11 +170,11 @@ mod tests {
         let slots = ConnectionLimiter::new(4, 2);
         let (a, b, c) = (address("10.0.0.1"), address("10.0.0.2"), address("10.0.0.3"));
         let held: Vec<ConnectionSlot> = [a, b, b, c].iter().filter_map(|source| slots.try_acquire(*source)).collect();
-        assert!(slots.try_acquire(a).is_none(), "none gives way yet");
+        assert!(slots.try_acquire(a).is_none(), "no slot is evictable yet");
         let mut evictable: Vec<_> = held[..3].iter().map(|slot| Box::pin(slot.wait_for_eviction())).collect();
         let mut gone = || evictable.iter_mut().map(|slot| slot.now_or_never().is_some()).collect::<Vec<_>>();
         assert_eq!(gone(), [false; 3]);
-        assert!(slots.try_acquire(b).is_none(), "the source's own bound stands");
+        assert!(slots.try_acquire(b).is_none(), "the per-source limit still applies");
         let first = slots.try_acquire(address("10.0.0.4")).expect("a slot");
         assert_eq!(slots.shared.usage.lock().total, 4);
         let second = slots.try_acquire(address("10.0.0.5")).expect("a slot");
@@ -184,7 +184,10 @@ mod tests {
         assert_eq!(gone, [true, true, false, false]);
         drop((held, first, second));
         let taken = slots.shared.usage.lock();
-        assert!(taken.total == 0 && taken.by_source.is_empty() && taken.evictable.is_empty(), "each is counted once");
+        assert!(
+            taken.total == 0 && taken.by_source.is_empty() && taken.evictable.is_empty(),
+            "each slot is released once"
+        );
     }
 
     #[test]
@@ -205,9 +208,9 @@ mod tests {
         let taken = [slots.try_acquire(address("2001:db8::1")), slots.try_acquire(address("2001:db8::ffff:0:0:2"))];
         assert!(taken.iter().all(Option::is_some) && slots.try_acquire(address("2001:db8::3")).is_none());
         let neighbor = slots.try_acquire(address("2001:db8:0:1::1"));
-        assert!(neighbor.is_some(), "the next /64 is somebody else");
+        assert!(neighbor.is_some(), "the next /64 is a different source");
         drop((taken, neighbor));
-        assert!(slots.shared.usage.lock().by_source.is_empty(), "nothing is kept");
+        assert!(slots.shared.usage.lock().by_source.is_empty(), "no state is left");
     }
 
     #[test]
@@ -219,7 +222,7 @@ mod tests {
         let (mapped, plain) = (address("::ffff:10.0.0.1"), address("10.0.0.1"));
         let _same = (slots.try_acquire(mapped).expect("a slot"), slots.try_acquire(plain).expect("a slot"));
         assert!(slots.try_acquire(mapped).is_none());
-        assert!(slots.try_acquire(address("2001:db8:0:1::1")).is_some(), "the next /64 is somebody else");
+        assert!(slots.try_acquire(address("2001:db8:0:1::1")).is_some(), "the next /64 is a different source");
         drop(taken);
         assert!(slots.try_acquire(address("2001:db8::9")).is_some());
     }

@@ -23,7 +23,7 @@ pub(crate) fn read(name: &Arc<str>, bytes: &[u8], loader: &mut Loader<'_>) -> Op
     let parsed = yaml::parse(name, &text, &mut loader.budget);
     let mut document = parsed.map_err(|diagnostic| loader.errors.push(diagnostic)).ok()?;
     if !matches!(document.tree.value, Value::Map(_) | Value::Null) {
-        let text = "this is no Compose file; it begins with `services:`, and a service's name below that";
+        let text = "not a Compose file: the top level must be a map with a `services:` key";
         loader.fail(&document.tree.location, String::new(), text.to_string());
         return None;
     }
@@ -39,7 +39,7 @@ fn drop_version(tree: &mut Node, loader: &mut Loader<'_>) {
     let Some(version) = tree.take("version") else { return };
     let text = version.value.text().unwrap_or_default();
     if text.split('.').next() != Some("3") {
-        let text = format!("version `{text}` is ignored, and the file read as one of version 3");
+        let text = format!("version `{text}` is ignored; the file is read as version 3");
         loader.note(Some(&version.location), "version", text);
     }
 }

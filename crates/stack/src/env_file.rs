@@ -38,13 +38,12 @@ pub(crate) fn parse(
         let end = statement.find(['=', ':', '\n']).unwrap_or(statement.len());
         let name = statement[..end].trim_end();
         if let Some(wrong) = name.chars().find(|c| !c.is_alphanumeric() && !matches!(c, '_' | '.' | '-' | '[' | ']')) {
-            let text = format!(
-                "`{wrong}` cannot stand in the name of a variable; write `NAME=value`, and `#` before a comment"
-            );
+            let text =
+                format!("invalid character `{wrong}` in variable name; use `NAME=value`, and start comments with `#`");
             return Err(fail(text));
         }
         if name.is_empty() {
-            return Err(fail("a value without a name; write `NAME=value`".to_string()));
+            return Err(fail("missing variable name; use `NAME=value`".to_string()));
         }
         budget.charge(weight_of_text(name)).map_err(fail)?;
         if !statement[end..].starts_with(['=', ':']) {
@@ -125,7 +124,7 @@ impl<'a> EnvFileParser<'a> {
         let mut characters = self.rest.char_indices().skip(1);
         let end = loop {
             match characters.next() {
-                None => return Err(format!("the quote {quote} is never closed; write another at the value's end")),
+                None => return Err(format!("unterminated quote; add a closing {quote} at the end of the value")),
                 Some((at, c)) if c == quote => break at + 1,
                 Some((_, '\\')) => match characters.next() {
                     Some((_, c)) if c == quote => value.push(c),
@@ -140,7 +139,7 @@ impl<'a> EnvFileParser<'a> {
         self.line += taken.matches('\n').count();
         let trailing = rest[..rest.find('\n').unwrap_or(rest.len())].trim();
         if !trailing.is_empty() && !trailing.starts_with('#') {
-            return Err(format!("`{trailing}` stands after the closing quote; put all of the value into the quotes"));
+            return Err(format!("unexpected `{trailing}` after the closing quote; quote the entire value"));
         }
         self.rest = &rest[rest.find('\n').unwrap_or(rest.len())..];
         if quote == '"' { interpolate(&value, lookup) } else { Ok(value) }
@@ -232,11 +231,11 @@ mod tests {
     #[test]
     fn errors_include_the_line_number() {
         for (text, line, expected) in [
-            ("A=1\nmy name=b", 2, "` ` cannot stand in the name"),
-            ("A=\"x\ny\"\nB='c", 3, "never closed"),
-            ("=b", 1, "without a name"),
+            ("A=1\nmy name=b", 2, "invalid character ` ` in variable name"),
+            ("A=\"x\ny\"\nB='c", 3, "unterminated quote"),
+            ("=b", 1, "missing variable name"),
             ("A=\"b\"c", 1, "after the closing quote"),
-            ("A=1\n\n\nB=${", 4, "names no variable"),
+            ("A=1\n\n\nB=${", 4, "missing variable name in"),
         ] {
             let (at, error) = parse(text).unwrap_err();
             assert!(at == line && error.contains(expected), "{text}: {at}: {error}");

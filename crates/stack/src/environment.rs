@@ -150,8 +150,7 @@ fn env_file_entries<'a>(files: &'a Node, key: &str, loader: &mut Loader<'_>) -> 
                 result.push(EnvFileEntry { path: path.clone(), required, raw, item });
             }
             _ => {
-                let text =
-                    "this names no file; write `- web.env`, or `- {path: web.env, required: false, format: raw}`";
+                let text = "invalid entry; use `- web.env`, or `- {path: web.env, required: false, format: raw}`";
                 loader.fail(&item.location, key.to_string(), text.to_string());
             }
         }
@@ -176,7 +175,7 @@ fn read(
         Err(_) if !file.required => return,
         Err(reason) => {
             let text = format!(
-                "cannot read `{path}`: {reason}; create it, or write `- {{path: {}, required: false}}` if it may be missing",
+                "cannot read `{path}`: {reason}; create it, or use `- {{path: {}, required: false}}` if it is optional",
                 file.path
             );
             loader.fail(&file.item.location, key.to_string(), text);
@@ -233,7 +232,7 @@ fn assignments(
     });
     for assignment in &assignments {
         for missing in &assignment.missing {
-            let advice = "set it, or put the value into single quotes if the `$` is a part of it";
+            let advice = "set it, or put the value in single quotes if the `$` is literal";
             loader.note_missing(missing, &at(assignment.line), shortened(&assignment.name), advice);
         }
     }

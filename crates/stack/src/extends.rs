@@ -86,20 +86,21 @@ impl ExtendsResolver<'_, '_> {
             self.loader.note_unknown_keys(&extends, &key, &["service", "file"]);
         }
         let Some((base_file, base_name)) = target(&extends) else {
-            let text = "this names no service; write `extends: {service: name}`, with `file: other.yml` if it is in another file";
+            let text = "missing service name; use `extends: {service: name}`, and add `file: other.yml` if the service is in another file";
             self.loader.fail(&extends.location, key, text.to_string());
             return None;
         };
         let base_file = base_file.map_or(file.to_string(), |path| clean(&join(directory(file), &path)));
         chain.push((file.to_string(), name.to_string()));
         if chain.contains(&(base_file.clone(), base_name.clone())) {
-            let text = format!("`{base_name}` extends this service in turn; take one `extends` away");
+            let text = format!("circular `extends`: `{base_name}` also extends this service; remove one of them");
             self.loader.fail(&extends.location, key, text);
             return None;
         }
         if chain.len() > MAX_CHAIN_LEN {
-            let text =
-                format!("more than {MAX_CHAIN_LEN} services extend each other; let this one extend the last directly");
+            let text = format!(
+                "the `extends` chain is longer than {MAX_CHAIN_LEN} services; extend the base service directly"
+            );
             self.loader.fail(&extends.location, key, text);
             return None;
         }
@@ -108,7 +109,7 @@ impl ExtendsResolver<'_, '_> {
         }
         let known = self.known.get(&base_file)?.as_ref()?;
         let Some((found, found_resets)) = known.services.get(&base_name) else {
-            let text = format!("there is no service `{base_name}` in {}; check the name", known.file);
+            let text = format!("service `{base_name}` not found in {}", known.file);
             self.loader.fail(&extends.location, key, text);
             return None;
         };
@@ -132,7 +133,7 @@ impl ExtendsResolver<'_, '_> {
         let document = match content {
             Ok(bytes) => document::read(&Arc::from(path), &bytes, self.loader),
             Err(reason) => {
-                let text = format!("cannot read `{path}`: {reason}; paths start at the file that names them");
+                let text = format!("cannot read `{path}`: {reason}; paths are relative to the file that contains them");
                 self.loader.fail(location, key.to_string(), text);
                 None
             }

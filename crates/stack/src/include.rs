@@ -52,7 +52,8 @@ impl<'a, 'b> Includer<'a, 'b> {
             }
             self.loader.note_unknown_keys(item, "include", &["path", "project_directory", "env_file"]);
             let Some(entry) = IncludeEntry::of(item) else {
-                let text = "this names no file; write `- other/compose.yml`, or `- {path: other/compose.yml, env_file: other.env}`";
+                let text =
+                    "invalid entry; use `- other/compose.yml`, or `- {path: other/compose.yml, env_file: other.env}`";
                 self.fail(&item.location, text.into());
                 continue;
             };
@@ -119,7 +120,7 @@ impl<'a, 'b> Includer<'a, 'b> {
             match content {
                 Ok(bytes) => environment::add_defaults(path, &bytes, &mut found, self.loader),
                 Err(reason) if is_named => {
-                    self.fail(location, format!("cannot read `{path}`: {reason}; create it, or take `env_file` out"));
+                    self.fail(location, format!("cannot read `{path}`: {reason}; create it, or remove `env_file`"));
                 }
                 Err(_) => {}
             }
@@ -130,18 +131,21 @@ impl<'a, 'b> Includer<'a, 'b> {
     fn document(&mut self, relative: &str, inner: &str, location: &Location) -> Option<Document> {
         let path = clean(&self.loader.path(relative));
         if self.ancestors.contains(&path) {
-            self.fail(location, format!("`{path}` includes this file in turn; take one `include` away"));
+            self.fail(location, format!("circular `include`: `{path}` also includes this file; remove one of them"));
             return None;
         }
         self.files += 1;
         if self.files > MAX_FILES {
-            self.fail(location, format!("this includes more than {MAX_FILES} files; make several stacks"));
+            self.fail(
+                location,
+                format!("more than {MAX_FILES} files are included; split the project into several stacks"),
+            );
             return None;
         }
         let bytes = match self.loader.read(&path, location, "include")? {
             Ok(bytes) => bytes,
             Err(reason) => {
-                let advice = "paths start at the file that names them, and none is on the web";
+                let advice = "paths are relative to the file that contains them, and URLs are not supported";
                 self.fail(location, format!("cannot read `{path}`: {reason}; {advice}"));
                 return None;
             }

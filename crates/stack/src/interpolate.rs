@@ -65,7 +65,7 @@ impl<'a> Interpolator<'a> {
             self.push(1, emit)?;
         }
         if depth > 0 {
-            return Err("a `${` is never closed; write the `}` after it, or `$$` for a mere dollar sign".to_string());
+            return Err("unterminated `${`; add the closing `}`, or use `$$` for a literal dollar sign".to_string());
         }
         self.push(self.rest.len(), emit)
     }
@@ -83,7 +83,7 @@ impl<'a> Interpolator<'a> {
         }
         if self.result.len() + text.len() > MAX_VALUE_BYTES {
             return Err(
-                "with its variables this is longer than 1 MiB; put it into a config, and mount that".to_string()
+                "the value exceeds 1 MiB after interpolation; put it in a config and mount that instead".to_string()
             );
         }
         self.result.push_str(text);
@@ -100,10 +100,10 @@ impl<'a> Interpolator<'a> {
         if let Some(braced) = after.strip_prefix('{') {
             let (name, rest) = split_name(braced);
             if name.is_empty() {
-                return Err(format!("`{}` names no variable; {SYNTAX_HINT}", excerpt(self.rest)));
+                return Err(format!("missing variable name in `{}`; {SYNTAX_HINT}", excerpt(self.rest)));
             }
             if depth >= MAX_DEPTH {
-                return Err(format!("defaults stand in defaults more than {MAX_DEPTH} deep; write fewer"));
+                return Err(format!("defaults are nested more than {MAX_DEPTH} levels deep"));
             }
             let begin = self.rest;
             self.rest = rest;
@@ -136,7 +136,7 @@ impl<'a> Interpolator<'a> {
         let value = self.lookup.value(name)?;
         let Some((operator, rest)) = split_operator(self.rest) else {
             let text = excerpt(begin);
-            return Err(format!("`{text}` cannot be read after `{name}`; {SYNTAX_HINT}"));
+            return Err(format!("invalid syntax after `{name}` in `{text}`; {SYNTAX_HINT}"));
         };
         self.rest = rest;
         let value = value.filter(|value| !(operator.empty_is_unset && value.is_empty()));
@@ -157,7 +157,7 @@ impl<'a> Interpolator<'a> {
     }
 }
 
-const SYNTAX_HINT: &str = "write `$$` for a dollar sign, or `${NAME}` or `${NAME:-default}` for a variable";
+const SYNTAX_HINT: &str = "use `$$` for a literal dollar sign, and `${NAME}` or `${NAME:-default}` for a variable";
 
 fn split_name(text: &str) -> (&str, &str) {
     let is_name = |(at, c): (usize, char)| c == '_' || c.is_ascii_alphabetic() || (at > 0 && c.is_ascii_digit());
@@ -246,11 +246,11 @@ mod tests {
     #[test]
     fn invalid_syntax_is_explained() {
         for (text, expected) in [
-            ("costs ${5}", "write `$$` for a dollar sign"),
-            ("${}", "names no variable"),
-            ("${SET b}", "cannot be read after `SET`"),
-            ("${SET", "cannot be read after `SET`"),
-            ("${SET:-x", "never closed"),
+            ("costs ${5}", "use `$$` for a literal dollar sign"),
+            ("${}", "missing variable name"),
+            ("${SET b}", "invalid syntax after `SET`"),
+            ("${SET", "invalid syntax after `SET`"),
+            ("${SET:-x", "unterminated"),
             ("${NONE:?no password}", "`NONE` is not set, or empty: no password; set it"),
             ("${NONE?}", "`NONE` is not set; set it"),
         ] {

@@ -352,12 +352,12 @@ mod tests {
             ("5", ""),
         ];
         for (text, expected) in [
-            ("include: a.yml", "b.yml:1: include: `a.yml` includes this file in turn"),
-            ("include: stack.yml", "stack.yml:1: include: `stack.yml` includes this file in turn"),
-            ("include: [[a]]", "stack.yml:1: include: this names no file; write `- other/compose.yml`"),
+            ("include: a.yml", "b.yml:1: include: circular `include`: `a.yml` also includes this file"),
+            ("include: stack.yml", "stack.yml:1: include: circular `include`: `stack.yml` also includes this file"),
+            ("include: [[a]]", "stack.yml:1: include: invalid entry; use `- other/compose.yml`"),
             ("include:\n- https://example.com/a.yml", "stack.yml:2: include: cannot read `https://example.com/a.yml`"),
             ("include: {path: '5', env_file: x.env}", "include: cannot read `x.env`: no such file; create it"),
-            ("include: '1'", "this includes more than 500 files"),
+            ("include: '1'", "more than 500 files are included"),
         ] {
             let found = load_errors(files, text);
             assert!(found.contains(expected), "{text}: {found}");
@@ -393,7 +393,7 @@ mod tests {
     #[test]
     fn errors_give_location_and_advice() {
         for (text, expected) in [
-            ("services", "stack.yml:1: this is no Compose file"),
+            ("services", "stack.yml:1: not a Compose file"),
             (
                 "services:\n  a: {image: '${B:?no image}'}",
                 "stack.yml:2: services.a.image: `B` is not set, or empty: no image",
@@ -402,11 +402,11 @@ mod tests {
                 "services:\n  a: {env_file: a.env}",
                 "stack.yml:2: services.a.env_file: cannot read `a.env`: no such file; create it",
             ),
-            ("services:\n  a: {env_file: bad.env}", "bad.env:2: ` ` cannot stand in the name"),
-            ("services:\n  a: {extends: b}", "services.a.extends: there is no service `b` in stack.yml"),
+            ("services:\n  a: {env_file: bad.env}", "bad.env:2: invalid character ` ` in variable name"),
+            ("services:\n  a: {extends: b}", "services.a.extends: service `b` not found in stack.yml"),
             ("services:\n  a: {extends: {file: b.yml, service: b}}", "cannot read `b.yml`: no such file"),
-            ("services:\n  a: {extends: b}\n  b: {extends: a}", "extends this service in turn"),
-            ("services:\n  a: {extends: [b]}", "this names no service"),
+            ("services:\n  a: {extends: b}\n  b: {extends: a}", "circular `extends`"),
+            ("services:\n  a: {extends: [b]}", "missing service name"),
         ] {
             let found = load_errors(&[("bad.env", "A=1\nno name=2")], text);
             assert!(found.contains(expected), "{text}: {found}");
@@ -419,7 +419,7 @@ mod tests {
         for at in 0..200 {
             text.push_str(&format!("  b{at}: {{extends: a}}\n"));
         }
-        assert!(load_errors(&[], &text).contains("too much for one stack"));
+        assert!(load_errors(&[], &text).contains("the stack is too large"));
     }
 
     proptest! {

@@ -82,7 +82,12 @@ impl<'a> Loader<'a> {
 
     /// Adds a note about an unset variable, once per variable.
     pub(crate) fn note_missing(&mut self, name: &str, location: &Location, key: impl Display, advice: &str) {
-        self.note_variable(name, location, key, format_args!("`{name}` is not set, so it is empty here; {advice}"));
+        self.note_variable(
+            name,
+            location,
+            key,
+            format_args!("`{name}` is not set and defaults to an empty string; {advice}"),
+        );
     }
 
     /// Adds a note for each key of a map that is neither in `known` nor an extension.
@@ -106,7 +111,7 @@ impl<'a> Loader<'a> {
     pub(crate) fn decode(&mut self, name: &Arc<str>, bytes: &[u8]) -> Option<String> {
         let at = |line| Location { file: name.clone(), line };
         if bytes.len() > MAX_FILE_BYTES {
-            let text = "this is larger than 4 MiB; put large contents into configs, each in a file of its own";
+            let text = "the file is larger than 4 MiB; move large content into configs with their own files";
             self.fail(&at(1), String::new(), text.to_string());
             return None;
         }

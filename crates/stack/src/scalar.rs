@@ -9,7 +9,7 @@ pub(crate) fn resolve(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Valu
     let tag = tag.filter(|tag| tag.is_yaml_core_schema()).map(|tag| tag.suffix.as_str());
     let value = match tag {
         Some("str") => Value::Text(text.to_string()),
-        Some("binary") => return Err("`!!binary` cannot be used here; put the data into a file of its own".to_string()),
+        Some("binary") => return Err("`!!binary` is not supported; put the data in a separate file".to_string()),
         Some("float") => match resolve_plain(text) {
             Value::Int(number) => Value::Float(number as f64),
             other => other,
@@ -20,7 +20,7 @@ pub(crate) fn resolve(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Valu
     };
     match value {
         Value::Float(number) if !number.is_finite() => {
-            Err(format!("`{text}` is no number that can be used; put it into quotes if it is meant as text"))
+            Err(format!("`{text}` is not a finite number; quote it if it is a string"))
         }
         value => Ok(value),
     }

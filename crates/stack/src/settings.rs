@@ -92,7 +92,11 @@ fn find_default_file(loader: &mut Loader<'_>) -> Option<Source> {
     let read = |name: &str| Some(Source { name: name.to_owned(), text: file_source.read(name).ok()? });
     let mut found = DEFAULT_FILES.into_iter().filter_map(read);
     let Some(used) = found.next() else {
-        fail(loader, "", "there is no compose.yaml here: name a Compose file with --compose-file".to_owned());
+        fail(
+            loader,
+            "",
+            "no compose.yaml found in this directory: specify a Compose file with --compose-file".to_owned(),
+        );
         return None;
     };
     let name = &used.name;

@@ -54,7 +54,7 @@ pub(crate) fn interpolate_tree(node: &mut Node, key_path: &KeyPath<'_>, loader: 
             let interpolated = interpolate(text, &mut lookup);
             let VariableLookup { lacks_project_name, missing, .. } = lookup;
             for name in missing {
-                let advice = format!("set it, or write `${{{name}:-default}}`, or `$$` for a dollar sign");
+                let advice = format!("set it, or use `${{{name}:-default}}`, or `$$` for a literal dollar sign");
                 loader.note_missing(&name, &node.location, key_path, &advice);
             }
             // A default in the file still wins: it may be part of the name of a volume that already holds data.

@@ -149,7 +149,7 @@ impl TreeBuilder<'_> {
             Event::Alias(anchor) => {
                 let Some(weight) = self.anchors.get(&anchor).map(|built| built.weight) else {
                     return Err(
-                        self.error(location, "this alias stands inside of what it repeats; write the value out")
+                        self.error(location, "an alias cannot refer to a value that contains it; write the value out")
                     );
                 };
                 self.charge(weight, &location)?;
@@ -194,7 +194,7 @@ impl TreeBuilder<'_> {
         self.charge(text.len(), &location)?;
         let plain = style == ScalarStyle::Plain;
         if plain && (text.is_empty() || text == "~") {
-            return Err(self.error(location, "a value without a key; write the key before the `:`"));
+            return Err(self.error(location, "missing key before `:`"));
         }
         if plain && text.starts_with('\u{a0}') {
             return Err(self.error(location, NO_BREAK_SPACE));
@@ -205,7 +205,7 @@ impl TreeBuilder<'_> {
                 return Ok(());
             }
             if let Some(line) = lines.insert(text.to_string(), location.line) {
-                let text = format!("`{text}` is here twice, as it is in line {line}, too; keep one of them");
+                let text = format!("duplicate key `{text}`, first defined on line {line}; remove one of them");
                 return Err(self.error(location, &text));
             }
             *key = Some((Key::Named(text.to_string()), location));
@@ -305,7 +305,7 @@ impl TreeBuilder<'_> {
                 Some((Key::Merge, location)) => match merge_key(built) {
                     Some(maps) => merged.extend(maps),
                     None => {
-                        let text = "`<<` takes a map, or a list of maps; write `<<: *name` with the anchor of a map";
+                        let text = "`<<` requires a map or a list of maps; use `<<: *name` with the anchor of a map";
                         return Err(self.error(location, text));
                     }
                 },
@@ -320,8 +320,7 @@ impl TreeBuilder<'_> {
             // A trailing `---` with nothing after it.
             Some(_) if built.node.value == Value::Null => {}
             Some(root) if root.node.value != Value::Null => {
-                let text =
-                    "a second document begins here; make it a file of its own and give both, or take the `---` away";
+                let text = "a second document starts here; move it to a separate file and pass both files, or remove the `---`";
                 return Err(self.error(built.node.location, text));
             }
             _ => self.root = Some(built),
@@ -350,12 +349,13 @@ impl TreeBuilder<'_> {
 }
 
 const INVALID_KEY: &str =
-    "a key must be a word, not a list or a map; if it is a template such as `{{.Node.Hostname}}`, put it into quotes";
+    "a key must be a string, not a list or a map; if this is a template such as `{{.Node.Hostname}}`, quote it";
 
-const NO_BREAK_SPACE: &str = "a no-break space, as web pages have them; write an ordinary space instead";
+const NO_BREAK_SPACE: &str =
+    "found a no-break space (U+00A0), possibly copied from a web page; replace it with a regular space";
 
 fn too_deep() -> String {
-    format!("this is nested deeper than {MAX_DEPTH} levels; check the indentation, and what its aliases repeat")
+    format!("nested deeper than {MAX_DEPTH} levels; check the indentation and aliases")
 }
 
 fn merge_tag_of(tag: Option<&Tag>) -> MergeTag {
@@ -442,12 +442,12 @@ mod tests {
     #[test]
     fn invalid_yaml_is_rejected_with_its_line() {
         for (text, line, expected) in [
-            ("a:\n  b: 1\n  b: 2", 3, "a: `b` is here twice"),
+            ("a:\n  b: 1\n  b: 2", 3, "a: duplicate key `b`"),
             ("a: 1\n---\nb: 2", 3, "a second document"),
-            ("a: &a\n  b: *a", 2, "inside of what it repeats"),
-            ("a:\n  <<: 1", 2, "`<<` takes a map"),
-            ("a:\n  : 1", 2, "without a key"),
-            ("a: .inf", 1, "put it into quotes"),
+            ("a: &a\n  b: *a", 2, "a value that contains it"),
+            ("a:\n  <<: 1", 2, "`<<` requires a map"),
+            ("a:\n  : 1", 2, "missing key"),
+            ("a: .inf", 1, "quote it"),
             ("a:\n\u{a0}\u{a0}b: 1", 2, "no-break space"),
             ("a:\n  b:\u{a0}1", 2, "no-break space"),
         ] {
@@ -465,7 +465,7 @@ mod tests {
             let before = format!("*a{}", at - 1);
             text.push_str(&format!("a{at}: &a{at} [{}]\n", [before.as_str(); 10].join(", ")));
         }
-        assert!(read(&text).unwrap_err().text.contains("too much for one stack"));
+        assert!(read(&text).unwrap_err().text.contains("the stack is too large"));
     }
 
     #[test]

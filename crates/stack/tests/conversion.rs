@@ -75,6 +75,6 @@ fn converted_stacks_match_docker() {
         assert_eq!((ours.secrets, ours.configs), (docker.secrets, docker.configs), "{name}");
         files += 1;
     }
-    assert_eq!(differ, 0, "they are above");
+    assert_eq!(differ, 0, "the differences are printed above");
     assert!(files >= 20, "only {files}");
 }

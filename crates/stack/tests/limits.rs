@@ -4,7 +4,7 @@
 
 use crate::support::{Project, read_file};
 
-const TOO_LARGE: &str = "too much for one stack";
+const TOO_LARGE: &str = "the stack is too large";
 
 fn repeat(count: usize, item: impl Fn(usize) -> String) -> String {
     (0..count).map(item).collect()
@@ -45,7 +45,7 @@ fn merging_deeply_nested_lists_is_not_exponential() {
         "[".repeat(55),
         "]".repeat(55)
     );
-    assert!(read_file(&text).unwrap_err().contains("here stands a list"));
+    assert!(read_file(&text).unwrap_err().contains("found a list"));
 }
 
 // Promise: stack-limits

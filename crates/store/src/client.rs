@@ -39,7 +39,7 @@ pub enum ProposeError {
     /// The leader was lost or did not respond in time. The proposal may have been applied, or may still be applied
     /// later.
     #[error(
-        "the outcome of the change is unknown: {reason}; it may have been applied or may yet be: look before you try again"
+        "the outcome of the change is unknown: {reason}; it may have been applied or may still be applied, so check before you retry"
     )]
     Unknown {
         /// The cause of the failure.
@@ -50,7 +50,7 @@ pub enum ProposeError {
     NotManager,
     /// The transaction was a leader's own decision, and that leader's term has ended. Nothing was changed, and the new
     /// leader makes its own decisions.
-    #[error("this manager no longer leads in term {term}, in which it decided this; nothing was changed")]
+    #[error("this manager lost leadership after deciding on this change in term {term}; nothing was changed")]
     Deposed {
         /// The term in which the decision was made.
         term: u64,
@@ -94,7 +94,7 @@ impl StoreClient for LocalStore {
 
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
         // Round-trip through the encoding, as a real log does, so that tests notice data that does not survive it.
-        let transaction = Transaction::decode(&transaction.encode()?).expect("what we encode, we decode");
+        let transaction = Transaction::decode(&transaction.encode()?).expect("an encoded transaction decodes");
         let _guard = self.proposing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let index = self.store.snapshot().index() + 1;
         self.store.apply(index, &transaction)?;

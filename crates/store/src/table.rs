@@ -16,7 +16,7 @@ macro_rules! kinds {
         /// The kind and ID of an object.
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum ObjectId {
-            $(#[doc = concat!("Of a [`", stringify!($kind), "`].")] $kind($id),)*
+            $(#[doc = concat!("The ID of a [`", stringify!($kind), "`].")] $kind($id),)*
         }
 
         /// An object of any kind. It is reference-counted, because snapshots, indexes and readers all share it.
@@ -122,12 +122,12 @@ macro_rules! kinds {
 
         impl Snapshot {
             $($(
-                #[doc = concat!("The [`", stringify!($kind), "`] with this id.")]
+                #[doc = concat!("Returns the [`", stringify!($kind), "`] with this id.")]
                 pub fn $one(&self, id: &$id) -> Option<&Arc<$kind>> {
                     self.objects.$all.get(id)
                 }
 
-                #[doc = concat!("Every [`", stringify!($kind), "`], by id.")]
+                #[doc = concat!("Returns every [`", stringify!($kind), "`], by id.")]
                 pub fn $all(&self) -> impl ExactSizeIterator<Item = &Arc<$kind>> {
                     self.objects.$all.values()
                 }

@@ -118,7 +118,7 @@ pub enum Conflict {
     /// The state would exceed its size limit. Only the proposer checks this; an entry that is already in the log is
     /// always applied.
     #[error(
-        "the swarm's state has no room for this: it would grow from {} to {} MiB, and {} MiB are the most that it may have. Remove services, secrets or configs that nobody needs, ask for fewer replicas, or keep a shorter history of tasks (swarm update --task-history-limit)",
+        "the swarm's state would exceed its size limit: it would grow from {} to {} MiB, and the limit is {} MiB. Remove unused services, secrets or configs, request fewer replicas, or shorten the task history (swarm update --task-history-limit)",
         .holds >> 20,
         (.holds + .brings) >> 20,
         .max >> 20
@@ -136,7 +136,7 @@ pub enum Conflict {
 /// A transaction that is too large for a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "transaction of {changes} changes in {bytes} bytes is too large: at most {} changes and {} bytes; split the change",
+    "transaction of {changes} changes in {bytes} bytes is too large: the limit is {} changes and {} bytes; split the change",
     limits::TRANSACTION_CHANGES_MAX,
     limits::TRANSACTION_BYTES_MAX
 )]

@@ -43,7 +43,11 @@ fn address_cursor_ignores_order_and_survives_restore() {
         task.status.state = TaskState::Failed;
         task
     };
-    assert_eq!(put(&store, vec![ended(15, 6), ended(13, 254)]).as_deref(), Some("10.0.1.6"), "who ends gives nothing");
+    assert_eq!(
+        put(&store, vec![ended(15, 6), ended(13, 254)]).as_deref(),
+        Some("10.0.1.6"),
+        "a task that ends does not move the cursor"
+    );
     let restored = Store::new();
     restored.restore(&Store::encode(&store.snapshot())).unwrap();
     assert_eq!(last_allocated(&restored.snapshot()), last_allocated(&store.snapshot()));

@@ -15,13 +15,13 @@ fn dir() -> PathBuf {
 
 fn files(prefix: &str) -> Vec<(String, Vec<u8>)> {
     let mut files: Vec<_> = std::fs::read_dir(dir())
-        .expect("the golden files are there")
+        .expect("the golden directory exists")
         .map(|e| e.expect("an entry").path())
         .filter(|p| p.file_name().is_some_and(|n| n.to_string_lossy().starts_with(prefix)))
         .map(|p| (p.display().to_string(), std::fs::read(&p).expect("a golden file")))
         .collect();
     files.sort();
-    assert!(!files.is_empty(), "there is no golden {prefix}");
+    assert!(!files.is_empty(), "no golden file starts with {prefix}");
     files
 }
 
@@ -59,7 +59,7 @@ fn record() {
     let transaction = sample.transaction.encode().expect("it fits").to_vec();
     for (name, bytes) in [("transaction", transaction), ("snapshot", snapshot_of(sample.objects))] {
         let path = dir().join(format!("{name}-{number}.msgpack"));
-        assert!(!path.exists(), "{} is never changed", path.display());
+        assert!(!path.exists(), "golden file {} must not be overwritten", path.display());
         std::fs::write(path, bytes).expect("the golden file is written");
     }
 }
@@ -113,7 +113,7 @@ fn secret_and_config_encoding_is_unchanged() {
     let checks = [named, unused].map(|c| (format!("{c:?}"), rmp_serde::to_vec_named(&c)));
     for (what, bytes) in written.into_iter().chain(checks) {
         let bytes = bytes.expect("plain data encodes");
-        assert!(before.windows(bytes.len()).any(|w| w == bytes), "{what} is written in another form");
+        assert!(before.windows(bytes.len()).any(|w| w == bytes), "the encoding of {what} has changed");
     }
 }
 

@@ -342,7 +342,7 @@ async fn lag_or_restore_triggers_resync() {
         assert!(matches!(prompt.next().await, Event::Commit(c) if c.index == index));
     }
     assert!(matches!(slow.next().await, Event::Resync));
-    assert!(matches!(slow.next().await, Event::Commit(_)), "it goes on with what there still is");
+    assert!(matches!(slow.next().await, Event::Commit(_)), "the reader continues with the remaining backlog");
     let bytes = Store::encode(&store.snapshot());
     store.restore(&bytes).unwrap();
     assert!(matches!(prompt.next().await, Event::Resync));

@@ -80,7 +80,7 @@ proptest! {
             for node in ['m', 'n'].map(sample::id) {
                 let usage = snapshot.usage_of(&node).map_or_else(NodeUsage::default, |u| u.as_ref().clone());
                 prop_assert_eq!(&usage, &naive(&snapshot, &node));
-                prop_assert!(snapshot.usage_of(&node).is_none_or(|u| !u.is_empty()), "nothing is kept for nothing");
+                prop_assert!(snapshot.usage_of(&node).is_none_or(|u| !u.is_empty()), "empty usage entries are removed");
             }
         }
         let restored = Store::new();

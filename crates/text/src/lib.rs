@@ -32,7 +32,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
         _ => utf8(bytes),
     }?;
     match text.find('\0') {
-        Some(at) => Err(error_after(&text[..at], "this holds a NUL character; save the file as UTF-8".to_owned())),
+        Some(at) => Err(error_after(&text[..at], "unexpected NUL character; save the file as UTF-8".to_owned())),
         None => Ok(text),
     }
 }
@@ -57,7 +57,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> 
     for character in char::decode_utf16(units.iter().copied().map(unit).chain(rest)) {
         match character {
             Ok(character) => text.push(character),
-            Err(_) => return Err(error_after(&text, "this is broken UTF-16; save the file as UTF-8".to_owned())),
+            Err(_) => return Err(error_after(&text, "invalid UTF-16; save the file as UTF-8".to_owned())),
         }
     }
     Ok(text)
@@ -99,9 +99,9 @@ mod tests {
                 &b"A=1\nB=2\nC=\xfc\n"[..],
                 "line 3: the byte 0xFC is not UTF-8: the file seems to be Latin-1 (Windows-1252), where it is `ü`",
             ),
-            (b"A=1\nB=\0\n", "line 2: this holds a NUL character"),
-            (b"\xff\xfeA\0\n\0\0\xd8A\0", "line 2: this is broken UTF-16"),
-            (b"\xff\xfeA\0\n\0B", "line 2: this is broken UTF-16"),
+            (b"A=1\nB=\0\n", "line 2: unexpected NUL character"),
+            (b"\xff\xfeA\0\n\0\0\xd8A\0", "line 2: invalid UTF-16"),
+            (b"\xff\xfeA\0\n\0B", "line 2: invalid UTF-16"),
         ] {
             let error = decode(bytes).unwrap_err().to_string();
             assert!(error.starts_with(want) && error.ends_with("; save the file as UTF-8"), "{error}");

@@ -29,7 +29,9 @@ fn start() -> InputRunner {
         // The decoded frames must not depend on how the input is split.
         let whole = decode([input].into_iter());
         let chunked = decode(input.chunks(7));
-        ensure(whole == chunked, || format!("cut in pieces: {} frames, whole: {}", chunked.0.len(), whole.0.len()))
+        ensure(whole == chunked, || {
+            format!("{} frames from chunked input, {} from the whole input", chunked.0.len(), whole.0.len())
+        })
     })
 }
 

@@ -13,7 +13,7 @@ const NOW_MS: u64 = 1_800_000_000_000;
 
 pub(super) const TARGET: Target = Target {
     name: "gossip",
-    about: "datagrams: frames, seals, replay window, reassembly, chitchat's messages",
+    about: "gossip datagrams: framing, encryption, replay window, reassembly, chitchat messages",
     corpus,
     dictionary: &[
         b"SG\x01",
@@ -31,7 +31,7 @@ pub(super) const TARGET: Target = Target {
 };
 
 fn id(c: char) -> NodeId {
-    String::from(c).repeat(25).parse().expect("25 letters are an id")
+    String::from(c).repeat(25).parse().expect("25 letters are a valid ID")
 }
 
 fn key(id: u32) -> SharedKey {
@@ -44,7 +44,7 @@ fn new_receiver() -> FuzzReceiver {
     let addr: SocketAddr = ([10, 0, 0, 1], 7946).into();
     let config = GossipConfig {
         node_id: id('a'),
-        cluster_id: "c".repeat(25).parse().expect("an id"),
+        cluster_id: "c".repeat(25).parse().expect("valid ID"),
         listen_addr: addr,
         advertise_addr: addr,
         keys,
@@ -59,7 +59,8 @@ fn new_receiver() -> FuzzReceiver {
 /// The first byte selects the mode. For 0, the rest is a raw datagram. Otherwise it is a message fragment, which the
 /// target encrypts correctly.
 fn corpus() -> Vec<Vec<u8>> {
-    let whole = new_receiver().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("it is short");
+    let whole =
+        new_receiver().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("the payload fits in one datagram");
     let mut inputs = vec![[&[0][..], &whole].concat()];
     // Chitchat's empty bad-cluster message, and prefixes of its other messages.
     for payload in
@@ -80,16 +81,20 @@ fn start() -> InputRunner {
         if *mode == 0 {
             let received = receiver.receive(rest, from, NOW_MS);
             // Without the key, only the unmodified datagram can be accepted, and only once.
-            return ensure(received != ReceiveOutcome::Fragment, || "a bent datagram was taken for a part".into());
+            return ensure(received != ReceiveOutcome::Fragment, || {
+                "a mutated datagram was accepted as a fragment".into()
+            });
         }
         let Some(([index, count], payload)) = rest.split_first_chunk::<2>() else { return Ok(()) };
         let sender = if *mode == 0xff { id('z') } else { id('b') };
         let number = if *mode == 2 { 5 } else { number };
         if let Some(datagram) = receiver.seal(sender, &key(1), (NOW_MS, number), (*index, *count), payload) {
             let received = receiver.receive(&datagram, from, NOW_MS);
-            ensure(*mode != 0xff || received == ReceiveOutcome::Dropped, || "who is no member was heard".into())?;
+            ensure(*mode != 0xff || received == ReceiveOutcome::Dropped, || {
+                "a datagram from a non-member was accepted".into()
+            })?;
             ensure(receiver.receive(&datagram, from, NOW_MS) == ReceiveOutcome::Dropped, || {
-                "a datagram was heard twice".into()
+                "a replayed datagram was accepted".into()
             })?;
         }
         Ok(())

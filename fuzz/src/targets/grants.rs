@@ -40,7 +40,7 @@ fn start() -> InputRunner {
     Box::new(|input| {
         let text = String::from_utf8_lossy(input);
         if let Ok(target) = text.parse::<TargetPath>() {
-            ensure(target.as_str() == text, || format!("`{text}` is read as `{}`", target.as_str()))?;
+            ensure(target.as_str() == text, || format!("`{text}` was parsed as `{}`", target.as_str()))?;
             for base in ["/run/secrets", "/"] {
                 check_confined(&target.resolve(base), if text.starts_with('/') { "/" } else { base })?;
             }
@@ -48,11 +48,15 @@ fn start() -> InputRunner {
         if let Ok(name) = text.parse::<DependencyName>() {
             let name = name.as_str();
             let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
-            ensure(name == text && name.len() <= 64 && name.bytes().all(allowed), || format!("`{text}` is a name"))?;
+            ensure(name == text && name.len() <= 64 && name.bytes().all(allowed), || {
+                format!("`{text}` was accepted as a name")
+            })?;
         }
         if let Some(bits) = input.first_chunk::<4>() {
             let bits = u32::from_be_bytes(*bits);
-            ensure(FileMode::try_from(bits).is_ok() == (bits <= 0o7777), || format!("{bits:#o} as a mode"))?;
+            ensure(FileMode::try_from(bits).is_ok() == (bits <= 0o7777), || {
+                format!("wrong validation result for mode {bits:#o}")
+            })?;
         }
         Ok(())
     })

@@ -35,7 +35,7 @@ const RAW: u8 = 4;
 
 pub(super) const TARGET: Target = Target {
     name: "grpc",
-    about: "messages between nodes: gRPC frames, protobuf, the dispatcher's and the leader's reading of them",
+    about: "messages between nodes: gRPC frames and protobuf, as handled by the dispatcher and the leader",
     corpus,
     dictionary: &[
         b"\x0a",
@@ -70,7 +70,7 @@ pub(super) const TARGET: Target = Target {
 fn corpus() -> Vec<Vec<u8>> {
     let tagged = |kind: u8, message: Vec<u8>| [&[kind][..], &message].concat();
     let status =
-        |state| rmp_serde::to_vec_named(&TaskStatus { state, ..Default::default() }).expect("plain data encodes");
+        |state| rmp_serde::to_vec_named(&TaskStatus { state, ..Default::default() }).expect("a status is serializable");
     let update =
         pb::TaskStatusUpdate { task_id: id::<model::TaskId>(10).to_string(), status: status(TaskState::Running) };
     let session = cluster::SessionReport {
@@ -138,7 +138,7 @@ fn corpus() -> Vec<Vec<u8>> {
 
 fn start() -> InputRunner {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-    let runtime = runtime.expect("a runtime can be built");
+    let runtime = runtime.expect("failed to build the runtime");
     let manager = runtime.block_on(async {
         let manager = Manager::start().await;
         manager.put([task(10, 1, TaskState::Assigned), task(20, 2, TaskState::Assigned)]).await;
@@ -201,7 +201,7 @@ async fn call(routes: &Routes, path: &str, body: Vec<u8>) -> Result<(), String> 
     };
     tokio::time::timeout(CALL_TIMEOUT, exchange)
         .await
-        .unwrap_or_else(|_| Err(format!("{path}: no answer in {CALL_TIMEOUT:?}")))
+        .unwrap_or_else(|_| Err(format!("{path}: no response within {CALL_TIMEOUT:?}")))
 }
 
 /// Checks that a message that decodes is unchanged by a round trip.
@@ -221,5 +221,5 @@ fn check_message(kind: u8, bytes: &[u8]) -> Result<(), String> {
 fn check_round_trip<M: Message + Default + PartialEq>(bytes: &[u8]) -> Result<(), String> {
     let Ok(message) = M::decode(bytes) else { return Ok(()) };
     let read = M::decode(&*message.encode_to_vec());
-    ensure(read.as_ref().is_ok_and(|read| *read == message), || "a message does not survive".into())
+    ensure(read.as_ref().is_ok_and(|read| *read == message), || "the message changed in a round trip".into())
 }

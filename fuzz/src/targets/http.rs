@@ -13,7 +13,7 @@ const SECRET: &[u8] = b"SECRET-KEY";
 
 pub(super) const TARGET: Target = Target {
     name: "http",
-    about: "HTTP on the API's connection: heads, framing, paths, queries, filters",
+    about: "HTTP on an API connection: headers, framing, paths, queries, filters",
     corpus: || {
         texts(&[
             "GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n",
@@ -86,16 +86,20 @@ fn start() -> InputRunner {
     Box::new(move |input| {
         let reply = runtime.block_on(exchange(&world, input));
         // A valid request must get a response, or the target tests nothing.
-        ensure(!reply.is_empty() || !corpus.iter().any(|valid| valid == input), || "no answer".into())?;
-        ensure(reply.is_empty() || reply.starts_with(b"HTTP/1."), || format!("the reply is {}", reply.escape_ascii()))?;
-        ensure(!contains(&reply, SECRET), || "the reply holds a secret".into())
+        ensure(!reply.is_empty() || !corpus.iter().any(|valid| valid == input), || {
+            "no response to a valid request".into()
+        })?;
+        ensure(reply.is_empty() || reply.starts_with(b"HTTP/1."), || {
+            format!("the response is not HTTP: {}", reply.escape_ascii())
+        })?;
+        ensure(!contains(&reply, SECRET), || "the response contains a secret".into())
     })
 }
 
 /// Starts a manager with one service, on a runtime whose clock advances automatically when idle.
 pub(super) fn start_manager() -> (Runtime, World) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-    let runtime = runtime.expect("a runtime can be built");
+    let runtime = runtime.expect("failed to build the runtime");
     let world = runtime.block_on(async {
         let world = manager().await;
         world.service("web", 1).await;

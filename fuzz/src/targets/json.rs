@@ -30,7 +30,7 @@ const MARKER: &[u8] = b"c3dvcmRmaXNo";
 
 pub(super) const TARGET: Target = Target {
     name: "json",
-    about: "bodies of the API: service, node, swarm, secret and config specs",
+    about: "API request bodies: service, node, swarm, secret and config specs",
     corpus,
     dictionary: &[
         b"{\"a\":", b"[", b"[[[[", b"]", b"}", b"null", b"true", b"\"\"", b"-1", b"1e400", b"18446744073709551615", b"\"\\u0000\"", b"\"\\ud800\"",
@@ -91,7 +91,7 @@ fn start() -> InputRunner {
         let matches_docker =
             message.contains("out of sequence") || message.contains("code = Unknown desc = ") && constraint;
         ensure(status != 500 || matches_docker, || format!("{path}: {status} {response_body}"))?;
-        ensure(!contains(&reply, MARKER) || !is_secret(body), || format!("{path}: the reply holds a secret's data"))
+        ensure(!contains(&reply, MARKER) || !is_secret(body), || format!("{path}: the response contains secret data"))
     })
 }
 

@@ -81,7 +81,7 @@ mod tests {
             assert!(!corpus.is_empty(), "{} has no corpus", target.name);
             let mut run_input = (target.start)();
             for (n, input) in corpus.iter().enumerate() {
-                run_input(input).unwrap_or_else(|reason| panic!("{}, honest input {n}: {reason}", target.name));
+                run_input(input).unwrap_or_else(|reason| panic!("{}, corpus entry {n}: {reason}", target.name));
             }
             for iteration in 0..300 {
                 let input = crate::run::input(target, &corpus, 1, iteration);

@@ -53,23 +53,25 @@ fn start() -> InputRunner {
     Box::new(|input| {
         let text = String::from_utf8_lossy(input);
         if let Ok(name) = text.parse::<ServiceName>() {
-            ensure(name.as_str() == text && text.len() <= 63, || format!("`{text}` is a name"))?;
-            ensure(!text.contains(['/', '\0', ' ', '\n']), || format!("`{text}` is a name"))?;
+            ensure(name.as_str() == text && text.len() <= 63, || format!("`{text}` was accepted as a name"))?;
+            ensure(!text.contains(['/', '\0', ' ', '\n']), || format!("`{text}` was accepted as a name"))?;
         }
         if let Ok(id) = text.parse::<NodeId>() {
-            ensure(id.as_str() == text, || format!("`{text}` is read as {id}"))?;
+            ensure(id.as_str() == text, || format!("`{text}` was parsed as {id}"))?;
         }
         if let Ok(duration) = text.parse::<GoDuration>() {
             let reparsed = duration.to_string().parse();
-            ensure(reparsed == Ok(duration), || format!("{duration} is read as {reparsed:?}"))?;
+            ensure(reparsed == Ok(duration), || format!("{duration} was parsed as {reparsed:?}"))?;
         }
         if let Ok(time) = text.parse::<GoTime>() {
             let reparsed = time.to_string().parse::<GoTime>();
-            ensure(reparsed.as_ref().is_ok_and(|a| *a == time), || format!("{time} is not read as itself"))?;
+            ensure(reparsed.as_ref().is_ok_and(|a| *a == time), || format!("{time} changed in a round trip"))?;
         }
         if let Ok(filters) = Filters::parse(&text) {
             let reparsed = Filters::parse(&filters.to_json());
-            ensure(reparsed.as_ref().is_ok_and(|a| *a == filters), || format!("{} is not itself", filters.to_json()))?;
+            ensure(reparsed.as_ref().is_ok_and(|a| *a == filters), || {
+                format!("{} changed in a round trip", filters.to_json())
+            })?;
         }
         Ok(())
     })

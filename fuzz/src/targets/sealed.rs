@@ -15,7 +15,7 @@ const UNLOCK_KEY_TEXT: &str = "SWMKEY-1-7c37Cc8654o6p38HnroywCi19pllOnGtbdZEgtKx
 
 pub(super) const TARGET: Target = Target {
     name: "sealed",
-    about: "sealed pieces, key files and the texts of keys: seal::Keyring, seal::KeyStore, seal::Key",
+    about: "ciphertexts, key files and keys in text form: seal::Keyring, seal::KeyStore, seal::Key",
     corpus,
     dictionary: &[
         b"\0\0\0\x01",
@@ -73,13 +73,13 @@ fn key_file(lock: Option<KeyFileLock>) -> Vec<u8> {
         lock,
         std::time::Duration::ZERO,
     ));
-    created.map(drop).expect("files in memory take everything");
+    created.map(drop).expect("writes to memory succeed");
     let bytes = files.files().get(&path()).cloned();
     bytes.expect("a key store writes its file").to_vec()
 }
 
 fn unlock_key() -> Key {
-    Key::parse(KeyFormat::Unlock, UNLOCK_KEY_TEXT).expect("it is a key")
+    Key::parse(KeyFormat::Unlock, UNLOCK_KEY_TEXT).expect("valid unlock key")
 }
 
 /// The first byte selects the kind of input: a ciphertext, a key file, or a key in text form.
@@ -98,10 +98,14 @@ fn start() -> InputRunner {
         match kind % 3 {
             0 => {
                 let ciphertext = Bytes::copy_from_slice(bytes);
-                ensure(ring.open(b"row 8", ciphertext.clone()).is_err(), || "it opens in another place".into())?;
+                ensure(ring.open(b"row 8", ciphertext.clone()).is_err(), || {
+                    "the ciphertext was decrypted with the wrong context".into()
+                })?;
                 let opened = ring.open(CONTEXT, ciphertext);
                 let same = valid[0][1..] == *bytes;
-                ensure(opened.is_ok() == same, || format!("a bent piece opens: {opened:?}"))
+                ensure(opened.is_ok() == same, || {
+                    format!("only the unmodified ciphertext may decrypt, but the result is {opened:?}")
+                })
             }
             1 => {
                 let files = Arc::new(MemoryDisk::default());
@@ -110,7 +114,9 @@ fn start() -> InputRunner {
                 if let Ok(Some(LoadedKeyStore::Locked(store))) = loaded {
                     let _opened_or_not = store.unlock(&unlock_key()).map(|r| r.is_ok());
                     let other = Key::generate(&*FixedRand::new(9));
-                    ensure(!matches!(store.unlock(&other), Ok(Ok(_))), || "another key unlocks".into())?;
+                    ensure(!matches!(store.unlock(&other), Ok(Ok(_))), || {
+                        "the wrong key unlocked the key store".into()
+                    })?;
                 }
                 Ok(())
             }
@@ -118,7 +124,7 @@ fn start() -> InputRunner {
                 let text = String::from_utf8_lossy(bytes);
                 for form in [KeyFormat::Unlock, KeyFormat::Backup] {
                     if let Ok(key) = Key::parse(form, &text) {
-                        ensure(key.to_text(form) == text.trim(), || format!("`{text}` is read as another key"))?;
+                        ensure(key.to_text(form) == text.trim(), || format!("`{text}` was parsed as a different key"))?;
                     }
                 }
                 Ok(())

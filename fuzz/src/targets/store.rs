@@ -40,8 +40,8 @@ pub(super) const TARGET: Target = Target {
 /// The first byte selects the type to decode.
 fn corpus() -> Vec<Vec<u8>> {
     let tagged = |mode: u8, bytes: &[u8]| [&[mode][..], bytes].concat();
-    let status = rmp_serde::to_vec_named(&TaskStatus::default()).expect("plain data encodes");
-    let description = rmp_serde::to_vec_named(&NodeDescription::default()).expect("plain data encodes");
+    let status = rmp_serde::to_vec_named(&TaskStatus::default()).expect("a status is serializable");
+    let description = rmp_serde::to_vec_named(&NodeDescription::default()).expect("a description is serializable");
     vec![
         tagged(0, TRANSACTION),
         tagged(1, SNAPSHOT),
@@ -64,20 +64,22 @@ fn start() -> InputRunner {
                 let before = Store::encode(&store.snapshot());
                 let rejected = store.apply(index, &transaction).is_err();
                 let after = store.snapshot();
-                ensure(after.index() == index, || "the index did not rise".into())?;
+                ensure(after.index() == index, || "the index did not advance".into())?;
                 let restored = Store::new();
                 restored
                     .restore(&Store::encode(&after))
-                    .map_err(|e| format!("what was applied cannot be read: {e}"))?;
+                    .map_err(|e| format!("failed to restore the state after applying: {e}"))?;
                 ensure(Store::encode(&restored.snapshot()) == Store::encode(&after), || {
-                    "a state does not survive".into()
+                    "the state changed in a round trip".into()
                 })?;
                 if rejected {
                     // Only the index may have changed.
                     let fresh = Store::new();
                     fresh.restore(&before).map_err(|e| e.to_string())?;
                     fresh.advance(index);
-                    ensure(Store::encode(&fresh.snapshot()) == Store::encode(&after), || "a conflict changed".into())?;
+                    ensure(Store::encode(&fresh.snapshot()) == Store::encode(&after), || {
+                        "a rejected transaction changed the state".into()
+                    })?;
                 }
             }
             1 => {
@@ -85,10 +87,14 @@ fn start() -> InputRunner {
                 if store.restore(bytes).is_ok() {
                     let restored = Store::new();
                     let encoded = Store::encode(&store.snapshot());
-                    restored.restore(&encoded).map_err(|e| format!("what was restored cannot be read: {e}"))?;
-                    ensure(Store::encode(&restored.snapshot()) == encoded, || "a snapshot does not survive".into())?;
+                    restored.restore(&encoded).map_err(|e| format!("failed to restore a re-encoded snapshot: {e}"))?;
+                    ensure(Store::encode(&restored.snapshot()) == encoded, || {
+                        "the snapshot changed in a round trip".into()
+                    })?;
                 } else {
-                    ensure(store.snapshot().objects().next().is_none(), || "half a snapshot was taken".into())?;
+                    ensure(store.snapshot().objects().next().is_none(), || {
+                        "a rejected snapshot was partly restored".into()
+                    })?;
                 }
             }
             2 => drop(persisted::decode::<TaskStatus>(bytes)),

@@ -54,13 +54,13 @@ fn start() -> InputRunner {
             Ok::<_, Infallible>(Vec::new())
         });
         let Ok(rendered) = rendered;
-        ensure(values <= template.values().count(), || "a value is asked for more than once".into())?;
+        ensure(values <= template.values().count(), || "a value was requested more than once".into())?;
         // The output cannot grow except by separators, which are bounded: a string is shorter than its action, trimming
         // only removes text, and any action that prints `true` or `false` is longer than that word.
         ensure(rendered.len() <= input.len() + SEPARATOR_BYTES_MAX, || {
             format!("{} bytes became {}", input.len(), rendered.len())
         })?;
         let plain = !input.windows(2).any(|w| w == b"{{");
-        ensure(!plain || rendered == input, || "text without an action did not stay as it was".into())
+        ensure(!plain || rendered == input, || "text without actions was changed".into())
     })
 }

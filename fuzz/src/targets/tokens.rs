@@ -23,11 +23,11 @@ fn start() -> InputRunner {
         let admits = ca::admitted_role(&text, &tokens).is_some();
         ensure(admits == (text == WORKER || text == MANAGER), || format!("`{text}` admits: {admits}"))?;
         if let Ok(token) = text.parse::<ca::JoinToken>() {
-            ensure(token.to_string() == text, || format!("`{text}` is read as `{token}`"))?;
-            ensure(token.check_root(ROOT).is_err(), || "a made-up token names a made-up root".into())?;
+            ensure(token.to_string() == text, || format!("`{text}` was parsed as `{token}`"))?;
+            ensure(token.check_root(ROOT).is_err(), || "a generated token matches an unrelated root CA".into())?;
             let shown = format!("{token:?}");
             let secret = text.rsplit('-').next().unwrap_or_default();
-            ensure(!shown.contains(secret), || format!("`{shown}` shows the secret"))?;
+            ensure(!shown.contains(secret), || format!("`{shown}` reveals the secret"))?;
         }
         Ok(())
     })

@@ -151,7 +151,7 @@ pub unsafe extern "C" fn syscall(
     if real.is_null() {
         // SAFETY: the name is NUL-terminated.
         real = unsafe { libc::dlsym(libc::RTLD_NEXT, c"syscall".as_ptr()) };
-        assert!(!real.is_null(), "the C library has a function `syscall`");
+        assert!(!real.is_null(), "the C library does not define `syscall`");
         REAL_SYSCALL.store(real, Ordering::Relaxed);
     }
     // SAFETY: this is the C library's function, which reads only the arguments that the system call needs.

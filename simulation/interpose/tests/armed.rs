@@ -15,10 +15,10 @@ fn randomness(seed: Option<u64>) -> (Vec<u32>, u64, [u8; 32]) {
         }
         let map: HashMap<u32, ()> = (0..64).map(|n| (n, ())).collect();
         let mut key = [0; 32];
-        SystemRandom::new().fill(&mut key).expect("there is randomness");
+        SystemRandom::new().fill(&mut key).expect("the system RNG works");
         (map.into_keys().collect(), rand::random(), key)
     };
-    std::thread::spawn(sample).join().expect("it does not panic")
+    std::thread::spawn(sample).join().expect("the thread does not panic")
 }
 
 // Promise: house-seams
@@ -45,6 +45,6 @@ fn armed_thread_uses_simulated_clocks() {
         assert!(SystemTime::now().duration_since(UNIX_EPOCH).unwrap() > Duration::from_secs(1_600_000_000));
     })
     .join()
-    .expect("it does not panic");
+    .expect("the thread does not panic");
     assert!(other.elapsed() < Duration::from_secs(60));
 }

@@ -108,26 +108,26 @@ impl Drop for Fleet {
 
 #[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 fn read_credentials(file: &Path) -> Result<Vec<NodeCredentials>, String> {
-    let text = std::fs::read_to_string(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
+    let text = std::fs::read_to_string(file).map_err(|e| format!("failed to read {}: {e}", file.display()))?;
     serde_json::from_str(&text).map_err(|e| format!("{}: {e}", file.display()))
 }
 
 /// Runs the first node in the credentials file, and responds to each input line with its memory usage.
 #[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 pub(super) fn main(args: &FleetNodeArgs) -> ExitCode {
-    let host = ZoneHost::start().expect("threads can be started");
+    let host = ZoneHost::start().expect("failed to start the runtime");
     let nodes = read_credentials(&args.file);
-    let first = nodes.and_then(|all| all.into_iter().next().ok_or_else(|| "there are no machines".into()));
+    let first = nodes.and_then(|all| all.into_iter().next().ok_or_else(|| "the credentials file is empty".into()));
     if let Err(reason) = first.and_then(|first| {
         host.runtime.block_on(start_agent(&first, host.node_env(0), &args.addrs, NetworkSupport::Full))
     }) {
-        eprintln!("a machine cannot start: {reason}");
+        eprintln!("failed to start the node: {reason}");
         return ExitCode::FAILURE;
     }
     for _ in std::io::stdin().lines().map_while(Result::ok) {
         let response = resident_bytes()
             .map_or_else(|reason| FleetResponse::Failed { why: reason }, |bytes| FleetResponse::Memory { bytes });
-        println!("{}", serde_json::to_string(&response).expect("an answer is plain data"));
+        println!("{}", serde_json::to_string(&response).expect("a response is serializable"));
     }
     ExitCode::SUCCESS
 }
@@ -161,7 +161,7 @@ async fn start_agent(
         let started = node::start_data_path(fabric, Path::new("/state"), &env, &mut networks, &tasks).await;
         let _data_path = started.map_err(|e| e.to_string())?;
     } else {
-        networks.unavailable = Some("most machines of a fleet have none".into());
+        networks.unavailable = Some("networks are disabled on this simulated node".into());
     }
     let agent = Agent::start(config, env, Arc::new(engine), link.clone(), Arc::new(networks), &tasks)
         .await

@@ -48,7 +48,7 @@ impl ZoneHost {
         let lower_priority = || _ = rustix::process::nice(NICE);
         let runtime =
             Builder::new_multi_thread().worker_threads(1).on_thread_start(lower_priority).enable_all().build();
-        let runtime = runtime.map_err(|e| format!("cannot start threads: {e}"))?;
+        let runtime = runtime.map_err(|e| format!("failed to start the runtime: {e}"))?;
         Ok(ZoneHost { runtime, writes: Arc::new(Semaphore::new(CONCURRENT_WRITES_MAX)) })
     }
 

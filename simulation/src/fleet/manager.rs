@@ -73,12 +73,13 @@ impl ChildProcess {
 
     /// Starts another instance of this executable.
     pub(super) fn spawn(configure: impl FnOnce(&mut Command) -> &mut Command) -> Result<ChildProcess, String> {
-        let executable = std::env::current_exe().map_err(|e| format!("cannot find this program's own file: {e}"))?;
+        let executable =
+            std::env::current_exe().map_err(|e| format!("failed to find the path of this executable: {e}"))?;
         let mut command = Command::new(executable);
         let command = configure(&mut command).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command.spawn().map_err(|e| format!("cannot start another process: {e}"))?;
+        let mut process = command.spawn().map_err(|e| format!("failed to start a child process: {e}"))?;
         let (Some(requests), Some(output)) = (process.stdin.take(), process.stdout.take()) else {
-            return Err("a process has no line to it".into());
+            return Err("the child process has no stdin or stdout pipe".into());
         };
         let (sender, responses) = channel();
         std::thread::spawn(move || {
@@ -89,16 +90,16 @@ impl ChildProcess {
     }
 
     pub(super) fn send(&mut self, request: &FleetRequest) -> Result<(), String> {
-        let line = serde_json::to_string(request).expect("an order is plain data");
-        writeln!(self.requests, "{line}").map_err(|e| format!("a manager's process is gone: {e}"))
+        let line = serde_json::to_string(request).expect("a request is serializable");
+        writeln!(self.requests, "{line}").map_err(|e| format!("failed to write to the manager process: {e}"))
     }
 
     pub(super) fn receive(&mut self, time_limit: Duration) -> Result<FleetResponse, String> {
         let line = self
             .responses
             .recv_timeout(time_limit)
-            .map_err(|_| format!("a manager did not answer within {time_limit:?}"))?;
-        match serde_json::from_str(&line).map_err(|e| format!("a manager said {line:?}: {e}"))? {
+            .map_err(|_| format!("the manager did not respond within {time_limit:?}"))?;
+        match serde_json::from_str(&line).map_err(|e| format!("invalid response {line:?} from the manager: {e}"))? {
             FleetResponse::Failed { why: reason } => Err(reason),
             response => Ok(response),
         }
@@ -122,11 +123,12 @@ impl Drop for ChildProcess {
 /// Handles requests from standard input until it is closed.
 #[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 pub(super) fn main(args: &ManagerArgs) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads can be started");
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("failed to start the runtime");
     let node = match runtime.block_on(open_node(args)) {
         Ok(node) => node,
         Err(reason) => {
-            eprintln!("a manager cannot start: {reason}");
+            eprintln!("failed to start the manager: {reason}");
             return ExitCode::FAILURE;
         }
     };
@@ -138,13 +140,17 @@ pub(super) fn main(args: &ManagerArgs) -> ExitCode {
                 .unwrap_or_else(|reason| FleetResponse::Failed { why: reason }),
             Err(e) => FleetResponse::Failed { why: e.to_string() },
         };
-        println!("{}", serde_json::to_string(&response).expect("an answer is plain data"));
+        println!("{}", serde_json::to_string(&response).expect("a response is serializable"));
     }
     ExitCode::SUCCESS
 }
 
 async fn open_node(args: &ManagerArgs) -> Result<Node, String> {
-    let ip: Ipv4Addr = args.addr.rsplit_once(':').and_then(|(ip, _)| ip.parse().ok()).ok_or("the address has no IP")?;
+    let ip: Ipv4Addr = args
+        .addr
+        .rsplit_once(':')
+        .and_then(|(ip, _)| ip.parse().ok())
+        .ok_or("invalid listen address: expected IP:PORT")?;
     let env = Env { net: Arc::new(BoundNet(ip)), ..seams::real::env() };
     let options = EmbeddedOptions { hostname: format!("manager-{ip}"), ..EmbeddedOptions::default() };
     let engine = EmbeddedEngine::new(options, env.clock.clone(), env.rand.clone());
@@ -177,9 +183,9 @@ async fn handle_request(
                 options.spec.heartbeat_period = Duration::from_secs(*seconds);
             }
             node.init(options).await.map_err(|e| e.to_string())?;
-            watch.start(node.watch_manager().ok_or("the founder is no manager")?);
+            watch.start(node.watch_manager().ok_or("the node is not a manager after init")?);
             let snapshot = store()?.current().await.map_err(|e| e.to_string())?;
-            let cluster = snapshot.cluster().ok_or("there is no cluster")?;
+            let cluster = snapshot.cluster().ok_or("the cluster object is missing")?;
             Ok(FleetResponse::Token { token: cluster.join_tokens.manager.clone() })
         }
         FleetRequest::Join { addr, token } => {
@@ -227,12 +233,12 @@ async fn enroll(
 ) -> Result<FleetResponse, String> {
     let Env { rand, clock, .. } = seams::real::env();
     let snapshot = store.current().await.map_err(|e| e.to_string())?;
-    let cluster = snapshot.cluster().ok_or("there is no cluster")?.clone();
+    let cluster = snapshot.cluster().ok_or("the cluster object is missing")?.clone();
     let issuer = LocalCa::for_cluster(&cluster).map_err(|e| e.to_string())?;
     let mut credentials = Vec::with_capacity(nodes);
     let mut objects = Vec::with_capacity(nodes);
     for n in 0..nodes {
-        let id: NodeId = rand.id25().parse().expect("id25 makes ids");
+        let id: NodeId = rand.id25().parse().expect("id25 returns a valid ID");
         let key = NodeKey::generate().map_err(|e| e.to_string())?;
         let csr = Csr::parse(&key.csr_pem().map_err(|e| e.to_string())?).map_err(|e| e.to_string())?;
         let grant = CertificateGrant { node_id: id.clone(), role: Role::Worker, expiry: cluster.spec.node_cert_expiry };
@@ -253,8 +259,8 @@ async fn enroll(
         });
     }
     let file = args.dir.join("fleet.json");
-    let text = serde_json::to_vec(&credentials).expect("machines are plain data");
-    std::fs::write(&file, text).map_err(|e| format!("cannot write {}: {e}", file.display()))?;
+    let text = serde_json::to_vec(&credentials).expect("credentials are serializable");
+    std::fs::write(&file, text).map_err(|e| format!("failed to write {}: {e}", file.display()))?;
     for batch in objects.chunks(500) {
         let mut transaction = Transaction::new(now());
         batch.iter().for_each(|n| _ = transaction.create(n.clone()));
@@ -286,12 +292,12 @@ async fn create_or_scale_services(
     let desired = count * replicas;
     for n in 0..count {
         let mut transaction = Transaction::new(now());
-        let name: model::ServiceName = format!("service-{n}").parse().expect("it is a name");
+        let name: model::ServiceName = format!("service-{n}").parse().expect("valid service name");
         if let Some(published) = create {
             transaction.create(new_service(&name, replicas, published));
         } else {
             let snapshot = store.local();
-            let mut service = Service::clone(snapshot.service_named(&name).ok_or("a service is gone")?);
+            let mut service = Service::clone(snapshot.service_named(&name).ok_or("a service to scale does not exist")?);
             service.spec.mode = Mode::Replicated { replicas };
             service.spec_version += 1;
             transaction.update(service);
@@ -311,7 +317,7 @@ async fn create_or_scale_services(
 fn new_service(name: &model::ServiceName, replicas: u64, published: bool) -> Service {
     let container = ContainerSpec { image: "app:1".into(), ..ContainerSpec::default() };
     let mut service = testing::service(name.as_str());
-    service.id = seams::real::env().rand.id25().parse().expect("id25 makes ids");
+    service.id = seams::real::env().rand.id25().parse().expect("id25 returns a valid ID");
     service.spec.task = Arc::new(TaskSpec { runtime: container.into(), ..TaskSpec::default() });
     service.spec.mode = Mode::Replicated { replicas };
     // The swarm chooses the port.
@@ -375,7 +381,7 @@ impl TaskCounts {
     fn apply_event(&mut self, event: Event) -> Result<(), String> {
         match event {
             Event::Commit(commit) => commit.deltas.iter().for_each(|d| self.apply(d)),
-            Event::Resync => return Err("the manager could not keep up with its own changes".into()),
+            Event::Resync => return Err("the manager fell behind its change stream".into()),
             Event::Closed => return Err("the manager stopped".into()),
         }
         Ok(())

@@ -106,7 +106,7 @@ pub fn main(args: &FleetArgs) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(reason) => {
-            eprintln!("the fleet FAILED: {reason}");
+            eprintln!("fleet benchmark FAILED: {reason}");
             ExitCode::FAILURE
         }
     }
@@ -134,19 +134,19 @@ fn init_logging() {
 fn measure(args: &FleetArgs) -> Result<FleetResults, String> {
     let time_limit = Duration::from_secs(args.patience_s);
     if args.zones == 0 || args.nodes < args.zones * 2 {
-        return Err("there must be at least two machines in each zone, and one zone".into());
+        return Err("the fleet needs at least one zone and at least two nodes per zone".into());
     }
     let dir = protocol::ScratchDir::new()?;
     let started = Instant::now();
     let log_progress = |label: &str| eprintln!("[{:7.1} s] {label}", started.elapsed().as_secs_f64());
     log_progress(&format!("starting {} managers", args.managers));
     let mut managers = start_managers(args, &dir, time_limit)?;
-    log_progress(&format!("enrolling {} machines", args.nodes));
+    log_progress(&format!("enrolling {} nodes", args.nodes));
     let leader = &mut managers[0];
     let FleetResponse::Enrolled { file } =
         leader.call(&FleetRequest::Enrol { nodes: args.nodes, zones: args.zones }, time_limit)?
     else {
-        return Err("the manager did not enrol the machines".into());
+        return Err("unexpected response to the enroll request".into());
     };
     let addrs = (1..=args.managers).map(protocol::manager_addr).collect();
     let nodes_started = Instant::now();
@@ -156,20 +156,20 @@ fn measure(args: &FleetArgs) -> Result<FleetResults, String> {
     leader.call(&FleetRequest::AwaitReady { nodes: args.nodes }, time_limit)?;
     results.ready_ms = manager::elapsed_ms(nodes_started);
     results.memory_empty_bytes = memory_usage(leader, time_limit)?;
-    log_progress("all machines are ready; creating services");
+    log_progress("all nodes are ready; creating services");
     let replicas = args.tasks / args.services.max(1);
     let create = FleetRequest::Services { count: args.services, replicas, published: false };
     let FleetResponse::Placed { assigned_ms, running_ms } = leader.call(&create, time_limit)? else {
-        return Err("the manager did not say how tasks were placed".into());
+        return Err("unexpected response to the request to create services".into());
     };
     (results.assigned_ms, results.running_ms, results.tasks) = (assigned_ms, running_ms, replicas * args.services);
     results.memory_bytes = memory_usage(leader, time_limit)?;
-    log_progress(&format!("{} tasks run; a zone is lost", results.tasks));
+    log_progress(&format!("{} tasks are running; failing one zone", results.tasks));
     leader.send(&FleetRequest::AwaitLoss { zone: args.zones - 1 })?;
     results.lost_nodes = fleet.fail_zone(args.zones - 1);
     let FleetResponse::Replanned { lost_tasks, detected_ms, replanned_ms, running_ms } = leader.receive(time_limit)?
     else {
-        return Err("the manager did not say how tasks were planned anew".into());
+        return Err("unexpected response while waiting for rescheduling".into());
     };
     (results.lost_tasks, results.detected_ms) = (lost_tasks, detected_ms);
     (results.replanned_ms, results.running_again_ms) = (replanned_ms, running_ms);
@@ -178,13 +178,13 @@ fn measure(args: &FleetArgs) -> Result<FleetResults, String> {
         let replicas = args.most_tasks / args.services.max(1);
         let scale = FleetRequest::Scale { count: args.services, replicas };
         let FleetResponse::Placed { running_ms, .. } = leader.call(&scale, time_limit)? else {
-            return Err("the manager did not say how tasks were placed".into());
+            return Err("unexpected response to the scale request".into());
         };
         (results.most_tasks, results.running_most_ms) = (replicas * args.services, running_ms);
         results.memory_most_bytes = memory_usage(leader, time_limit)?;
     }
     let FleetResponse::Upsets { other_leaders, put_down } = leader.call(&FleetRequest::Upsets, time_limit)? else {
-        return Err("the manager did not say what it has been through".into());
+        return Err("unexpected response to the request for disruptions".into());
     };
     (results.other_leaders, results.wrongly_down) = (other_leaders, put_down.saturating_sub(results.lost_nodes));
     log_progress("done");
@@ -200,7 +200,7 @@ fn start_managers(
     let FleetResponse::Token { token } =
         first.call(&FleetRequest::Init { heartbeat_s: args.heartbeat_s }, time_limit)?
     else {
-        return Err("the first manager did not make a swarm".into());
+        return Err("unexpected response to the init request".into());
     };
     let mut managers = vec![first];
     for n in 2..=args.managers {
@@ -214,38 +214,38 @@ fn start_managers(
 fn memory_usage(leader: &mut ChildProcess, time_limit: Duration) -> Result<u64, String> {
     match leader.call(&FleetRequest::Memory, time_limit)? {
         FleetResponse::Memory { bytes } => Ok(bytes),
-        _ => Err("the manager did not say how much memory it has".into()),
+        _ => Err("unexpected response to the memory request".into()),
     }
 }
 
 fn print(f: &FleetResults, json: bool) {
     if json {
-        println!("{}", serde_json::to_string_pretty(f).expect("figures are plain data"));
+        println!("{}", serde_json::to_string_pretty(f).expect("results are serializable"));
         return;
     }
     let mib = |bytes: u64| format!("{} MiB", bytes >> 20);
     let ms = |ms: u64| format!("{ms} ms");
     let mut rows = vec![
-        (format!("{} nodes are switched on: all are ready after", f.nodes), ms(f.ready_ms)),
-        (format!("{} tasks on {} nodes: all have a node after", f.tasks, f.nodes), ms(f.assigned_ms)),
-        ("all run after".into(), ms(f.running_ms)),
+        (format!("time until all {} nodes are ready", f.nodes), ms(f.ready_ms)),
+        (format!("time until {} tasks are assigned to {} nodes", f.tasks, f.nodes), ms(f.assigned_ms)),
+        ("time until all tasks are running".into(), ms(f.running_ms)),
         (
-            format!("{} nodes with {} tasks lost: first known to be down after", f.lost_nodes, f.lost_tasks),
+            format!("{} nodes with {} tasks fail: time until the first is marked down", f.lost_nodes, f.lost_tasks),
             ms(f.detected_ms),
         ),
-        ("from then: all lost tasks have another node after".into(), ms(f.replanned_ms)),
-        ("from then: all of them run after".into(), ms(f.running_again_ms)),
-        ("memory of the leader, no tasks".into(), mib(f.memory_empty_bytes)),
-        (format!("memory of the leader, {} tasks", f.tasks), mib(f.memory_bytes)),
+        ("time from detection until all lost tasks are reassigned".into(), ms(f.replanned_ms)),
+        ("time from detection until all lost tasks are running".into(), ms(f.running_again_ms)),
+        ("leader memory, no tasks".into(), mib(f.memory_empty_bytes)),
+        (format!("leader memory, {} tasks", f.tasks), mib(f.memory_bytes)),
     ];
     if f.most_tasks > f.tasks {
-        rows.push((format!("scaled to {} tasks: all run after", f.most_tasks), ms(f.running_most_ms)));
-        rows.push((format!("memory of the leader, {} tasks", f.most_tasks), mib(f.memory_most_bytes)));
+        rows.push((format!("scaling to {} tasks: time until all are running", f.most_tasks), ms(f.running_most_ms)));
+        rows.push((format!("leader memory, {} tasks", f.most_tasks), mib(f.memory_most_bytes)));
         let growth = f.memory_most_bytes.saturating_sub(f.memory_bytes) / (f.most_tasks - f.tasks);
-        rows.push(("growth for each task".into(), format!("{growth} bytes")));
+        rows.push(("leader memory per task".into(), format!("{growth} bytes")));
     }
-    rows.push(("leaders after the first".into(), f.other_leaders.to_string()));
-    rows.push(("living machines that were put down".into(), f.wrongly_down.to_string()));
+    rows.push(("leader changes".into(), f.other_leaders.to_string()));
+    rows.push(("healthy nodes marked down".into(), f.wrongly_down.to_string()));
     print_rows(&rows);
 }
 

@@ -32,7 +32,7 @@ impl DisruptionMonitor {
     /// Starts monitoring. Call this after the manager has initialized the swarm and become leader.
     pub(super) fn start(&self, manager: ManagerWatch) {
         let (counts, mut changes) = (Arc::clone(&self.counts), manager.store.changes());
-        self.tasks.spawn("nodes put down", async move {
+        self.tasks.spawn("count nodes marked down", async move {
             loop {
                 match changes.next().await {
                     Event::Commit(commit) => {
@@ -63,7 +63,7 @@ impl DisruptionMonitor {
 
     pub(super) fn report(&self) -> Result<FleetResponse, String> {
         match *self.counts.lock() {
-            Disruptions { has_gaps: true, .. } => Err("the manager could not keep up with its own changes".into()),
+            Disruptions { has_gaps: true, .. } => Err("the manager fell behind its change stream".into()),
             Disruptions { leader_changes: other_leaders, marked_down: put_down, .. } => {
                 Ok(FleetResponse::Upsets { other_leaders, put_down })
             }
@@ -81,5 +81,5 @@ fn log_progress(state: &Snapshot) {
     let nodes = |wanted_state| state.nodes().filter(|n| n.status.state == wanted_state).count();
     let running = state.tasks().filter(|t| t.is_active() && t.status.state == TaskState::Running).count();
     let (ready, down, tasks) = (nodes(NodeState::Ready), nodes(NodeState::Down), state.tasks().count());
-    tracing::info!(ready, down, tasks, running, commits = state.index(), "so far");
+    tracing::info!(ready, down, tasks, running, commits = state.index(), "progress");
 }

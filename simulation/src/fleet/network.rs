@@ -33,7 +33,7 @@ struct NetworkResults {
 pub(super) fn main(args: &FleetArgs) -> ExitCode {
     match measure(args) {
         Ok(results) if args.json => {
-            println!("{}", serde_json::to_string_pretty(&results).expect("figures are plain data"));
+            println!("{}", serde_json::to_string_pretty(&results).expect("results are serializable"));
             ExitCode::SUCCESS
         }
         Ok(results) => {
@@ -41,7 +41,7 @@ pub(super) fn main(args: &FleetArgs) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(reason) => {
-            eprintln!("the fleet FAILED: {reason}");
+            eprintln!("fleet benchmark FAILED: {reason}");
             ExitCode::FAILURE
         }
     }
@@ -50,9 +50,12 @@ pub(super) fn main(args: &FleetArgs) -> ExitCode {
 fn rows(f: &NetworkResults) -> [(String, String); 3] {
     let (tasks, new) = (f.tasks, f.new_tasks);
     [
-        (format!("{tasks} tasks on a network, {new} more: each machine is told"), format!("{} bytes", f.told_bytes)),
-        ("the managers together work for".into(), format!("{} ms", f.managers_ms)),
-        ("memory of a machine".into(), format!("{} MiB", f.machine_bytes >> 20)),
+        (
+            format!("{new} tasks added to a network of {tasks}: bytes sent to each node"),
+            format!("{} bytes", f.told_bytes),
+        ),
+        ("total manager CPU time".into(), format!("{} ms", f.managers_ms)),
+        ("node memory".into(), format!("{} MiB", f.machine_bytes >> 20)),
     ]
 }
 
@@ -65,7 +68,7 @@ fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
     let FleetResponse::Enrolled { file } =
         managers[0].call(&FleetRequest::Enrol { nodes: args.nodes, zones: args.zones }, time_limit)?
     else {
-        return Err("the manager did not enrol the machines".into());
+        return Err("unexpected response to the enroll request".into());
     };
     let addrs: Vec<String> = (1..=args.managers).map(manager_addr).collect();
     let received = Arc::<ReceivedBytes>::default();
@@ -74,13 +77,13 @@ fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
         command.args(["fleet-machine", "--file"]).arg(&file).args(addrs.iter().flat_map(|a| ["--addrs", a]))
     })?;
     managers[0].call(&FleetRequest::AwaitReady { nodes: args.nodes }, time_limit)?;
-    log_progress("all machines are ready; creating services");
+    log_progress("all nodes are ready; creating services");
     let mut replicas = args.tasks / args.services.max(1);
     managers[0].call(&FleetRequest::Services { count: args.services, replicas, published: true }, time_limit)?;
     let mut results = Vec::new();
     loop {
         let tasks = replicas * args.services;
-        log_progress(&format!("{tasks} tasks run"));
+        log_progress(&format!("{tasks} tasks are running"));
         wait_until_quiet(&received);
         let idle = total_cpu_ms(&mut managers, time_limit)?;
         std::thread::sleep(QUIET_PERIOD);
@@ -121,6 +124,6 @@ fn wait_until_quiet(received: &ReceivedBytes) {
 fn total_cpu_ms(managers: &mut [ChildProcess], time_limit: Duration) -> Result<u64, String> {
     managers.iter_mut().try_fold(0, |sum, manager| match manager.call(&FleetRequest::Cpu, time_limit)? {
         FleetResponse::Cpu { ms } => Ok(sum + ms),
-        _ => Err("a manager did not say how long it worked".into()),
+        _ => Err("unexpected response to the CPU time request".into()),
     })
 }

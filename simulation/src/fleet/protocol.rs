@@ -59,16 +59,17 @@ pub(super) struct NodeCredentials {
 #[allow(clippy::disallowed_methods)] // reads the host's /proc
 pub(super) fn resident_bytes() -> Result<u64, String> {
     let status =
-        std::fs::read_to_string("/proc/self/status").map_err(|e| format!("cannot read /proc/self/status: {e}"))?;
+        std::fs::read_to_string("/proc/self/status").map_err(|e| format!("failed to read /proc/self/status: {e}"))?;
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).ok_or("/proc/self/status has no VmRSS")?;
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().map_err(|_| "VmRSS is no number")?;
+    let kib: u64 = line.trim().trim_end_matches(" kB").parse().map_err(|_| "VmRSS is not a number")?;
     Ok(kib * 1024)
 }
 
 /// Returns the CPU time that this process has used.
 #[allow(clippy::disallowed_methods)] // reads the host's /proc
 pub(super) fn cpu_ms() -> Result<u64, String> {
-    let stat = std::fs::read_to_string("/proc/self/stat").map_err(|e| format!("cannot read /proc/self/stat: {e}"))?;
+    let stat =
+        std::fs::read_to_string("/proc/self/stat").map_err(|e| format!("failed to read /proc/self/stat: {e}"))?;
     // Skip the command name, which may contain spaces. The next field is number 3; `utime` and `stime` are 14 and 15.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
@@ -84,7 +85,7 @@ pub(super) struct ScratchDir(PathBuf);
 impl ScratchDir {
     pub(super) fn new() -> Result<ScratchDir, String> {
         let path = std::env::temp_dir().join(format!("swarmlite-fleet-{}", std::process::id()));
-        std::fs::create_dir_all(&path).map_err(|e| format!("cannot make {}: {e}", path.display()))?;
+        std::fs::create_dir_all(&path).map_err(|e| format!("failed to create {}: {e}", path.display()))?;
         Ok(ScratchDir(path))
     }
 

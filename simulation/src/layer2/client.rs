@@ -45,7 +45,7 @@ impl SimStore {
     }
 
     fn world(&self) -> Arc<World> {
-        self.world.upgrade().expect("the world outlives what happens in it")
+        self.world.upgrade().expect("the world outlives its tasks")
     }
 
     async fn propose_to(&self, leader: u64, bytes: Bytes, time_left: Duration) -> Result<Attempt, ProposeError> {

@@ -121,9 +121,9 @@ struct FaultLockGuard<'a>(&'a FaultLocks, Addr);
 impl Scenario {
     pub(super) fn generate(seed: u64) -> Scenario {
         let rand = SeededRand::new(seed, "shape");
-        let one_of = |options: &[u64]| *rand.pick(options).expect("there are some");
+        let one_of = |options: &[u64]| *rand.pick(options).expect("the list is not empty");
         let managers = *rand.pick(&[3, 3, 3, 3, 3, 3, 5, 5, 5, 7]).expect("the list is not empty");
-        let workers = usize::try_from(rand.between(3, 8)).expect("a small number");
+        let workers = usize::try_from(rand.between(3, 8)).expect("the count fits in usize");
         let unreliable = rand.chance(500);
         let maybe = |chance: PerMille| if unreliable && rand.chance(600) { rand.between(0, chance) } else { 0 };
         let conditions = NetworkConditions {
@@ -138,7 +138,7 @@ impl Scenario {
         Scenario {
             managers,
             workers,
-            users: usize::try_from(rand.between(2, 5)).expect("a small number"),
+            users: usize::try_from(rand.between(2, 5)).expect("the count fits in usize"),
             fault_duration: rand.millis(6_000, 16_000),
             snapshot_every: one_of(&[10, 25, 60, 200, 10_000]),
             keep_behind_snapshot: one_of(&[0, 3, 20, 100]),
@@ -146,7 +146,7 @@ impl Scenario {
             sync: (sync_max / 4, sync_max),
             task_failures: if rand.chance(500) { rand.between(1, 20) } else { 0 },
             fault_kinds: FAULT_KINDS.into_iter().filter(|_| rand.chance(kind_chance)).collect(),
-            fault_interval_ms: *rand.pick(&[(100, 600), (300, 2000), (1000, 4000)]).expect("there are some"),
+            fault_interval_ms: *rand.pick(&[(100, 600), (300, 2000), (1000, 4000)]).expect("the list is not empty"),
             permanently_down: if rand.chance(300) { (workers - 1) / 2 } else { 0 },
             rebalance_on_join: rand.chance(300),
         }
@@ -419,7 +419,8 @@ impl FaultInjector {
 
     async fn set_clock(&self) {
         let slot = self.pick_target();
-        let max_error = *self.rand.pick(&[500_u64, 5_000, 60_000, 3_600_000, 100_000_000]).expect("there are some");
+        let max_error =
+            *self.rand.pick(&[500_u64, 5_000, 60_000, 3_600_000, 100_000_000]).expect("the list is not empty");
         let error =
             i64::try_from(self.rand.between(0, 2 * max_error)).unwrap_or(0) - i64::try_from(max_error).unwrap_or(0);
         self.record_start(FaultKind::SetClock, format_args!("m{slot}: {error} ms"));
@@ -504,8 +505,10 @@ impl FaultInjector {
     async fn worker_crash(&self) {
         let worker = self.random_worker();
         let Some(_guard) = self.locks.try_lock(FIRST_WORKER_ADDR + worker) else { return };
-        let loss =
-            *self.rand.pick(&[CrashScope::Agent, CrashScope::Containers, CrashScope::Disk]).expect("there are some");
+        let loss = *self
+            .rand
+            .pick(&[CrashScope::Agent, CrashScope::Containers, CrashScope::Disk])
+            .expect("the list is not empty");
         let worker = &self.world.workers[worker];
         self.record_start(FaultKind::WorkerCrash, format_args!("{}", worker.name));
         if worker.crash(&self.world, loss) {

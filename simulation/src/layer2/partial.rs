@@ -179,7 +179,7 @@ mod tests {
         for seed in 0..3 {
             with_cluster(seed, 5, async |world| {
                 let term = || world.manager(0).process().and_then(|process| process.raft.leading_term());
-                let before = term().expect("the founder leads");
+                let before = term().expect("the first manager is the leader");
                 let followers: Vec<_> = world.managers[1..].iter().filter_map(|m| m.process()).collect();
                 followers.iter().for_each(|process| process.group.pause());
                 sleep(Duration::from_millis(1500)).await;
@@ -196,7 +196,7 @@ mod tests {
         for outage in 4..12 {
             with_cluster(outage, 3, async |world| {
                 world.managers[1..].iter().for_each(|manager| manager.crash(world, false));
-                let process = world.manager(0).process().expect("the founder runs");
+                let process = world.manager(0).process().expect("the first manager is running");
                 let unconfirmed = process
                     .run(|process| async move { write_cluster_label(&Ok(process.client.local()), &process, 0).await });
                 let _outcome_is_unknown = within(RETRY_DELAY, unconfirmed).await;

@@ -174,8 +174,8 @@ fn initial_objects(world: &World) -> Transaction {
         spec.policy.rebalance = RebalancePolicy::OnJoin;
     }
     let cluster = Cluster { spec, ..testing::cluster() };
-    let (cluster, ingress) =
-        control::change::network::initial_ingress(&cluster, testing::id(1)).expect("its pool is large");
+    let (cluster, ingress) = control::change::network::initial_ingress(&cluster, testing::id(1))
+        .expect("the default address pool is large enough");
     tx.create(cluster);
     tx.create(ingress);
     for (n, worker) in world.workers.iter().enumerate() {

@@ -64,7 +64,7 @@ fn print_failure(seed: u64, failure: &Failure, tail: bool) {
 /// Runs a range of seeds on `jobs` threads. With an injected bug, stops at the first seed that catches it.
 pub fn run_seeds(seeds: Range<u64>, jobs: usize, bug: Option<Bug>) -> ExitCode {
     if bug == Some(Bug::AdoptNothing) {
-        eprintln!("layer 2 has no containers to adopt: run this canary in layer 3");
+        eprintln!("layer 2 has no containers to adopt: run this injected bug in layer 3");
         return ExitCode::from(EXIT_NOT_CAUGHT);
     }
     let next = AtomicU64::new(seeds.start);
@@ -79,11 +79,11 @@ pub fn run_seeds(seeds: Range<u64>, jobs: usize, bug: Option<Bug>) -> ExitCode {
     let count = seeds.end - seeds.start;
     match (bug, &totals.failed[..]) {
         (Some(bug), []) => {
-            eprintln!("canary {} was NOT CAUGHT by {count} seeds of layer 2", bug.name());
+            eprintln!("injected bug {} was NOT CAUGHT by {count} seeds of layer 2", bug.name());
             ExitCode::from(EXIT_NOT_CAUGHT)
         }
         (Some(bug), [first, ..]) => {
-            eprintln!("canary {} was caught by seed {first} of layer 2", bug.name());
+            eprintln!("injected bug {} was caught by seed {first} of layer 2", bug.name());
             ExitCode::SUCCESS
         }
         (None, []) => {
@@ -97,7 +97,7 @@ pub fn run_seeds(seeds: Range<u64>, jobs: usize, bug: Option<Bug>) -> ExitCode {
                 totals.coverage
             );
             if count >= FULL_COVERAGE_SEEDS && !never.is_empty() {
-                eprintln!("so many seeds FAILED to show what they are for: {never:?} never happened");
+                eprintln!("coverage check FAILED: {never:?} never occurred");
                 return ExitCode::from(EXIT_FAILED);
             }
             ExitCode::SUCCESS

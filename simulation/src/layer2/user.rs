@@ -138,7 +138,7 @@ impl User {
     async fn create(&self, world: &Arc<World>, name: &'static str) {
         let (write_id, called) = (world.next_write_id(), world.elapsed());
         let (mut spec, connectivity) = (self.spec(name, write_id), self.connectivity());
-        let id: model::ServiceId = self.rand.id25().parse().expect("id25 makes ids");
+        let id: model::ServiceId = self.rand.id25().parse().expect("id25 returns a valid ID");
         let created = self
             .on_random_manager(world, |process| async move {
                 let state = process.client.current().await.ok()?;
@@ -163,7 +163,7 @@ impl User {
             spec.mode = self.mode(name);
         }
         if self.rand.chance(150) {
-            let (value, _) = self.rand.pick(&OnNodeLoss::VALUES).expect("there are some");
+            let (value, _) = self.rand.pick(&OnNodeLoss::VALUES).expect("the list is not empty");
             spec.labels.insert(OnNodeLoss::LABEL.into(), (*value).into());
         }
         // A rollback request contains no other changes.
@@ -220,8 +220,8 @@ impl User {
 
     /// Creates or removes a network, as the API does.
     async fn change_network(&self, world: &Arc<World>) {
-        let name = *self.rand.pick(&NETWORKS).expect("there are some");
-        let id: NetworkId = self.rand.id25().parse().expect("id25 makes ids");
+        let name = *self.rand.pick(&NETWORKS).expect("the list is not empty");
+        let id: NetworkId = self.rand.id25().parse().expect("id25 returns a valid ID");
         let changed = self
             .on_random_manager(world, |process| async move {
                 let snapshot = process.client.current().await.ok()?;
@@ -263,13 +263,13 @@ impl User {
     async fn change_node(&self, world: &Arc<World>) {
         let Some(worker) = self.rand.pick(&world.workers).map(|w| w.id.clone()) else { return };
         if self.rand.chance(400) {
-            let value = *self.rand.pick(&LABEL_VALUES).expect("there are some");
+            let value = *self.rand.pick(&LABEL_VALUES).expect("the list is not empty");
             return self.set_label(world, worker, value).await;
         }
         let availability = *self
             .rand
             .pick(&[Availability::Active, Availability::Active, Availability::Pause, Availability::Drain])
-            .expect("there are some");
+            .expect("the list is not empty");
         self.set_availability(world, worker, availability).await;
     }
 
@@ -333,7 +333,7 @@ impl User {
     }
 
     fn placement(&self) -> Option<Placement> {
-        let constraint = |value: &&str| format!("node.labels.{LABEL}=={value}").parse().expect("it is a constraint");
+        let constraint = |value: &&str| format!("node.labels.{LABEL}=={value}").parse().expect("valid constraint");
         let required = self.rand.pick(&LABEL_VALUES).filter(|_| self.rand.chance(300));
         let spread = Preference::Spread(format!("node.labels.{LABEL}"));
         let placement = Placement {
@@ -377,13 +377,13 @@ impl User {
         };
         let mode = self.mode(name);
         let cron = (name == "cron" && self.rand.chance(500)).then(|| CronSpec {
-            schedule: "* * * * *".parse().expect("it is a schedule"),
-            timezone: "UTC".parse().expect("it is a time zone"),
+            schedule: "* * * * *".parse().expect("valid schedule"),
+            timezone: "UTC".parse().expect("valid time zone"),
             missed_run_window: Duration::from_secs(30),
             concurrency: *self
                 .rand
                 .pick(&[Concurrency::Forbid, Concurrency::Allow, Concurrency::Replace])
-                .expect("there are some"),
+                .expect("the list is not empty"),
             history: 2,
         });
         ServiceSpec {
@@ -400,14 +400,14 @@ impl User {
     /// Picks random dependencies for a service.
     fn dependencies(&self, name: &str) -> BTreeMap<ServiceName, DependencyCondition> {
         let before = DEPENDENCIES.iter().filter(|(later, ..)| *later == name && self.rand.chance(200));
-        before.map(|(_, first, until)| (first.parse().expect("it is a name"), *until)).collect()
+        before.map(|(_, first, until)| (first.parse().expect("valid service name"), *until)).collect()
     }
 }
 
 fn network_spec(name: &str) -> NetworkSpec {
     let subnet =
         (name == SMALL_NETWORK.0).then(|| SubnetSpec { subnet: SMALL_NETWORK.1.parse().ok(), ..SubnetSpec::default() });
-    let spec = NetworkSpec::named(name.parse().expect("it is a name"));
+    let spec = NetworkSpec::named(name.parse().expect("valid network name"));
     NetworkSpec { subnets: subnet.into_iter().collect(), ..spec }
 }
 

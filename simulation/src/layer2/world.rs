@@ -80,7 +80,7 @@ impl World {
             let manager = |slot| Manager::new(weak, slot, slot as u64 + 1, rand(&format!("disk {slot}")), behavior);
             let ids = rand("ids");
             let worker = |n: usize| {
-                let id = ids.id25().parse().expect("id25 makes ids");
+                let id = ids.id25().parse().expect("id25 returns a valid ID");
                 Arc::new(Worker::new(id, n, FIRST_WORKER_ADDR + n, rand(&format!("worker {n}"))))
             };
             World {

@@ -66,15 +66,18 @@ impl SecretChecker {
         let granted = host.node().and_then(|n| n.watch_granted()).unwrap_or_default();
         let in_memory = granted.into_iter().filter(|p| !needed.contains(p));
         let mut out: Vec<Violation> = in_memory
-            .map(|p| Violation::new("S22", format!("{name} was sent {p}, which no task of it ever needed")))
+            .map(|p| Violation::new("S22", format!("{name} received {p}, which none of its tasks ever needed")))
             .collect();
         for file in host.engine.file_contents() {
             match self.payload_ids.get(file.data.expose()) {
                 Some(payload) if needed.contains(payload) => {}
                 Some(payload) => {
-                    out.push(Violation::new("S22", format!("{payload} lies on {name}, which never needed it")))
+                    out.push(Violation::new("S22", format!("{payload} is stored on {name}, which never needed it")))
                 }
-                None => out.push(Violation::new("S22", format!("{} on {name} is no data of the swarm", file.path))),
+                None => out.push(Violation::new(
+                    "S22",
+                    format!("{} on {name} does not match any secret or config", file.path),
+                )),
             }
         }
         out
@@ -90,10 +93,10 @@ impl SecretChecker {
         let name = &host.name;
         let mut out: Vec<String> =
             granted.difference(&needed).map(|p| format!("S22: {name} still has {p} in memory")).collect();
-        out.extend(needed.difference(&granted).map(|p| format!("S22: {name} was not sent {p}")));
+        out.extend(needed.difference(&granted).map(|p| format!("S22: {name} did not receive {p}")));
         let in_files =
             host.engine.file_contents().into_iter().filter_map(|f| self.payload_ids.get(f.data.expose()).cloned());
-        let leftover = in_files.filter(|p| !needed.contains(p)).map(|p| format!("S22: {p} still lies on {name}"));
+        let leftover = in_files.filter(|p| !needed.contains(p)).map(|p| format!("S22: {p} is still stored on {name}"));
         out.extend(leftover);
         out
     }

@@ -112,8 +112,10 @@ impl Checker {
             let foreign = host.engine.containers().into_iter().any(|c| c.name == FOREIGN_CONTAINER);
             let started = host.engine.starts().iter().filter(|s| s.name == FOREIGN_CONTAINER).count();
             if host.node().is_some() && !foreign || started > 1 {
-                violations
-                    .push(Violation::new("S29", format!("a container that is not ours was touched on {}", host.name)));
+                violations.push(Violation::new(
+                    "S29",
+                    format!("a container that Swarmlite does not own was modified on {}", host.name),
+                ));
             }
         }
         violations
@@ -211,7 +213,10 @@ impl Checker {
             let host = self.hosts.iter().find(|m| m.name == *name)?;
             let runs = |c: &ContainerState| c.phase == ContainerPhase::Running && task_of(c).as_ref() == Some(&task.id);
             let container = host.engine.containers().into_iter().find(runs)?;
-            let message = format!("{name} gave up task {} as gone, and its container {} runs", task.id, container.name);
+            let message = format!(
+                "{name} reported the container of task {} as missing, but {} is running",
+                task.id, container.name
+            );
             Some(Violation::new("D7", message))
         })
     }
@@ -258,7 +263,11 @@ impl Checker {
         let name = &self.hosts[cut_off].name;
         Some(Violation::new(
             "brake",
-            format!("{name} was put down while {} of {} nodes fell silent at once", side.len(), self.hosts.len()),
+            format!(
+                "{name} was marked down while {} of {} nodes were unresponsive at the same time",
+                side.len(),
+                self.hosts.len()
+            ),
         ))
     }
 
@@ -294,9 +303,9 @@ impl Checker {
             self.hosts.iter().zip(&self.managers).filter_map(|(m, s)| Some((&**m, s.as_ref()?))).collect();
         let leaders = managers.iter().filter(|(_, s)| s.watch.raft.borrow().role == Role::Leader).count();
         if leaders != 1 {
-            out.push(format!("L1: {leaders} managers lead"));
+            out.push(format!("L1: there are {leaders} leaders"));
         }
-        let Some((_, first)) = managers.first() else { return vec!["L1: no manager runs".into()] };
+        let Some((_, first)) = managers.first() else { return vec!["L1: no manager is running".into()] };
         let snapshot = first.watch.store.local();
         for (host, manager) in &managers[1..] {
             let other = manager.watch.store.local();
@@ -344,7 +353,7 @@ impl Checker {
                 let actual = self.hosts.iter().find(|m| m.name == name).and_then(|m| m.node()?.watch_identity());
                 let actual = actual.map(|i| Some(&i.issuer().public_key_der) == new.as_ref());
                 out.push(format!(
-                    "L11: the change of the root is not over: {name} says (new certificate, trusts it) {reported:?}, has {actual:?}"
+                    "L11: CA rotation is incomplete: {name} reports (has new certificate, trusts new root) = {reported:?}, and has a new certificate = {actual:?}"
                 ));
             }
         }
@@ -366,7 +375,7 @@ impl Checker {
             if ready == down.contains(&i) {
                 let state = node.map(|n| n.status.state);
                 out.push(format!(
-                    "L7: {} is {state:?} and its machine is {}",
+                    "L7: {} is {state:?} but its host is {}",
                     host.name,
                     if ready { "down" } else { "up" }
                 ));
@@ -402,10 +411,14 @@ impl Checker {
                 Mode::ReplicatedJob { .. } | Mode::GlobalJob => 0,
             };
             if desired != found {
-                out.push(format!("L4: {found} containers of {} run, {desired} are wanted", service.spec.name));
+                out.push(format!("L4: {found} containers of {} are running, expected {desired}", service.spec.name));
             }
         }
-        out.extend(running.into_iter().map(|(name, n)| format!("L5: {n} containers of {name} run, which is gone")));
+        out.extend(
+            running
+                .into_iter()
+                .map(|(name, n)| format!("L5: {n} containers of the removed service {name} are running")),
+        );
     }
 }
 

@@ -301,7 +301,7 @@ mod tests {
     async fn append(log: &SimLog, index: u64, acknowledged: &Arc<AtomicUsize>) {
         let acknowledged = acknowledged.clone();
         let synced: SyncCallback = Box::new(move |result| {
-            result.expect("the model's syncs succeed");
+            result.expect("simulated syncs succeed");
             acknowledged.fetch_add(1, Ordering::Relaxed);
         });
         log.append(index, vec![Bytes::from(index.to_string())], synced).await.unwrap();
@@ -324,12 +324,12 @@ mod tests {
             disk.crash();
             let log = disk.open_log(Path::new("raft"), &Tasks::new());
             let last = log.bounds().await.unwrap().map_or(0, |(_, last)| last);
-            assert!((safe..=20).contains(&last), "{safe} acknowledged, {last} there");
+            assert!((safe..=20).contains(&last), "{safe} entries acknowledged, {last} on disk");
             assert_eq!(log.read(1..21, usize::MAX).await.unwrap().len() as u64, last);
             assert_eq!(log.read_meta(MetaKey::Vote).await.unwrap(), Some(Bytes::from("vote")));
             some_lost |= last < 20;
         }
-        assert!(some_lost, "the model never lost anything: it tests nothing");
+        assert!(some_lost, "no seed lost a write, so the test proves nothing");
     }
 
     #[tokio::test(start_paused = true)]

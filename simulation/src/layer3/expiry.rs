@@ -72,7 +72,8 @@ pub fn run_expiry_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failur
         let now = sim.elapsed();
         set_elapsed(now);
         if now > SCENARIO_TIMEOUT {
-            let problems = vec![format!("the scenario is not over; it is {:?} after {jumps} leaps", *stage.lock())];
+            let problems =
+                vec![format!("the scenario timed out in stage {:?} after {jumps} clock jumps", *stage.lock())];
             return Err(Failure::Liveness { problems, at: now, after: SCENARIO_TIMEOUT });
         }
         if *stage.lock() == Stage::AdvancingClocks && now >= next {
@@ -114,11 +115,11 @@ async fn user(ips: Vec<IpAddr>, stage: Arc<Mutex<Stage>>) -> turmoil::Result {
     for (name, state) in &states {
         let expected = if *name == format!("n{HOSTS}") { "down" } else { "ready" };
         if state != expected {
-            return Err(format!("{name} is {state}, and should be {expected}: {states:?}").into());
+            return Err(format!("{name} is {state}, expected {expected}: {states:?}").into());
         }
     }
     if states.len() != HOSTS {
-        return Err(format!("some nodes are gone: {states:?}").into());
+        return Err(format!("some nodes are missing: {states:?}").into());
     }
     // The cluster still works with the renewed certificates.
     create_service(&ips, "after").await?;
@@ -134,7 +135,7 @@ async fn create_service(ips: &[IpAddr], name: &str) -> Result<(), String> {
     });
     match send_request(ips[0], Method::POST, "/v1.44/services/create", Some(&spec)).await {
         ApiResponse::Received(status, _) if status.is_success() => Ok(()),
-        response => Err(format!("the service {name} could not be created: {}", response.message())),
+        response => Err(format!("failed to create service {name}: {}", response.message())),
     }
 }
 
@@ -148,6 +149,6 @@ async fn node_states(ips: &[IpAddr]) -> Result<Vec<(String, String)>, String> {
             states.sort();
             Ok(states)
         }
-        response => Err(format!("no list of nodes: {}", response.message())),
+        response => Err(format!("failed to list nodes: {}", response.message())),
     }
 }

@@ -385,7 +385,7 @@ impl FaultInjector {
     fn break_engine_calls(&mut self, i: usize) -> bool {
         let host = &self.hosts[i];
         let faults = host.engine.faults();
-        let call = *self.rand.pick(&EngineCall::ALL).expect("there are calls");
+        let call = *self.rand.pick(&EngineCall::ALL).expect("the list is not empty");
         let times = self.rand.between(1, 4) as u32;
         let effect = match self.rand.below(5) {
             0 => {

@@ -211,6 +211,6 @@ impl SimHost {
             Ok(id) => self.engine.start(&id).await,
             Err(error) => Err(error),
         };
-        started.expect("the engine has no faults before its node's first life");
+        started.expect("the engine has no faults before the first daemon start");
     }
 }

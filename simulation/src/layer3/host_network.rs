@@ -67,10 +67,10 @@ impl HostNetwork {
         // These containers exited while the daemon was down, so the engine could not notify the driver.
         self.exited_containers(engine).iter().for_each(|container| drop(self.remove_interfaces(container)));
         let data_path = node::start_data_path(self.fabric.clone(), DATA_DIR.as_ref(), env, networks, tasks).await;
-        let data_path = data_path.expect("what the driver wrote it can read");
+        let data_path = data_path.expect("the driver can read its own state");
         *self.daemon.lock() = Some(DaemonState { data_path, desired: networks.desired.subscribe() });
         let (host_network, engine) = (self.clone(), engine.clone());
-        tasks.spawn("the engine's networks", async move {
+        tasks.spawn("detach exited containers", async move {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 for container in host_network.exited_containers(&engine) {

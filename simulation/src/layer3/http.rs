@@ -62,7 +62,7 @@ async fn try_send(to: IpAddr, method: Method, path: &str, body: Option<&Value>) 
         .header(http::header::HOST, "docker")
         .header(http::header::CONTENT_TYPE, "application/json")
         .body(Full::new(bytes::Bytes::from(bytes)))
-        .expect("the simulation's own requests are well formed");
+        .expect("the request is valid");
     let exchange = async {
         let response = sender.send_request(request).await.ok()?;
         let status = response.status();

@@ -184,7 +184,7 @@ impl DatagramSocket for SimUdp {
         for _ in 0..copies {
             if rand.chance(faults.late) {
                 let (socket, bytes, delay) = (self.socket.clone(), bytes.to_vec(), rand.millis(10, 500));
-                self.net.tasks.spawn("datagram on a detour", async move {
+                self.net.tasks.spawn("delayed datagram", async move {
                     tokio::time::sleep(delay).await;
                     let _lost = socket.send_to(&bytes, to).await;
                 });
@@ -243,7 +243,7 @@ mod tests {
             assert_eq!(&buf, b"hello");
             Ok(())
         });
-        sim.run().expect("it ends well");
+        sim.run().expect("the simulation succeeds");
     }
 
     #[test]
@@ -271,7 +271,7 @@ mod tests {
             assert!((1900..3000).contains(&took.as_millis()), "{took:?}");
             Ok(())
         });
-        sim.run().expect("it ends well");
+        sim.run().expect("the simulation succeeds");
     }
 
     /// Sends 200 datagrams. Returns how many arrived, and whether they were in order.
@@ -302,7 +302,7 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(1)).await;
             Ok(())
         });
-        sim.run().expect("it ends well");
+        sim.run().expect("the simulation succeeds");
         let arrived = arrived.lock();
         (arrived.len(), arrived.is_sorted())
     }

@@ -69,7 +69,7 @@ impl NetworkChecker {
             .keys()
             .filter(|n| !self.global_networks.contains(*n) && on.is_none_or(|on| !on.contains(*n)));
         let unneeded =
-            unneeded.map(|n| Violation::new("S35", format!("{name} was told of network {n}, which it never needed")));
+            unneeded.map(|n| Violation::new("S35", format!("{name} received network {n}, which it never needed")));
         let early = received.endpoints.values().filter(|e| e.is_ready && !self.started_tasks.contains(&e.task));
         let early =
             early.map(|e| Violation::new("S36", format!("{name} sends connections to {}, which has not run", e.name)));
@@ -81,7 +81,7 @@ impl NetworkChecker {
     pub(super) fn check_converged(&self, host: &SimHost, id: &NodeId, snapshot: &Snapshot) -> Vec<String> {
         let name = &host.name;
         let Some(received) = host.network.desired_networks() else {
-            return vec![format!("L12: {name} was told nothing of networks")];
+            return vec![format!("L12: {name} has not received any network configuration")];
         };
         let known = NetworkView {
             networks: received.networks.keys().collect(),
@@ -105,7 +105,7 @@ impl NetworkChecker {
         let created: BTreeSet<&str> =
             created.iter().filter_map(|n| n.labels.get(NETWORK_LABEL)).map(String::as_str).collect();
         if created != needed {
-            report(format!("has the networks {created:?} in its engine, and needs {needed:?}"));
+            report(format!("has the networks {created:?} in its engine, but needs {needed:?}"));
         }
 
         // Kernel state.
@@ -113,12 +113,12 @@ impl NetworkChecker {
         let is_overlay = |id: &&NetworkId| received.networks.get(*id).is_some_and(|n| !n.spec.ingress);
         let overlays: BTreeSet<Vni> = received.networks.values().filter(|n| !n.spec.ingress).map(|n| n.vni).collect();
         if !segments.keys().eq(&overlays) {
-            report(format!("has the networks {:?} in its kernel, and knows {overlays:?}", segments.keys()));
+            report(format!("has the networks {:?} in its kernel, expected {overlays:?}", segments.keys()));
         }
         let plugs = segments.values().map(|segment| segment.veths.len()).sum::<usize>() + ingress.containers.len();
         let attached: usize = tasks.iter().map(|(_, t)| t.attachments.len()).sum();
         if plugs != attached {
-            report(format!("has {plugs} plugs for {attached} places of containers"));
+            report(format!("has {plugs} container interfaces for {attached} attachments"));
         }
         for endpoint in received.endpoints.values().filter(|e| e.is_ready && e.data_path != received.data_path) {
             let segment = received.networks.get(&endpoint.network).and_then(|n| segments.get(&n.vni));
@@ -128,18 +128,22 @@ impl NetworkChecker {
                 (None, IpAddr::V6(_)) => None,
             };
             if endpoint.addresses.iter().any(|address| next_hop(address) != Some(endpoint.data_path)) {
-                report(format!("has no way to {}", endpoint.name));
+                report(format!("has no route to {}", endpoint.name));
             }
         }
         let sandboxes = host.network.fabric.sandboxes();
         for (container, task) in &tasks {
             let expected = vip_rules(&received, task.attachments.iter().map(|at| &at.network).filter(is_overlay));
             if sandboxes.get(&sandbox_path(&container.id)) != Some(&expected) {
-                report(format!("has not balanced what {} connects to", container.name));
+                report(format!("has the wrong load-balancing rules in {}", container.name));
             }
         }
         if sandboxes.len() != tasks.len() {
-            report(format!("balances for {} containers, and {} are on networks", sandboxes.len(), tasks.len()));
+            report(format!(
+                "has load-balancing rules for {} containers, but {} are attached to networks",
+                sandboxes.len(),
+                tasks.len()
+            ));
         }
         check_ports(snapshot, &host.network.fabric.published().0, &mut report);
         out
@@ -163,13 +167,16 @@ fn check_ports(snapshot: &Snapshot, mesh: &Mesh, report: &mut impl FnMut(String)
             if forwards_to != backends {
                 let name = &service.spec.name;
                 report(format!(
-                    "leads port {} of {name} to {forwards_to:?}, and {backends:?} run",
+                    "forwards port {} of {name} to {forwards_to:?}, expected {backends:?}",
                     port.published_port
                 ));
             }
         }
     }
     if mesh.ports().count() != published {
-        report(format!("has the ports {:?} open, and {published} lead somewhere", mesh.ports().collect::<Vec<_>>()));
+        report(format!(
+            "has the ports {:?} open, but {published} ports have backends",
+            mesh.ports().collect::<Vec<_>>()
+        ));
     }
 }

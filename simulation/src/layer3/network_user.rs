@@ -32,7 +32,7 @@ impl NetworkUser {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
         while self.run_state.lock().phase == Phase::Faults {
-            let (name, subnet) = *self.rand.pick(&NETWORKS).expect("there are some");
+            let (name, subnet) = *self.rand.pick(&NETWORKS).expect("the list is not empty");
             if self.run_state.lock().networks.contains(&name) {
                 if self.rand.chance(300) {
                     self.remove(name).await;

@@ -411,14 +411,14 @@ impl SimRun {
             set_elapsed(now);
             let phase = self.run_state.lock().phase;
             match phase {
-                Phase::Bootstrap => {
-                    self.check_deadline(now, BOOTSTRAP_TIMEOUT, || vec!["L3: the cluster could not be made".into()])?
-                }
+                Phase::Bootstrap => self.check_deadline(now, BOOTSTRAP_TIMEOUT, || {
+                    vec!["L3: the cluster did not bootstrap in time".into()]
+                })?,
                 Phase::Faults => self.step_fault_phase(sim, now),
                 Phase::Recovery => self.step_recovery_phase(now)?,
-                Phase::FinalChecks => self.check_deadline(now, FINAL_TIMEOUT, || {
-                    vec!["L3: the last writes and reads take too long".into()]
-                })?,
+                Phase::FinalChecks => {
+                    self.check_deadline(now, FINAL_TIMEOUT, || vec!["L3: the final writes and reads timed out".into()])?
+                }
                 Phase::Done => {}
             }
             count_step();
@@ -452,10 +452,10 @@ impl SimRun {
         let removed = self.run_state.lock().removed.clone();
         let mut unsettled = self.checker.unmet_conditions(&self.scenario.stay_down, &removed);
         if !self.run_state.lock().operator_is_done {
-            unsettled.push("L3: the operator still waits for answers".into());
+            unsettled.push("L3: the operator is still waiting for responses".into());
         }
         if self.run_state.lock().finished_users < self.scenario.users {
-            unsettled.push("L3: users still wait for answers".into());
+            unsettled.push("L3: users are still waiting for responses".into());
         }
         if !unsettled.is_empty() {
             self.settled_since = None;
@@ -515,5 +515,5 @@ async fn set_up(ips: Vec<IpAddr>, managers: usize, run_state: Arc<Mutex<RunState
             return Ok(());
         }
     }
-    Err("L3: no manager takes a fresh write though nothing is broken".into())
+    Err("L3: no manager accepts a write although all faults are repaired".into())
 }

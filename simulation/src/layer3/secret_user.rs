@@ -34,7 +34,7 @@ impl SecretUser {
         }
         let mut count = 0;
         while self.run_state.lock().phase == Phase::Faults {
-            let name = *self.rand.pick(&SECRET_NAMES).expect("there are some");
+            let name = *self.rand.pick(&SECRET_NAMES).expect("the list is not empty");
             count += 1;
             let known = self.run_state.lock().secrets.iter().find(|s| s.name == name).cloned();
             match (known, self.rand.below(10)) {
@@ -48,7 +48,7 @@ impl SecretUser {
     }
 
     async fn create(&self, name: &'static str, count: u64) {
-        let policy = *self.rand.pick(&UPDATE_POLICIES).expect("there are some");
+        let policy = *self.rand.pick(&UPDATE_POLICIES).expect("the list is not empty");
         let spec = json!({ "Name": name, "Labels": { UPDATE_LABEL: policy }, "Data": self.data(name, count) });
         let response = self.request(Method::POST, "/v1.44/secrets/create", Some(&spec)).await;
         event!("keeper", "makes {name} ({policy}): {}", response.summary());

@@ -164,7 +164,7 @@ impl User {
     fn image(&self, name: &str) -> &'static str {
         // A job needs an image that exits.
         let images = if name == "the-job" { &JOB_IMAGES[..] } else { &IMAGES[..] };
-        self.rand.pick(images).expect("there are some")
+        self.rand.pick(images).expect("the list is not empty")
     }
 
     /// Picks random networks for a service.
@@ -394,5 +394,5 @@ async fn request_with_retry(to: IpAddr, method: Method, path: &str, body: Option
             ApiResponse::NotSent | ApiResponse::Lost => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
-    Err(format!("{method} {path} at {to}: no answer within 30 s"))
+    Err(format!("{method} {path} at {to}: no response within 30 s"))
 }

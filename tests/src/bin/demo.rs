@@ -34,13 +34,13 @@ async fn main() -> ExitCode {
                 run_demo(cluster).await?;
                 if keep {
                     println!(
-                        "\nThe swarm stays until you press Ctrl-C. Talk to it with\n  {} -H {} …",
+                        "\nThe swarm keeps running until you press Ctrl-C. To use it, run:\n  {} -H {} …",
                         binary().display(),
                         cluster.nodes[0].host()
                     );
                     let _ = tokio::signal::ctrl_c().await;
                 }
-                headline("and away with it");
+                headline("Removing the swarm");
                 Ok(())
             })
             .await
@@ -53,7 +53,7 @@ async fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("\nthe demonstration failed: {error}");
+            eprintln!("\nThe demo failed: {error}");
             ExitCode::FAILURE
         }
     }
@@ -61,29 +61,31 @@ async fn main() -> ExitCode {
 
 /// Starts five hosts with a Docker Engine each or, if that is not possible, five processes with the embedded engine.
 async fn start_cluster() -> Outcome<Cluster> {
-    headline("three managers and two workers");
+    headline("Starting a swarm with three managers and two workers");
     let options = ClusterOptions { managers: 3, workers: 2, ..ClusterOptions::default() };
     let reason = match std::env::var(swarmlite_tests::engine::ENV_DOCKER_HOST) {
         Ok(_) => match Cluster::start(ClusterOptions { private_engines: true, ..options.clone() }).await {
             Ok(cluster) => return Ok(cluster),
             Err(error) => error,
         },
-        Err(_) => "there is no Docker Engine".into(),
+        Err(_) => "Docker Engine is not available.".into(),
     };
-    println!("{reason}\ngoing on with the EMBEDDED engine: it keeps containers in memory, and nothing answers in them");
+    println!(
+        "{reason}\nFalling back to the EMBEDDED engine. It only simulates containers, so the service will not respond to requests."
+    );
     let network = swarmlite_tests::network::NetworkKind::Loopback;
     Cluster::start(ClusterOptions { embedded: true, network, ..options }).await
 }
 
 async fn run_demo(cluster: &mut Cluster) -> Outcome<()> {
     swarmlite(cluster, &["node", "ls"])?;
-    headline(&format!("a web service with {REPLICAS} replicas, published on port {PORT}"));
+    headline(&format!("Creating a web service with {REPLICAS} replicas, published on port {PORT}"));
     let (replicas, ports, started) = (REPLICAS.to_string(), format!("{PORT}:80"), Instant::now());
     let create =
         ["service", "create", "--detach", "--name", "web", "--replicas", &replicas, "--publish", &ports, image::WEB_1];
     swarmlite(cluster, &create)?;
     let before = wait_running(&cluster.nodes[0].api(), |_| true).await?;
-    println!("{REPLICAS} tasks run after {:.2} s\n", started.elapsed().as_secs_f64());
+    println!("All {REPLICAS} tasks are running after {:.2} s.\n", started.elapsed().as_secs_f64());
     swarmlite(cluster, &["service", "ps", "web"])?;
     println!();
     for node in 0..cluster.nodes.len() {
@@ -91,7 +93,7 @@ async fn run_demo(cluster: &mut Cluster) -> Outcome<()> {
     }
     let leader = kill_leader(cluster, &before).await?;
     fail_worker(cluster, leader).await?;
-    headline("both come back");
+    headline("Restarting both nodes");
     cluster.restart(leader).await?;
     if cluster.private_engines.is_empty() {
         cluster.restart(WORKER).await?;
@@ -108,7 +110,7 @@ const WORKER: usize = 4;
 async fn kill_leader(cluster: &mut Cluster, before: &RunningTasks) -> Outcome<usize> {
     let leader = cluster.leader().await?;
     headline(&format!(
-        "kill -9 {}, which leads, while four clients write and somebody outside asks",
+        "Killing the leader ({}) with SIGKILL while clients send API writes and web requests",
         cluster.nodes[leader].name()
     ));
     let writers = history::start_writers(cluster.apis(), 4);
@@ -119,29 +121,26 @@ async fn kill_leader(cluster: &mut Cluster, before: &RunningTasks) -> Outcome<us
     tokio::time::sleep(OBSERVATION_PERIOD).await;
     let history = writers.stop().await?;
     let pause = history.longest_pause(killed).as_secs_f64();
-    println!("writes paused for {pause:.2} s at the longest; {} writes were acknowledged", history.acknowledged());
+    println!("Writes paused for at most {pause:.2} s, and {} writes were acknowledged.", history.acknowledged());
     let survivor = cluster.nodes[(leader + 1) % 3].api();
     history.check(&survivor).await?;
-    println!("every acknowledged write is there");
+    println!("No acknowledged write was lost.");
     if let Some(client) = client {
         let stats = client.stop().await?;
-        stats.check_no_failures("while the leader died")?;
-        println!(
-            "{} requests from outside, to each node in turn, the dead leader's too: every one was answered",
-            stats.succeeded()
-        );
+        stats.check_no_failures("during leader failover")?;
+        println!("All {} web requests succeeded, including those sent to the killed leader's host.", stats.succeeded());
     }
     let after = wait_running(&survivor, |_| true).await?;
     if *before != after {
         return Err(format!("tasks were restarted:\nbefore {before:#?}\nafter {after:#?}"));
     }
-    println!("the same {} tasks run, started when they were: no task was restarted", after.len());
+    println!("The same {} tasks are still running. None was restarted.", after.len());
     Ok(leader)
 }
 
 async fn fail_worker(cluster: &mut Cluster, leader: usize) -> Outcome<()> {
     let id = cluster.nodes[WORKER].id.clone();
-    headline(&format!("cut the power of {}, with its containers", cluster.nodes[WORKER].name()));
+    headline(&format!("Cutting the power of {} and its containers", cluster.nodes[WORKER].name()));
     let client = start_client(cluster, &[WORKER])?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let cut = Instant::now();
@@ -151,10 +150,12 @@ async fn fail_worker(cluster: &mut Cluster, leader: usize) -> Outcome<()> {
         cluster.cut_power(WORKER);
     }
     wait_running(&cluster.nodes[(leader + 1) % 3].api(), |node| node != id).await?;
-    println!("its tasks run elsewhere after {:.2} s", cut.elapsed().as_secs_f64());
+    println!("Its tasks are running on other nodes after {:.2} s.", cut.elapsed().as_secs_f64());
     if let Some(client) = client {
         let RequestStats { failed, .. } = &client.stop().await?;
-        println!("{failed} requests to the other nodes had no answer: they were on their way to it when it went");
+        println!(
+            "{failed} web requests to the other nodes failed, because they were forwarded to the worker before its failure was detected."
+        );
     }
     Ok(())
 }
@@ -176,7 +177,7 @@ async fn show_response(cluster: &Cluster, node: usize) -> Outcome<()> {
         return Ok(());
     }
     let (address, name) = (cluster.nodes[node].socket_addr(PORT), cluster.nodes[node].name());
-    let response = wait::until(&format!("{name} answers"), START_TIMEOUT, || cluster.fetch(address, "/")).await?;
+    let response = wait::until(&format!("{name} responds"), START_TIMEOUT, || cluster.fetch(address, "/")).await?;
     println!("GET http://{address}/ ({name})  →  {response}");
     Ok(())
 }
@@ -190,9 +191,9 @@ async fn wait_running(api: &ApiClient, node_filter: impl Fn(&str) -> bool) -> Ou
 fn swarmlite(cluster: &mut Cluster, args: &[&str]) -> Outcome<()> {
     println!("$ swarmlite {}", args.join(" "));
     let node =
-        cluster.nodes.iter_mut().find_map(|node| node.is_running().then(|| node.host())).ok_or("no node runs")?;
+        cluster.nodes.iter_mut().find_map(|node| node.is_running().then(|| node.host())).ok_or("no node is running")?;
     let status = Command::new(binary()).arg("-H").arg(node).args(args).stdin(Stdio::null()).status();
-    let status = status.map_err(|error| format!("cannot run {}: {error}", Path::new(&binary()).display()))?;
+    let status = status.map_err(|error| format!("failed to run {}: {error}", Path::new(&binary()).display()))?;
     if status.success() { Ok(()) } else { Err(format!("`swarmlite {}` failed: {status}", args.join(" "))) }
 }
 

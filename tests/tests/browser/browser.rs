@@ -51,10 +51,10 @@ impl Browser {
             args.push("--no-sandbox");
         }
         let capabilities = json!({"goog:chromeOptions": {"args": args}});
-        let Value::Object(capabilities) = capabilities else { unreachable!("it is an object") };
+        let Value::Object(capabilities) = capabilities else { unreachable!("the capabilities are a JSON object") };
         let mut builder = ClientBuilder::new(HttpConnector::new());
         let client = builder.capabilities(capabilities).connect(&format!("http://127.0.0.1:{port}")).await;
-        let client = client.map_err(|error| format!("no browser: {error}\n{}", driver.log_tail()))?;
+        let client = client.map_err(|error| format!("failed to start the browser: {error}\n{}", driver.log_tail()))?;
         Ok(Browser { client, _driver: driver })
     }
 
@@ -86,7 +86,7 @@ impl Browser {
     /// dialog's fields may still exist while the next one's do not.
     async fn field(&self, name: &str) -> Outcome<Element> {
         let selector = format!("dialog[open] [name='{name}']");
-        let condition = format!("a dialog asks for {name:?}");
+        let condition = format!("a dialog has the field {name:?}");
         let found = wait::until(&condition, TIMEOUT, || async {
             self.client.find(Locator::Css(&selector)).await.map_err(|error| error.to_string())
         });
@@ -103,7 +103,7 @@ impl Browser {
     /// Returns the value of a dialog's field.
     pub(crate) async fn field_value(&self, name: &str) -> Outcome<String> {
         let value = self.field(name).await?.prop("value").await.map_err(|error| error.to_string())?;
-        value.ok_or_else(|| format!("{name} is no field"))
+        value.ok_or_else(|| format!("{name} is not an input field"))
     }
 
     /// Waits until the open dialog, or else the page, contains all of `texts`.

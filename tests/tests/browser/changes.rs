@@ -25,7 +25,7 @@ async fn removing_a_down_node_does_not_force() -> Outcome<()> {
     let lost = id('n', 1);
     let browser = manager.open(dir.path(), &format!("node/{lost}")).await?;
     browser.click("Remove").await?;
-    browser.click("Forget lost").await?;
+    browser.click("Remove lost").await?;
     // With `force`, the node would be removed even if it had come back in the meantime.
     assert_eq!(manager.wait_for_request("DELETE").await?, format!("DELETE /nodes/{lost}?plan=1"));
     assert_eq!(manager.wait_for_request("DELETE").await?, format!("DELETE /nodes/{lost}"));
@@ -49,16 +49,16 @@ async fn form_keeps_input_after_a_failed_change() -> Outcome<()> {
     browser.click("New service").await?;
     browser.fill("name", "taken").await?;
     browser.fill("image", "my/web:1").await?;
-    browser.click("Show what would happen").await?;
+    browser.click("Preview changes").await?;
     browser.wait_for_text(&["somebody has this name"]).await?;
     browser.click("Back").await?;
     browser.fill("name", "web").await?;
-    browser.click("Show what would happen").await?;
+    browser.click("Preview changes").await?;
     browser.wait_for_text(&["something changes"]).await?;
     // Simulate a network failure at this moment.
     browser.run_script("window.fetch = () => Promise.reject(new TypeError('Failed to fetch'))").await?;
-    browser.click("Make web").await?;
-    browser.wait_for_text(&["may or may not have been done"]).await?;
+    browser.click("Create web").await?;
+    browser.wait_for_text(&["may or may not have been applied"]).await?;
     browser.click("Back").await?;
     assert_eq!(browser.field_value("image").await?, "my/web:1");
     browser.close().await
@@ -79,12 +79,12 @@ async fn failure_is_shown_after_leaving_the_dialog() -> Outcome<()> {
             ? new Promise((_, fail) => (window.fail = fail)) : fetch(path, how)";
     browser.run_script(script).await?;
     for (leave, page) in [("document.querySelector('dialog[open]').close()", "Services"), ("history.back()", "Nodes")] {
-        browser.click("Show what would happen").await?;
-        browser.click("Make web").await?;
+        browser.click("Preview changes").await?;
+        browser.click("Create web").await?;
         browser.run_script(leave).await?;
         browser.wait_for_text(&[page]).await?;
         browser.run_script("window.fail(new TypeError('Failed to fetch'))").await?;
-        browser.wait_for_text(&["may or may not have been done"]).await?;
+        browser.wait_for_text(&["may or may not have been applied"]).await?;
         browser.click("Back").await?;
     }
     assert_eq!(browser.field_value("image").await?, "my/web:1");
@@ -123,34 +123,32 @@ async fn update_resolves_the_tag_to_its_current_digest() -> Outcome<()> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = manager.open(dir.path(), &format!("service/{web}")).await?;
     browser.click("Update").await?;
-    browser.click("Show what would happen").await?;
+    browser.click("Preview changes").await?;
     let sent = manager.wait_for_request("POST /services/").await?;
     assert!(sent.contains("\"my/web:1@sha256:bbbb\"") && sent.contains("\"Architecture\":\"amd64\""), "{sent}");
     browser.click("Back").await?;
     browser.fill("image", "my/private:1").await?;
-    browser.click("Show what would happen").await?;
-    browser
-        .wait_for_text(&["The registry has refused to say which version my/private:1 is now", "something changes"])
-        .await?;
+    browser.click("Preview changes").await?;
+    browser.wait_for_text(&["The registry denied access to my/private:1.", "something changes"]).await?;
     let sent = manager.wait_for_request("POST /services/").await?;
     assert!(sent.contains("\"my/private:1\""), "{sent}");
     // The registry's 401 must not end the dashboard session.
     browser.click("Back").await?;
     manager.revoke();
-    browser.click("Show what would happen").await?;
-    browser.wait_for_text(&["log in"]).await?;
+    browser.click("Preview changes").await?;
+    browser.wait_for_text(&["sign in again"]).await?;
     browser.click("Back").await?;
     browser.click("Cancel").await?;
-    browser.wait_for_text(&["The login has ended."]).await?;
+    browser.wait_for_text(&["Your session has ended."]).await?;
     browser.close().await
 }
 
 /// Images whose digest cannot be resolved, each with the expected message and the expected part of the request.
 const WITHOUT_DIGEST: [[&str; 3]; 3] = [
-    ["my/private:1@sha256:aaaa", "The registry has refused", "\"Image\":\"my/private:1\""],
+    ["my/private:1@sha256:aaaa", "The registry denied access", "\"Image\":\"my/private:1\""],
     // The image is unchanged, so the update must force new tasks to pull it.
-    ["my/private:1", "The registry has refused", "\"ForceUpdate\":1"],
-    ["my/away:1@sha256:aaaa", "the service keeps the version that it has", "\"Image\":\"my/away:1@sha256:aaaa\""],
+    ["my/private:1", "The registry denied access", "\"ForceUpdate\":1"],
+    ["my/away:1@sha256:aaaa", "the service keeps its current version", "\"Image\":\"my/away:1@sha256:aaaa\""],
 ];
 
 /// Responds to updates of those images. The engine reports a registry's denial as its own error.
@@ -184,7 +182,7 @@ async fn update_drops_the_digest_if_registry_denies_access() -> Outcome<()> {
         browser.click("Services").await?;
         browser.click(&format!("web{number}")).await?;
         browser.click("Update").await?;
-        browser.click("Show what would happen").await?;
+        browser.click("Preview changes").await?;
         browser.wait_for_text(&[message, "something changes"]).await?;
         let sent = manager.wait_for_request("POST /services/").await?;
         assert!(sent.contains(expected), "{sent}");

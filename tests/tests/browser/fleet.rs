@@ -69,7 +69,7 @@ async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = Browser::open(dir.path()).await?;
     browser.navigate(&address).await?;
-    browser.wait_for_text(&["10000 of 10000 tasks run", "node0", "node999"]).await?;
+    browser.wait_for_text(&["10000 of 10000 tasks running", "node0", "node999"]).await?;
     let count = browser
         .run_script("return [...document.querySelectorAll('.card')].map(card => card.querySelectorAll('.task').length)")
         .await?;
@@ -80,7 +80,7 @@ async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
     browser.run_script("document.querySelector('.card').dataset.seen = 'yes'").await?;
     browser.run_script("[...document.querySelectorAll('.card a')].at(-1).focus()").await?;
     sender.send_replace(watch_update(json!({"Gone": [id('n', 1)], "Tasks": [task(5, "failed")]})));
-    browser.wait_for_text(&["9999 of 10000 tasks run", "service5: 199 of 200 run"]).await?;
+    browser.wait_for_text(&["9999 of 10000 tasks running", "service5: 199 of 200 running"]).await?;
     let found = browser
         .run_script(
             "document.querySelector('.notice a').dataset.seen = 'yes';
@@ -89,14 +89,14 @@ async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
         )
         .await?;
     if found != json!([1, "yes", "node999"]) {
-        return Err(format!("more than one task was drawn anew: {found}"));
+        return Err(format!("more than the changed task was rendered again: {found}"));
     }
     let mut old = node(7);
     (old["CertificateIsOld"], old["CertificateEnds"]) = (json!(1), json!(2));
     sender.send_replace(watch_update(json!({"Nodes": [old], "Tasks": [task(55, "failed")]})));
-    browser.wait_for_text(&["node7: its certificate has ended", "service5: 198 of 200 run"]).await?;
+    browser.wait_for_text(&["node7: certificate expired", "service5: 198 of 200 running"]).await?;
     if browser.run_script("return document.querySelector('.notice a').dataset.seen").await? != json!("yes") {
-        return Err("a link was replaced when the words beside it changed".into());
+        return Err("a link was replaced when the text next to it changed".into());
     }
     browser.close().await
 }

@@ -113,9 +113,9 @@ impl MockManager {
 
     /// Waits for a request that starts with `prefix`. Removes it and all earlier requests from the record.
     pub(crate) async fn wait_for_request(&self, prefix: &str) -> Outcome<String> {
-        let summary = format!("the manager hears {prefix:?}");
+        let summary = format!("the manager receives {prefix:?}");
         let received = wait::until_sync(&summary, TIMEOUT, || {
-            let mut requests = self.0.requests.lock().expect("nobody panics with it");
+            let mut requests = self.0.requests.lock().expect("the lock is not poisoned");
             match requests.iter().position(|requests| requests.starts_with(prefix)) {
                 Some(at) => Ok(requests.drain(..=at).next_back().unwrap_or_default()),
                 None => Err(format!("{requests:?}")),
@@ -147,7 +147,7 @@ impl MockManager {
         let summary = head.split(" HTTP/").next().unwrap_or_default();
         let request = format!("{summary} {}", String::from_utf8_lossy(&body)).trim_end().to_owned();
         let MockResponse { status, content_type: kind, text, stays_open } = self.respond(&request);
-        self.0.requests.lock().expect("nobody panics with it").push(request);
+        self.0.requests.lock().expect("the lock is not poisoned").push(request);
         let response = format!("HTTP/1.1 {status} \r\ncontent-type: {kind}\r\nconnection: close\r\n\r\n{text}");
         stream.write_all(response.as_bytes()).await?;
         if stays_open {

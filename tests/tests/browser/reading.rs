@@ -20,7 +20,7 @@ async fn simultaneous_events_are_each_shown_once() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| request.starts_with("GET /events?").then(events));
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = manager.open(dir.path(), "events").await?;
-    browser.wait_for_text(&["config one was made", "config two was made"]).await?;
+    browser.wait_for_text(&["config one was created", "config two was created"]).await?;
     // Every reconnect repeats the events with the latest timestamp. A new request proves that the page has processed
     // the previous response.
     for since in ["1&", "1700000000.", "1700000000."] {
@@ -67,7 +67,7 @@ async fn tty_logs_are_shown() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), handler);
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = manager.open(dir.path(), &format!("output/{}", id('s', 1))).await?;
-    browser.wait_for_text(&["hello", "good day", "No more can come."]).await?;
+    browser.wait_for_text(&["hello", "good day", "End of logs."]).await?;
     assert_eq!(displayed_lines(&browser).await?, json!(["hello", "good day"]));
     browser.close().await
 }

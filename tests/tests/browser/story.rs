@@ -23,7 +23,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let mut command = Command::new(node::binary());
     command.args(["--host", &host, "dashboard", "--port", "0"]);
     let dashboard = BackgroundProcess::start("dashboard", dir.path(), &mut command)?;
-    let link = wait::until("the dashboard has a link", TIMEOUT, || async {
+    let link = wait::until("the dashboard prints a link", TIMEOUT, || async {
         let output = dashboard.log_tail();
         let link = output.split_whitespace().find(|word| word.starts_with("http://127.0.0.1:"));
         link.map(str::to_owned).ok_or(output)
@@ -31,45 +31,45 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let link = link.await?;
     let browser = Browser::open(dir.path()).await?;
 
-    log_step("a link works once");
+    log_step("a sign-in link works only once");
     browser.navigate(&link).await?;
-    browser.wait_for_text(&["3 managers: you can lose 1 more."]).await?;
+    browser.wait_for_text(&["3 managers: 1 more can fail without losing quorum."]).await?;
     let other = tempfile::tempdir().map_err(|error| error.to_string())?;
     let second = Browser::open(other.path()).await?;
     second.navigate(&link).await?;
-    second.wait_for_text(&["Who is there?", "the link was used"]).await?;
+    second.wait_for_text(&["Sign in", "the link was already used"]).await?;
     let output = dashboard.log_tail();
     let next = output.split_whitespace().rfind(|word| word.starts_with("http://127.0.0.1:"));
-    second.navigate(next.ok_or("there is no other link")?).await?;
-    second.wait_for_text(&["3 managers: you can lose 1 more."]).await?;
+    second.navigate(next.ok_or("the dashboard printed no second link")?).await?;
+    second.wait_for_text(&["3 managers: 1 more can fail without losing quorum."]).await?;
     second.close().await?;
 
-    log_step("a service is made, scaled, updated and rolled back, each after its plan");
+    log_step("create, update and roll back a service, each after viewing its plan");
     browser.click("Services").await?;
     browser.click("New service").await?;
     for (field, text) in [("name", "web"), ("image", "my/web:1"), ("replicas", "3")] {
         browser.fill(field, text).await?;
     }
-    browser.click("Show what would happen").await?;
-    browser.wait_for_text(&["Make web", "3 tasks"]).await?;
-    browser.click("Make web").await?;
+    browser.click("Preview changes").await?;
+    browser.wait_for_text(&["Create web", "3 tasks"]).await?;
+    browser.click("Create web").await?;
     browser.click("web").await?;
-    browser.wait_for_text(&["3 of 3 run", "my/web:1"]).await?;
+    browser.wait_for_text(&["3 of 3 running", "my/web:1"]).await?;
     browser.click("Update").await?;
     browser.fill("image", "my/web:2").await?;
-    browser.click("Show what would happen").await?;
-    browser.wait_for_text(&["my/web:1 -> my/web:2", "2 of 3 run"]).await?;
+    browser.click("Preview changes").await?;
+    browser.wait_for_text(&["my/web:1 -> my/web:2", "2 of 3 running"]).await?;
     browser.click("Update web to my/web:2").await?;
-    browser.wait_for_text(&["What happens now"]).await?;
+    browser.wait_for_text(&["Update in progress"]).await?;
     browser.wait_for_text(&["up to date", "my/web:2"]).await?;
     browser.click("Roll back").await?;
-    browser.click("Roll web back").await?;
+    browser.click("Roll back web").await?;
     browser.wait_for_text(&["rolled back", "my/web:1"]).await?;
 
-    log_step("a node is lost, and a service finds no place");
+    log_step("a node fails, and a service cannot be scheduled");
     cluster.nodes[4].kill()?;
     browser.click("Swarm").await?;
-    browser.wait_for_text(&["1 node is down", "3 of 3 tasks run"]).await?;
+    browser.wait_for_text(&["1 node is down", "3 of 3 tasks running"]).await?;
     let huge = json!({
         "Name": "huge", "Labels": {"com.docker.stack.namespace": "shop"}, "Mode": {"Replicated": {"Replicas": 1}},
         "TaskTemplate": {
@@ -79,9 +79,9 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let api = cluster.nodes[0].api();
     api.post("/services/create", &huge).await.map_err(|error| error.to_string())?;
     browser.click("huge").await?;
-    browser.wait_for_text(&["Why it is not as it should be", "no suitable node", "short of"]).await?;
+    browser.wait_for_text(&["Problems", "no suitable node", "short of"]).await?;
 
-    log_step("what users have typed stays text");
+    log_step("user input is rendered as text");
     let hostile = json!({
         "Name": "hostile", "Mode": {"Replicated": {"Replicas": 1}},
         "Labels": {"com.docker.stack.namespace": MARKUP, "x": MARKUP},
@@ -115,7 +115,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
             .run_script("return [document.title, document.querySelectorAll('main img, main script').length]")
             .await?;
         if found[0].as_str().is_some_and(|title| title.contains("hit")) || found[1] != json!(0) {
-            return Err(format!("{page} has taken text for markup: {found}"));
+            return Err(format!("{page} rendered user text as HTML: {found}"));
         }
     }
     browser.close().await

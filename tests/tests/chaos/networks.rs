@@ -33,27 +33,27 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     cluster.nodes[0].api().post("/services/create", &spec).await?;
     for node in 0..cluster.nodes.len() {
         let address = cluster.nodes[node].socket_addr(PORT);
-        wait::until("every node answers", TIMEOUT, || cluster.fetch(address, "/")).await?;
+        wait::until("every node responds", TIMEOUT, || cluster.fetch(address, "/")).await?;
     }
 
     let client_run = start_client(cluster, &[]).await?;
     let api = cluster.nodes[0].api();
     update_image(&api, "web", image::WEB_2, TIMEOUT).await?;
-    check_no_failures(client_run, "a rolling update").await?;
+    check_no_failures(client_run, "rolling update").await?;
 
     let client_run = start_client(cluster, &[]).await?;
     for replicas in [2, REPLICAS] {
         update_service(&api, "web", |spec| spec["Mode"]["Replicated"]["Replicas"] = replicas.into()).await?;
         wait_tasks(cluster, replicas, |_| true).await?;
     }
-    check_no_failures(client_run, "a scale down and up").await?;
+    check_no_failures(client_run, "scaling down and up").await?;
 
     let client_run = start_client(cluster, &[]).await?;
     let drained = cluster.nodes[3].id.clone();
     set_availability(cluster, &drained, "drain").await?;
     wait_tasks(cluster, REPLICAS, |node| node != drained).await?;
     set_availability(cluster, &drained, "active").await?;
-    check_no_failures(client_run, "a drained node").await?;
+    check_no_failures(client_run, "node drain").await?;
 
     let client_run = start_client(cluster, &[]).await?;
     for node in 0..cluster.nodes.len() {
@@ -62,7 +62,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         cluster.restart(node).await?;
         cluster.wait_all_ready().await?;
     }
-    check_no_failures(client_run, "the death of every daemon in turn, the leader's too").await?;
+    check_no_failures(client_run, "crash of every daemon in turn, including the leader").await?;
 
     // A firewall reload removes all rules, and restoring ours takes a moment.
     let client_run = start_client(cluster, &[]).await?;
@@ -70,7 +70,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let flush = cluster.private_engines[3].command(Path::new("nft"))?.args(["flush", "ruleset"]).status();
     flush.map_err(|error| error.to_string()).and_then(|s| s.success().then_some(()).ok_or("nft failed".into()))?;
     tokio::time::sleep(MARGIN).await;
-    check_failures_within(client_run, "a firewall that is loaded again", reloaded, REPAIRED_AFTER).await?;
+    check_failures_within(client_run, "firewall reload", reloaded, REPAIRED_AFTER).await?;
 
     let client_run = start_client(cluster, &[3]).await?;
     let cut = client_run.elapsed();
@@ -80,9 +80,9 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     cluster.wait_all_ready().await?;
     wait_tasks(cluster, REPLICAS, |_| true).await?;
     tokio::time::sleep(MARGIN).await;
-    check_failures_within(client_run, "a link that is cut and mended", cut, AVOIDED_AFTER).await?;
+    check_failures_within(client_run, "network partition", cut, AVOIDED_AFTER).await?;
     let address = cluster.nodes[3].socket_addr(PORT);
-    wait::until("its node answers again", TIMEOUT, || cluster.fetch(address, "/")).await?;
+    wait::until("the partitioned node responds again", TIMEOUT, || cluster.fetch(address, "/")).await?;
 
     let lost = 4;
     let client_run = start_client(cluster, &[lost]).await?;
@@ -91,7 +91,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let id = cluster.nodes[lost].id.clone();
     wait_tasks(cluster, REPLICAS, |node| node != id).await?;
     tokio::time::sleep(MARGIN).await;
-    check_failures_within(client_run, "a lost node", cut, AVOIDED_AFTER).await
+    check_failures_within(client_run, "node failure", cut, AVOIDED_AFTER).await
 }
 
 /// Checks that a request failed only if it was in flight at `since`, or was sent less than `within` after it.
@@ -101,7 +101,7 @@ async fn check_failures_within(client: ExternalClient, phase: &str, since: Durat
     match stats.failed_at.iter().find(|(sent_at, failed)| *failed < since || *sent_at >= since + within) {
         None => Ok(()),
         Some((sent_at, _)) => {
-            Err(format!("{phase}, {since:?} on: a request failed at {sent_at:?}:\n{}", stats.failures.join("\n")))
+            Err(format!("{phase} at {since:?}: a request sent at {sent_at:?} failed:\n{}", stats.failures.join("\n")))
         }
     }
 }

@@ -19,9 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The path of a node's certificate, relative to its data directory.
 const CERTIFICATE: &str = "certificates/swarm-node.crt";
 /// The message that a manager logs when nothing on its disk needs an older data key.
-const REENCRYPTED_LOG: &str = "everything on this node's disk is sealed with its new data key";
+const REENCRYPTED_LOG: &str = "re-encrypted this node's disk with its new data key";
 /// The message that the leader logs when it changes a node's state.
-const STATE_CHANGE_LOG: &str = "a node's state changed";
+const STATE_CHANGE_LOG: &str = "node state changed";
 
 /// Performs all rotations, and checks that no container restarted and no node was suspected.
 pub(crate) async fn rotate_all(run: &mut ChaosRun) -> Outcome<()> {
@@ -47,7 +47,7 @@ pub(crate) async fn rotate_all(run: &mut ChaosRun) -> Outcome<()> {
     if now == state_changes {
         Ok(())
     } else {
-        Err(format!("nodes were judged anew: before {state_changes:?}, now {now:?}"))
+        Err(format!("node states changed: before {state_changes:?}, now {now:?}"))
     }
 }
 
@@ -63,7 +63,7 @@ impl SuspicionMonitor {
         for node in &cluster.nodes {
             let live = live_nodes(&node.poll_api()).await?;
             if live < count - 1 {
-                return Err(format!("{} hears {live} nodes of {count} to begin with", node.name()));
+                return Err(format!("{} sees only {live} of {count} nodes as live at the start", node.name()));
             }
             nodes.push((node.name(), node.poll_api(), live));
         }
@@ -75,7 +75,9 @@ impl SuspicionMonitor {
                 for (name, api, before) in &nodes {
                     let now = live_nodes(api).await?;
                     if now < *before {
-                        return Err(format!("{name} hears {now} nodes, {before} before: it suspects one that is well"));
+                        return Err(format!(
+                            "{name} suspects a healthy node: it sees {now} live nodes, down from {before}"
+                        ));
                     }
                     polls += 1;
                 }
@@ -89,19 +91,19 @@ impl SuspicionMonitor {
     async fn check_no_suspicion(self) -> Outcome<()> {
         self.stop.store(true, Ordering::Relaxed);
         let polls = self.watching.await.map_err(|error| error.to_string())??;
-        log_step(&format!("looked {polls} times at a failure detector: no node was suspected"));
-        if polls == 0 { Err("nobody looked: this proves nothing".into()) } else { Ok(()) }
+        log_step(&format!("polled the failure detectors {polls} times: no node was suspected"));
+        if polls == 0 { Err("no failure detector was polled, so the test proves nothing".into()) } else { Ok(()) }
     }
 }
 
 /// Returns the number of nodes that a node considers live.
 async fn live_nodes(api: &ApiClient) -> Outcome<usize> {
     let gossip = api.get("/swarmlite/gossip").await?;
-    gossip["Live"].as_array().map(Vec::len).ok_or_else(|| format!("nobody lives in {gossip}"))
+    gossip["Live"].as_array().map(Vec::len).ok_or_else(|| format!("no list of live nodes in {gossip}"))
 }
 
 fn log_rotated(subject: &str, started: Instant) {
-    log_step(&format!("rotated {subject}, {:.1} s after the beginning", started.elapsed().as_secs_f64()));
+    log_step(&format!("rotated {subject} after {:.1} s", started.elapsed().as_secs_f64()));
 }
 
 /// Returns the managers' log lines about node state changes.
@@ -122,7 +124,7 @@ async fn update_swarm(api: &ApiClient, query: &str, change: impl Fn(&mut Value))
             outcome => return outcome.map(drop).map_err(String::from),
         }
     }
-    Err("the swarm is changed by others all the time".into())
+    Err("failed to update the swarm: too many version conflicts".into())
 }
 
 async fn rotate_tokens(cluster: &Cluster) -> Outcome<()> {
@@ -149,7 +151,7 @@ async fn renew_certificates(cluster: &Cluster) -> Outcome<()> {
     wait::until_sync("every node has a new certificate", SHORT_TIMEOUT, || {
         match cluster.nodes.iter().find(|node| read(node).ok().as_ref() == old.get(&node.name())) {
             None => Ok(()),
-            Some(node) => Err(format!("{} has not", node.name())),
+            Some(node) => Err(format!("{} has its old certificate", node.name())),
         }
     })
     .await
@@ -161,7 +163,7 @@ async fn rotate_data_keys(cluster: &Cluster) -> Outcome<()> {
     let reencryptions =
         || cluster.managers().iter().map(|m| m.log().matches(REENCRYPTED_LOG).count()).collect::<Vec<_>>();
     let wait_for_all = async |before: Vec<usize>| {
-        wait::until_sync("every manager has sealed its disk anew", SHORT_TIMEOUT, || {
+        wait::until_sync("every manager has re-encrypted its disk", SHORT_TIMEOUT, || {
             let now = reencryptions();
             if now.iter().zip(&before).all(|(now, before)| now > before) { Ok(()) } else { Err(format!("{now:?}")) }
         })
@@ -179,11 +181,11 @@ async fn rotate_data_keys(cluster: &Cluster) -> Outcome<()> {
 async fn rotate_gossip_key(cluster: &Cluster) -> Outcome<()> {
     let response = cluster.nodes[1].api().post("/swarmlite/gossip/rotate", &Value::Null).await?;
     let old = response["Replaces"].as_u64().ok_or_else(|| format!("no key in {response}"))?;
-    wait::until("every node seals with the new key", SHORT_TIMEOUT, || async {
+    wait::until("every node encrypts with the new key", SHORT_TIMEOUT, || async {
         for node in &cluster.nodes {
             let gossip = node.poll_api().get("/swarmlite/gossip").await?;
             if gossip["Keys"][0].as_u64().is_none_or(|key| key <= old) {
-                return Err(format!("{} seals with {}", node.name(), gossip["Keys"]));
+                return Err(format!("{} has the keys {}", node.name(), gossip["Keys"]));
             }
         }
         Ok(())
@@ -199,15 +201,15 @@ async fn rotate_root_ca(cluster: &Cluster) -> Outcome<()> {
         spec["CAConfig"]["ForceRotate"] = (force + 1).into();
     };
     update_swarm(&api, "", rotate).await?;
-    wait::until("every node has moved to the new root", SHORT_TIMEOUT, || async {
+    wait::until("every node trusts the new root CA", SHORT_TIMEOUT, || async {
         let swarm = cluster.nodes[0].poll_api().get("/swarm").await?;
         let root = &swarm["TLSInfo"]["TrustRoot"];
         if swarm["RootRotationInProgress"] != false || *root == old {
-            return Err("the change is under way".into());
+            return Err("the rotation is in progress".into());
         }
         for node in cluster.nodes[0].nodes().await? {
             if node["Description"]["TLSInfo"]["TrustRoot"] != *root {
-                return Err(format!("{} trusts another root", node["Description"]["Hostname"]));
+                return Err(format!("{} trusts a different root CA", node["Description"]["Hostname"]));
             }
         }
         Ok(())

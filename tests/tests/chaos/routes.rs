@@ -35,15 +35,15 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         let (from, address) =
             (cluster.network().namespace_path(cluster.nodes.len()), cluster.nodes[manager].socket_addr(HTTP_PORT));
         let page = || external_client::fetch_with_host(from.clone(), address, Some(HOST), "/");
-        wait::until("every manager answers", TIMEOUT, page).await?;
+        wait::until("every manager responds", TIMEOUT, page).await?;
     }
     if cluster.fetch(cluster.nodes[MANAGERS].socket_addr(HTTP_PORT), "/").await.is_ok() {
-        return Err("a worker takes requests, too".into());
+        return Err("a worker accepts requests, but only managers should".into());
     }
 
     let client = start_client(cluster, &[0, 1, 2])?;
     update_image(&api, "web", image::WEB_2, TIMEOUT).await?;
-    check_no_failures(client, "a rolling update").await?;
+    check_no_failures(client, "rolling update").await?;
 
     let client = start_client(cluster, &[0, 1, 2])?;
     for manager in 0..MANAGERS {
@@ -52,7 +52,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         cluster.restart(manager).await?;
         cluster.wait_all_ready().await?;
     }
-    check_no_failures(client, "the death of every manager's daemon in turn").await?;
+    check_no_failures(client, "crash of every manager's daemon in turn").await?;
 
     // Start a proxy from another binary, as after an upgrade. The daemon then replaces it with its own.
     let client = start_client(cluster, &[0, 1, 2])?;
@@ -63,9 +63,9 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let mut proxy = cluster.private_engines[0].command(Path::new(&other))?;
     let status = proxy.args(["proxy", "--data-dir"]).arg(data).status().map_err(|error| error.to_string())?;
     if !status.success() {
-        return Err(format!("the other program's proxy ended with {status}"));
+        return Err(format!("the other binary's proxy exited with {status}"));
     }
-    check_no_failures(client, "another program's proxy").await
+    check_no_failures(client, "proxy handover").await
 }
 
 /// Starts an external client that requests the route from these managers.

@@ -41,12 +41,13 @@ pub(super) async fn scenario() -> Outcome<()> {
 
 async fn run_kills(cluster: &mut Cluster) -> Outcome<()> {
     let number = |name: &str, default: u64| {
-        std::env::var(name).map_or(Ok(default), |text| text.parse().map_err(|_| format!("{name} is no number: {text}")))
+        std::env::var(name)
+            .map_or(Ok(default), |text| text.parse().map_err(|_| format!("{name} is not a number: {text}")))
     };
     let (kills, mut rng) = (number(ENV_KILLS, KILLS.into())?, number(ENV_SEED, SEED)?);
     let (expected, duration) = run_baseline(cluster).await?;
     log_step(&format!(
-        "undisturbed, update and rollback take {:.1} s and end with {}",
+        "without faults, the update and rollback take {:.1} s and end with {}",
         duration.as_secs_f64(),
         expected["UpdateStatus"]
     ));
@@ -55,15 +56,18 @@ async fn run_kills(cluster: &mut Cluster) -> Outcome<()> {
             (0..SERVICES).map(|_| MIN_OFFSET.max(duration.mul_f64(random(&mut rng)))).collect();
         offsets.sort_unstable_by(|one, other| other.cmp(one));
         let shown: Vec<String> = offsets.iter().map(|offset| format!("{:.3}", offset.as_secs_f64())).collect();
-        log_step(&format!("kill {kill} of {kills}, {} s after the beginnings of the updates", shown.join(", ")));
+        log_step(&format!("kill {kill} of {kills}, at {} s after the updates start", shown.join(", ")));
         let results = run_with_leader_kill(cluster, &offsets).await.map_err(|error| format!("kill {kill}: {error}"))?;
         for (service, state) in results.iter().enumerate() {
             if *state != expected {
-                return Err(format!("kill {kill}: service {service}, {} s: it ends with {state:#}", shown[service]));
+                return Err(format!(
+                    "kill {kill}: service {service}, killed after {} s, ended in a different state: {state:#}",
+                    shown[service]
+                ));
             }
         }
     }
-    log_step(&format!("{} updates ended as the undisturbed ones", kills as usize * SERVICES));
+    log_step(&format!("{} updates ended in the same state as the baseline", kills as usize * SERVICES));
     Ok(())
 }
 
@@ -80,7 +84,7 @@ async fn run_baseline(cluster: &Cluster) -> Outcome<(Value, Duration)> {
     remove_services(&api).await?;
     let expected = states.pop().unwrap_or_default();
     match states.iter().find(|state| **state != expected) {
-        Some(other) => Err(format!("undisturbed updates end in two ways: {expected:#} and {other:#}")),
+        Some(other) => Err(format!("updates without faults ended in different states: {expected:#} and {other:#}")),
         None => Ok((expected, duration)),
     }
 }
@@ -130,9 +134,9 @@ async fn create_services(api: &ApiClient) -> Outcome<()> {
         api.post("/services/create", &spec).await?;
     }
     for service in 0..SERVICES {
-        wait::until("its replicas run", SHORT_TIMEOUT, || async {
+        wait::until("all replicas are running", SHORT_TIMEOUT, || async {
             let running = running(&tasks(api, service).await?, GOOD_IMAGE);
-            if running == REPLICAS { Ok(()) } else { Err(format!("{running} do")) }
+            if running == REPLICAS { Ok(()) } else { Err(format!("{running} are running")) }
         })
         .await?;
     }
@@ -161,12 +165,12 @@ async fn final_state(api: &ApiClient, service: usize) -> Outcome<Value> {
     let tasks = tasks(api, service).await?;
     let status = &inspected["UpdateStatus"];
     if status["State"] != "rollback_completed" || running(&tasks, GOOD_IMAGE) != REPLICAS {
-        return Err(format!("{status}, {} replicas run", running(&tasks, GOOD_IMAGE)));
+        return Err(format!("{status}, {} replicas are running", running(&tasks, GOOD_IMAGE)));
     }
     // The exact number of failed tasks varies, so check only that it exceeded the ratio.
     let failed = tasks.iter().filter(|task| task["Status"]["State"] == "failed").count();
     if failed < 2 {
-        return Err(format!("it was rolled back after {failed} failures"));
+        return Err(format!("the update was rolled back after only {failed} failures"));
     }
     let live = tasks.iter().filter(|task| task["DesiredState"] != "shutdown");
     let mut slots: Vec<String> = live
@@ -199,9 +203,9 @@ async fn remove_services(api: &ApiClient) -> Outcome<()> {
     for service in 0..SERVICES {
         api.delete(&format!("/services/{}", name(service))).await?;
     }
-    wait::until("no task is left", SHORT_TIMEOUT, || async {
+    wait::until("all tasks are removed", SHORT_TIMEOUT, || async {
         let left = api.get("/tasks").await?.as_array().map_or(0, Vec::len);
-        if left == 0 { Ok(()) } else { Err(format!("{left} are")) }
+        if left == 0 { Ok(()) } else { Err(format!("{left} remain")) }
     })
     .await
 }

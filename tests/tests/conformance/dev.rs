@@ -43,7 +43,7 @@ impl Drop for DevCluster {
 
 async fn run_ok(cli: &Cli, host: &str, args: &[&str]) -> Outcome<String> {
     let done = cli.run_at(host, args, "").await?;
-    if done.code == 0 { Ok(done.stdout) } else { Err(done.report("it should succeed")) }
+    if done.code == 0 { Ok(done.stdout) } else { Err(done.report("expected success")) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,16 +64,16 @@ async fn dev_cluster_has_networks_and_published_ports() -> Outcome<()> {
     assert_eq!(addresses.len(), 2, "{addresses:?}");
     for address in addresses {
         let published = format!("{address}:8097");
-        wait::until("the published port answers", TIMEOUT, || http::fetch(&published)).await?;
+        wait::until("the published port responds", TIMEOUT, || http::fetch(&published)).await?;
     }
     let client = dev.docker(&["ps", "--quiet", "--filter", "label=com.docker.swarm.service.name=client"]).await?;
     let send_requests = || async { dev.docker(&["exec", client.trim(), "/web", "ask", "web", "80", "4"]).await };
-    let responses = wait::until("a name is found", TIMEOUT, send_requests).await?;
+    let responses = wait::until("the service name resolves", TIMEOUT, send_requests).await?;
     assert_eq!(responses.lines().count(), 4, "{responses}");
 
     dev.run(&["down"]).await?;
     let left = dev.docker(&["network", "ls"]).await?;
     assert!(!left.contains("swarmlite"), "{left}");
-    assert!(!Path::new("/run/docker/plugins/swarmlite.sock").exists(), "the data path has ended");
+    assert!(!Path::new("/run/docker/plugins/swarmlite.sock").exists(), "the data path process should have exited");
     Ok(())
 }

@@ -58,13 +58,17 @@ async fn force_new_cluster_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome
     wait_replicas(cluster, survivor, "app", REPLICAS, TIMEOUT).await?;
     let now = running_containers(cluster).await?;
     if now != before {
-        return Err(format!("the workers' containers should have gone on: before {before:?}, now {now:?}"));
+        return Err(format!("the workers' containers were restarted: before {before:?}, now {now:?}"));
     }
     check_contains(&cli.ok(three, &["service", "scale", "app=3"]).await?, "converged")?;
     let leader = cli.ok(three, &["node", "ls", "--format", "{{.ID}} {{.ManagerStatus}}"]).await?;
     let leads = |line: &str| line.ends_with(" Leader");
     let managers: Vec<&str> = leader.lines().filter(|line| leads(line) || line.ends_with("able")).collect();
-    if managers == [format!("{} Leader", three.id)] { Ok(()) } else { Err(format!("not the only manager:\n{leader}")) }
+    if managers == [format!("{} Leader", three.id)] {
+        Ok(())
+    } else {
+        Err(format!("expected a single manager:\n{leader}"))
+    }
 }
 
 /// Keeps tasks off the managers, so that all tasks survive their loss.
@@ -77,7 +81,7 @@ async fn drain_managers(cli: &Cli, cluster: &Cluster, via: usize) -> Outcome<()>
 }
 
 async fn wait_workers_ready(cluster: &Cluster, via: usize) -> Outcome<()> {
-    wait::until("the workers are back, by themselves", TIMEOUT, || async {
+    wait::until("the workers reconnect automatically", TIMEOUT, || async {
         let nodes = cluster.nodes[via].nodes().await?;
         for worker in &cluster.nodes[3..5] {
             let state = nodes.iter().find(|n| n["ID"] == worker.id.as_str()).map(|n| n["Status"]["State"].clone());
@@ -95,25 +99,25 @@ async fn restore_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let (file, key) = back_up(cli, cluster, scratch.path()).await?;
     let before = running_containers(cluster).await?;
     let (id, remote) = (cluster.nodes[0].id.clone(), cluster.nodes[0].control_addr());
-    log_step("all managers lose power and their disks, the workers go on");
+    log_step("all managers lose power and their disks; the workers keep running");
     for index in 0..3 {
         cluster.nodes[index].kill()?;
         std::fs::remove_dir_all(cluster.nodes[index].data_dir()).map_err(|error| error.to_string())?;
     }
     let mut restored_node = cluster.new_node(0, "heir")?;
     check_restore_errors(cli, &restored_node, &file, &key, scratch.path()).await?;
-    log_step("restore, on another data directory");
+    log_step("restore into a new data directory");
     let data_dir = restored_node.data_dir();
     let printed = restore(cli, &restored_node, &file, &key, &data_dir).await?;
     if printed.code != 0 {
-        return Err(printed.report("it should restore"));
+        return Err(printed.report("expected the restore to succeed"));
     }
     check_contains(&printed.stdout, &format!("is its only manager, at {remote}."))?;
     cluster.spawn_node(&mut restored_node)?;
     restored_node.wait_responsive().await?;
     restored_node.wait_active().await?;
     if restored_node.id == id {
-        return Err("the heir has the id of a manager that may come back".into());
+        return Err("the restored node has the ID of an old manager, which may come back".into());
     }
     cluster.nodes.push(restored_node);
     check_restored(cli, cluster, &before).await
@@ -125,7 +129,7 @@ async fn back_up(cli: &Cli, cluster: &Cluster, scratch: &Path) -> Outcome<(Strin
     for args in [["secret", "create", "vault", "-"], ["config", "create", "site", "-"]] {
         let done = cli.run_with(two, &args, SECRET).await?;
         if done.code != 0 {
-            return Err(done.report("it should be made"));
+            return Err(done.report("expected the object to be created"));
         }
     }
     drain_managers(cli, cluster, 1).await?;
@@ -142,7 +146,7 @@ async fn back_up(cli: &Cli, cluster: &Cluster, scratch: &Path) -> Outcome<(Strin
         "vault",
     ];
     check_contains(&cli.ok(two, &[&create[..], &[image::WEB_1, "sleep"]].concat()).await?, "converged")?;
-    log_step("a backup while it runs");
+    log_step("take a backup of the running swarm");
     let path = |name: &str| scratch.join(name).to_string_lossy().into_owned();
     let (file, key) = (path("swarm.bak"), path("key"));
     let printed = cli.ok(two, &["backup", "create", &file]).await?;
@@ -151,7 +155,7 @@ async fn back_up(cli: &Cli, cluster: &Cluster, scratch: &Path) -> Outcome<(Strin
     let bytes = std::fs::read(&file).map_err(|error| error.to_string())?;
     for marker in [SECRET, "PRIVATE KEY", "SWMTKN-1-"] {
         if bytes.windows(marker.len()).any(|window| window == marker.as_bytes()) {
-            return Err(format!("the backup shows {marker:?}"));
+            return Err(format!("the backup contains {marker:?} in plaintext"));
         }
     }
     cli.ok(two, &["backup", "verify", "--key-file", &key, &file]).await?;
@@ -187,13 +191,13 @@ async fn check_restore_errors(cli: &Cli, restored_node: &Node, file: &str, key: 
     for (file, key, target) in [(file, &*wrong, &*data_dir), (&*damaged, key, &*data_dir), (file, key, &*taken)] {
         let done = restore(cli, restored_node, file, key, target).await?;
         if done.code != 1 || done.stderr.is_empty() {
-            return Err(done.report("it should be refused"));
+            return Err(done.report("expected the restore to be rejected"));
         }
         // Ignore the lock file, which restore creates while it works on a directory.
         let left =
             std::fs::read_dir(target).into_iter().flatten().flatten().filter(|file| file.file_name() != "lock").count();
         if left != usize::from(target == taken) {
-            return Err(done.report(&format!("something was half done: {left} files are there")));
+            return Err(done.report(&format!("the failed restore left {left} files in the directory")));
         }
     }
     Ok(())
@@ -207,18 +211,18 @@ async fn check_restored(cli: &Cli, cluster: &Cluster, before: &BTreeMap<String, 
     wait_replicas(cluster, target, "app", REPLICAS, TIMEOUT).await?;
     let now = running_containers(cluster).await?;
     if now != *before {
-        return Err(format!("the workers' containers should have gone on: before {before:?}, now {now:?}"));
+        return Err(format!("the workers' containers were restarted: before {before:?}, now {now:?}"));
     }
     for noun in ["secret", "config"] {
         let name = if noun == "secret" { "vault" } else { "site" };
         let listed = cli.ok(restored_node, &[noun, "ls", "--format", "{{.Name}}"]).await?;
         if listed.trim() != name {
-            return Err(format!("of the {noun}s there are:\n{listed}"));
+            return Err(format!("unexpected list of {noun}s:\n{listed}"));
         }
     }
     let forced = cli.ok(restored_node, &["service", "update", "--no-resolve-image", "--force", "app"]).await?;
     check_contains(&forced, "converged")?;
-    log_step("new tasks, made by the new manager, have the secret");
+    log_step("tasks created by the new manager receive the secret");
     let filter = "label=com.docker.swarm.service.name=app";
     let tasks = cli
         .ok(restored_node, &["service", "ps", "-q", "--no-trunc", "--filter", "desired-state=running", "app"])

@@ -31,9 +31,9 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     }
     let shown = "{{(index .Spec.TaskTemplate.ContainerSpec.Mounts 0).Source}}";
     let shown = docker.ok(&cluster.nodes[0], &["service", "inspect", "--format", shown, "agent"]).await?;
-    assert_eq!(shown.trim(), "/var/run/docker.sock", "the user's words stay");
+    assert_eq!(shown.trim(), "/var/run/docker.sock", "the spec keeps the source that the user specified");
 
-    log_step("the daemons are started again, one of them after it was killed");
+    log_step("restart both daemons, one gracefully and one after a crash");
     for (index, container) in containers.iter().enumerate() {
         if index == 0 {
             cluster.nodes[index].terminate().await?
@@ -44,7 +44,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         let node = &cluster.nodes[index];
         wait::until("the container reaches the new daemon", TIMEOUT, || check_mounted_socket(cluster, node, container))
             .await?;
-        assert_eq!(container_of(cluster, node).await?, *container, "it is the same container");
+        assert_eq!(container_of(cluster, node).await?, *container, "the container was not replaced");
     }
     docker.ok(&cluster.nodes[0], &["service", "rm", "agent"]).await.map(drop)
 }
@@ -56,7 +56,7 @@ async fn container_of(cluster: &Cluster, node: &Node) -> Outcome<String> {
     let mut running = found.into_iter().filter(|c| c.state == "running");
     match (running.next(), running.next()) {
         (Some(one), None) => Ok(one.id),
-        _ => Err(format!("there should be one container on {}", node.name())),
+        _ => Err(format!("expected one container on {}", node.name())),
     }
 }
 
@@ -67,11 +67,11 @@ async fn check_mounted_socket(cluster: &Cluster, node: &Node, container: &str) -
     let mounted_api = ApiClient::new(format!("/proc/{}/root/var/run/docker.sock", inspected["State"]["Pid"]));
     let info = mounted_api.get("/info").await?;
     if info["Swarm"]["NodeID"] != node.id.as_str() || info["Name"] != node.name() {
-        return Err(format!("{} should answer, not {} {}", node.name(), info["Name"], info["Swarm"]));
+        return Err(format!("expected a response from {}, got {} {}", node.name(), info["Name"], info["Swarm"]));
     }
     match mounted_api.get("/services").await {
         Ok(Value::Array(services)) if node.manager && services.len() == 1 => Ok(()),
         Err(ApiError::Rejected { status: 503, .. }) if !node.manager => Ok(()),
-        other => Err(format!("{} answers about services: {other:?}", node.name())),
+        other => Err(format!("unexpected response from {} to listing services: {other:?}", node.name())),
     }
 }

@@ -92,7 +92,7 @@ async fn scenario(cluster: &ExecCluster) -> Outcome<()> {
         log_step(&format!("docker exec through {}", manager.name()));
         let local = Engine::find().await?.api.get(&format!("/containers/{id}/json")).await;
         if local.is_ok() {
-            return Err("the managers' engine has the container too: nothing would be shown".into());
+            return Err("the managers' engine also has the container, so the test proves nothing".into());
         }
         for target in [id.as_str(), &id[..12], &name] {
             let output = cli.ok(manager, &["exec", target, "/web", "say", "hello", target]).await?;
@@ -105,12 +105,12 @@ async fn scenario(cluster: &ExecCluster) -> Outcome<()> {
         }
         let failed = cli.run(manager, &["exec", &id, "/web", "fail", "42"]).await?;
         if failed.code != 42 || failed.stderr.trim() != "failing as asked" || !failed.stdout.is_empty() {
-            return Err(failed.report("its exit code should be 42, and only its standard error should say something"));
+            return Err(failed.report("expected exit code 42, with output only on standard error"));
         }
         let missing = cli.run(manager, &["exec", &id, "/nosuch"]).await?;
-        check_contains(&missing.report("it cannot be found"), "/nosuch")?;
+        check_contains(&missing.report("expected a not-found error"), "/nosuch")?;
         if !matches!(missing.code, 126 | 127) {
-            return Err(missing.report("its exit code should be 126 or 127"));
+            return Err(missing.report("expected exit code 126 or 127"));
         }
         let tty = cli.ok(manager, &["exec", "-t", "-e", "X=1", "-w", "/", &id, "/web", "say", "a", "terminal"]).await;
         // The client may fail because the test has no TTY, but it must not hang.
@@ -122,7 +122,7 @@ async fn scenario(cluster: &ExecCluster) -> Outcome<()> {
         check_contains(&inspected, &id)?;
         cli.fails(manager, &["exec", "nosuchcontainer", "/web"], 1, "No such container: nosuchcontainer").await?;
     }
-    log_step("a worker knows its own containers only");
+    log_step("a worker can exec into its own containers");
     check_contains(&cli.ok(&cluster.worker, &["exec", &id, "/web", "say", "here"]).await?, "here")?;
     check_log_details(cluster, &cli).await?;
     check_event_replay(cluster, &cli).await
@@ -130,7 +130,7 @@ async fn scenario(cluster: &ExecCluster) -> Outcome<()> {
 
 /// Checks that every manager shows the log details from the worker's engine.
 async fn check_log_details(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
-    log_step("details of output, from the log options of the container");
+    log_step("log details from the container's log options");
     let [one, two] = &cluster.managers;
     let options = ["--log-opt", "env=ZONE", "--log-opt", "tag={{.Name}}", "--env", "ZONE=a b"];
     let create = ["service", "create", "-d", "--name", "told", "--log-driver", "json-file"];
@@ -150,7 +150,7 @@ async fn check_log_details(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
 
 /// Checks that both managers replay the same events, starting from any event.
 async fn check_event_replay(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
-    log_step("events since");
+    log_step("replay events with --since");
     let [one, two] = &cluster.managers;
     cli.ok(one, &["service", "rm", "told"]).await?;
     let events = async |manager: &Node, since: &str| {
@@ -158,7 +158,7 @@ async fn check_event_replay(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
         let filters = ["--filter", "type=service", "--format", "{{json .}}"];
         cli.ok(manager, &[&["events", "--since", since, "--until", &now][..], &filters].concat()).await
     };
-    let all = wait::until("the removal is told", TIMEOUT, || async {
+    let all = wait::until("the remove event is reported", TIMEOUT, || async {
         let events_seen = events(one, "1").await?;
         if events_seen.contains("\"Action\":\"remove\"") { Ok(events_seen) } else { Err(events_seen) }
     })
@@ -174,20 +174,20 @@ async fn check_event_replay(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
     if events_seen.first().map(String::as_str) != Some("create web")
         || events_seen.last().map(String::as_str) != Some("remove told")
     {
-        return Err(format!("not what happened, or not in order:\n{all}"));
+        return Err(format!("the events are wrong or out of order:\n{all}"));
     }
     let other = events(two, "1").await?;
     if other != all {
-        return Err(format!("the managers tell different stories:\n{all}\n{other}"));
+        return Err(format!("the managers report different events:\n{all}\n{other}"));
     }
     for (at, line) in all.lines().enumerate() {
         let event: serde_json::Value = serde_json::from_str(line).map_err(|error| error.to_string())?;
-        let nanos = event["timeNano"].as_u64().ok_or("no time")?;
+        let nanos = event["timeNano"].as_u64().ok_or("the event has no timestamp")?;
         let replayed = events(two, &format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)).await?;
         let rest: Vec<&str> = all.lines().skip(at).collect();
         // Events of the same commit have the same timestamp.
         if !replayed.trim_end().ends_with(&rest.join("\n")) {
-            return Err(format!("from event {at} on, this is told:\n{replayed}\nof this:\n{all}"));
+            return Err(format!("replaying from event {at} returned:\n{replayed}\nall events:\n{all}"));
         }
     }
     Ok(())

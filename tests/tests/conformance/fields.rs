@@ -64,7 +64,7 @@ async fn wait_container(
     cluster: &Cluster,
     check: impl Fn(&Value) -> Result<(), String>,
 ) -> Outcome<Value> {
-    wait::until("the container is as asked for", TIMEOUT, || async {
+    wait::until("the container matches the spec", TIMEOUT, || async {
         let tasks = cluster.nodes[0].api().get("/tasks").await?;
         let running = tasks
             .as_array()
@@ -82,7 +82,7 @@ async fn wait_container(
 fn differences(found: &Value, shown: &[(&str, Value)]) -> Result<(), String> {
     let at = |pointer: &str| found.pointer(pointer).cloned().unwrap_or_default();
     let wrong = shown.iter().filter(|(pointer, expected)| at(pointer) != *expected);
-    let wrong: Vec<String> = wrong.map(|(pointer, v)| format!("{pointer} is {}, not {v}", at(pointer))).collect();
+    let wrong: Vec<String> = wrong.map(|(pointer, v)| format!("{pointer} is {}, expected {v}", at(pointer))).collect();
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n")) }
 }
 

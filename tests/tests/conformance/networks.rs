@@ -35,14 +35,14 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     .await?;
     create(cli, manager, "front", &["--name", "client", "--constraint", "node.hostname==manager1"], &["sleep"]).await?;
 
-    log_step("by name, over a virtual address: both tasks answer");
+    log_step("requests to the service name reach both tasks through the VIP");
     let host_engine = &cluster.private_engines[0];
     wait_both_respond(host_engine, "client", "web").await?;
     if distinct_responses(host_engine, "client", "tasks.web").await?.is_empty() {
         return Err("tasks.web should resolve".into());
     }
 
-    log_step("an encrypted network, and a container there that somebody has started on the engine of a node");
+    log_step("a standalone container joins an encrypted network");
     let (docker, engine) = (Cli::docker(), host_engine.address());
     cli.ok(manager, &["network", "create", "-d", "overlay", "--attachable", "--opt", "encrypted", "vault"]).await?;
     let on_workers = ["--name", "safe", "--replicas", "2", "--constraint", "node.role==worker"];
@@ -50,19 +50,22 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let run = ["run", "--detach", "--rm", "--name", "visitor", "--network", "vault", image::WEB_1, "sleep"];
     let run = docker.run_at(&engine, &run, "").await?;
     if run.code != 0 {
-        return Err(run.report("it should join"));
+        return Err(run.report("expected the container to join the network"));
     }
     wait_both_respond(host_engine, "visitor", "safe").await?;
     docker.run_at(&engine, &["rm", "--force", "visitor"], "").await?;
     cli.ok(manager, &["service", "rm", "safe"]).await?;
-    wait::until("it goes", TIMEOUT, || async { cli.ok(manager, &["network", "rm", "vault"]).await.map(drop) }).await?;
+    wait::until("the network is removed", TIMEOUT, || async {
+        cli.ok(manager, &["network", "rm", "vault"]).await.map(drop)
+    })
+    .await?;
 
     check_mixed_networks(cli, manager, host_engine).await?;
 
-    log_step("from outside, at every node, and the containers see who asks");
+    log_step("every node serves the published port, and containers see the client's address");
     for node in &cluster.nodes {
-        let address: SocketAddr = format!("{}:{PORT}", node.address).parse().expect("an address");
-        wait::until(&format!("{} answers", node.name()), TIMEOUT, || cluster.fetch(address, "/")).await?;
+        let address: SocketAddr = format!("{}:{PORT}", node.address).parse().expect("valid address");
+        wait::until(&format!("{} responds", node.name()), TIMEOUT, || cluster.fetch(address, "/")).await?;
         let client_address = cluster.fetch(address, "/client").await?;
         if client_address != cluster.external_address() {
             return Err(format!(
@@ -73,7 +76,7 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
         }
     }
 
-    log_step("what is in use stays; what is not goes, and leaves nothing");
+    log_step("a network in use cannot be removed; an unused one is removed from all nodes");
     cli.fails(manager, &["network", "rm", "front"], 1, "is in use by service").await?;
     cli.ok(manager, &["service", "rm", "web", "client"]).await?;
     cli.ok(manager, &["network", "rm", "front"]).await?;
@@ -90,11 +93,11 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 
 /// Checks a container that is on both an internal swarm network and a local network, as Compose creates it.
 async fn check_mixed_networks(cli: &Cli, manager: &Node, host_engine: &PrivateEngine) -> Outcome<()> {
-    log_step("a container on an internal network, and on one of its engine's that leads out, finds names on both");
+    log_step("a container on an internal swarm network and a local bridge network resolves names on both");
     let (docker, engine) = (Cli::docker(), host_engine.address());
     let run = async |args: &str| {
         let done = docker.run_at(&engine, &args.split(' ').collect::<Vec<_>>(), "").await?;
-        if done.code == 0 { Ok(()) } else { Err(done.report("it should work")) }
+        if done.code == 0 { Ok(()) } else { Err(done.report("expected success")) }
     };
     cli.ok(manager, &["network", "create", "-d", "overlay", "--attachable", "--internal", "inner"]).await?;
     run("network create own").await?;
@@ -104,11 +107,14 @@ async fn check_mixed_networks(cli: &Cli, manager: &Node, host_engine: &PrivateEn
     run("network connect own both").await?;
     run("start both").await?;
     for name in ["member", "neighbour"] {
-        wait::until(&format!("{name} answers"), TIMEOUT, || distinct_responses(host_engine, "both", name)).await?;
+        wait::until(&format!("{name} responds"), TIMEOUT, || distinct_responses(host_engine, "both", name)).await?;
     }
     run("rm --force both member neighbour").await?;
     run("network rm own").await?;
-    wait::until("it goes", TIMEOUT, || async { cli.ok(manager, &["network", "rm", "inner"]).await.map(drop) }).await
+    wait::until("the network is removed", TIMEOUT, || async {
+        cli.ok(manager, &["network", "rm", "inner"]).await.map(drop)
+    })
+    .await
 }
 
 async fn create(cli: &Cli, manager: &Node, network: &str, flags: &[&str], command: &[&str]) -> Outcome<()> {
@@ -118,7 +124,7 @@ async fn create(cli: &Cli, manager: &Node, network: &str, flags: &[&str], comman
 }
 
 async fn wait_both_respond(host_engine: &PrivateEngine, client: &str, name: &str) -> Outcome<()> {
-    wait::until("both tasks answer", TIMEOUT, || async {
+    wait::until("both tasks respond", TIMEOUT, || async {
         let responses = distinct_responses(host_engine, client, name).await?;
         if responses.len() == 2 { Ok(()) } else { Err(format!("{responses:?}")) }
     })
@@ -132,7 +138,7 @@ async fn distinct_responses(host_engine: &PrivateEngine, client: &str, name: &st
     let command = ["exec", client.stdout.trim(), "/web", "ask", name, "80", "8"];
     let responses = docker.run_at(&engine, &command, "").await?;
     if responses.code != 0 {
-        return Err(responses.report("somebody should answer"));
+        return Err(responses.report("expected a response"));
     }
     Ok(responses.stdout.lines().map(String::from).collect())
 }

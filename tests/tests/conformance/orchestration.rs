@@ -96,7 +96,7 @@ async fn check_global(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<(
     .await?;
     let id = extra_node.id.clone();
     extra_node.terminate().await?;
-    cli.until(manager, &["node", "inspect", &id, "--format", "{{.Status.State}}"], "the sixth is down", |text| {
+    cli.until(manager, &["node", "inspect", &id, "--format", "{{.Status.State}}"], "the extra node is down", |text| {
         text.trim() == "down"
     })
     .await?;
@@ -109,7 +109,7 @@ async fn check_global(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<(
 }
 
 async fn check_constraints(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
-    log_step("tasks leave a node whose labels change, and go where the labels are");
+    log_step("tasks follow node label changes");
     cli.ok(manager, &["node", "update", "--label-add", "disk=ssd", "worker4"]).await?;
     let placed = [SHORT_MONITOR, "--name", "picky", "--replicas", "2", "--constraint", "node.labels.disk==ssd"];
     check_contains(&create(cli, manager, &placed, &["sleep"]).await?, "converged")?;
@@ -121,7 +121,7 @@ async fn check_constraints(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
     cli.until(
         manager,
         &["service", "ps", "picky", "--no-trunc", "--filter", "desired-state=running", "--format", "{{.Error}}"],
-        "both tasks say what they wait for",
+        "both tasks report why they are pending",
         |text| text.matches("no suitable node (scheduling constraints not satisfied on 5 nodes)").count() == 2,
     )
     .await?;
@@ -139,7 +139,7 @@ async fn check_constraints(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
 }
 
 async fn check_jobs(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
-    log_step("jobs run to their end, again when they are updated, and on every node");
+    log_step("jobs complete, run again after an update, and run on every node in global mode");
     let job = ["--name", "batch", "--mode", "replicated-job", "--replicas", "4", "--max-concurrent", "2"];
     check_contains(&create(cli, manager, &job, &["say", "done"]).await?, "job complete")?;
     wait_replicas_column(cli, manager, "batch", "0/2 (4/4 completed)").await?;
@@ -148,11 +148,11 @@ async fn check_jobs(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()>
         check_contains(&names, &format!("batch.{slot}"))?;
     }
     if names.lines().count() != 4 {
-        return Err(format!("these should be the four tasks of `batch`:\n{names}"));
+        return Err(format!("expected the four tasks of `batch`:\n{names}"));
     }
     cli.ok(manager, &["service", "update", "--detach", "--no-resolve-image", "--force", "batch"]).await?;
     let done = ["service", "ps", "batch", "--format", "{{.CurrentState}}"];
-    cli.until(manager, &done, "it ran twice", |text| text.matches("Complete").count() == 8).await?;
+    cli.until(manager, &done, "the job has run twice", |text| text.matches("Complete").count() == 8).await?;
     cli.ok(manager, &["service", "rm", "batch"]).await?;
     check_contains(
         &create(cli, manager, &["--name", "sweep", "--mode", "global-job"], &["say", "done"]).await?,
@@ -168,7 +168,7 @@ async fn check_jobs(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()>
 }
 
 async fn check_rolling_update(cli: &Cli, manager: &Node) -> Outcome<()> {
-    log_step("the display of a rolling update fills up");
+    log_step("a rolling update shows its progress");
     let web = ["--name", "web", "--replicas", "4", "--update-parallelism", "2", "--update-monitor", "500ms"];
     check_contains(&create(cli, manager, &web, &["sleep"]).await?, "overall progress: 4 out of 4 tasks")?;
     let printed = cli.ok(manager, &["service", "update", "--no-resolve-image", "--image", image::WEB_2, "web"]).await?;
@@ -180,12 +180,12 @@ async fn check_rolling_update(cli: &Cli, manager: &Node) -> Outcome<()> {
     if images.lines().count() == 4 && images.lines().all(|line| line == image::WEB_2) {
         Ok(())
     } else {
-        Err(format!("these should be four tasks of the new image:\n{images}"))
+        Err(format!("expected four tasks with the new image:\n{images}"))
     }
 }
 
 async fn check_rollback(cli: &Cli, manager: &Node) -> Outcome<()> {
-    log_step("an update that fails is rolled back, and one that succeeds by hand");
+    log_step("a failed update rolls back automatically, and a successful one manually");
     let status = ["service", "inspect", "web", "--format", "{{.UpdateStatus.State}}: {{.UpdateStatus.Message}}"];
     let broken = ["service", "update", "--detach", "--no-resolve-image", "--args", "fail 3", "--update-monitor", "5s"];
     cli.ok(manager, &[&broken[..], &["--update-failure-action", "rollback", "web"]].concat()).await?;
@@ -198,13 +198,15 @@ async fn check_rollback(cli: &Cli, manager: &Node) -> Outcome<()> {
     let update = ["service", "update", "--no-resolve-image", "--image", image::WEB_1];
     check_contains(&cli.ok(manager, &[&update[..], &monitor, &["web"]].concat()).await?, "converged")?;
     check_contains(&cli.ok(manager, &["service", "rollback", "web"]).await?, "rollback")?;
-    cli.until(manager, &status, "it is back", |text| text.starts_with("rollback_completed: rollback completed"))
-        .await?;
+    cli.until(manager, &status, "the manual rollback completes", |text| {
+        text.starts_with("rollback_completed: rollback completed")
+    })
+    .await?;
     let images = cli
         .ok(manager, &["service", "ps", "web", "--filter", "desired-state=running", "--format", "{{.Image}}"])
         .await?;
     if images.lines().count() != 4 || images.lines().any(|line| line != image::WEB_2) {
-        return Err(format!("these should be four tasks of the image before:\n{images}"));
+        return Err(format!("expected four tasks with the previous image:\n{images}"));
     }
     cli.ok(manager, &["service", "rm", "web"]).await.map(drop)
 }

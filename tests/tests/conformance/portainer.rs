@@ -43,7 +43,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         let (api, engine) = (node.api(), Engine::at(&host_engine.address()).await?);
         assert_eq!(api.get("/info").await?["Name"], node.name().as_str());
         let agents = engine.containers(TASK_LABEL).await?;
-        let [agent] = agents.as_slice() else { return Err(format!("one agent, not {agents:?}")) };
+        let [agent] = agents.as_slice() else { return Err(format!("expected one agent, found {agents:?}")) };
         let inspected = api.get(&format!("/containers/{}/json", &agent.id[..12])).await?;
         let attachment = &inspected["NetworkSettings"]["Networks"]["private"];
         assert!(attachment["IPAddress"].as_str().is_some_and(|ip| ip.starts_with("10.")), "{attachment}");
@@ -54,11 +54,15 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         let listed = api.get("/networks").await?;
         let of_swarm = listed.as_array().into_iter().flatten().filter(|n| n["Scope"] == "swarm");
         ids.insert(of_swarm.map(|n| text(&n["Id"])).collect::<BTreeSet<_>>());
-        wait::until("it finds all agents, itself among them", TIMEOUT, || async {
+        wait::until("the agent reaches all agents, including itself", TIMEOUT, || async {
             let request_args = ["exec", agent.id.as_str(), "/web", "ask", "tasks.agent", PORT, "12"];
             let output = docker.run_at(&engine.host, &request_args, "").await?;
             let responders: BTreeSet<&str> = output.stdout.lines().collect();
-            if responders.len() == cluster.nodes.len() { Ok(()) } else { Err(output.report("all should answer")) }
+            if responders.len() == cluster.nodes.len() {
+                Ok(())
+            } else {
+                Err(output.report("expected a response from every agent"))
+            }
         })
         .await?;
         let command = json!({"Cmd": ["/web", "say", "hi"], "AttachStdout": true});
@@ -72,7 +76,9 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         assert_eq!(nodes.iter().filter(|n| n["ManagerStatus"]["Leader"] == true).count(), 1, "{nodes:?}");
     }
 
-    log_step("the web client names networks outside of the task, and sends none there when it changes something else");
+    log_step(
+        "the web client sets networks outside the task template, and sends an empty list there in unrelated updates",
+    );
     let (api, network) = (manager.api(), json!([{ "Target": id }]));
     let container = json!({ "Image": image::WEB_1, "Args": ["sleep"], "Mounts": [] });
     let spec = json!({

@@ -74,7 +74,7 @@ async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
     .await?;
     check_file_owners(manager).await?;
     check_service_inspect(cli, manager).await?;
-    log_step("what is in use stays");
+    log_step("secrets and configs in use cannot be removed");
     for (noun, name) in [("secret", "db"), ("config", "site.conf")] {
         let message = format!("{noun} '{name}' is in use by the following service: app");
         cli.fails(manager, &[noun, "rm", name], 1, &message).await?;
@@ -105,7 +105,7 @@ async fn create_objects(cli: &Cli, manager: &Node) -> Outcome<()> {
     {
         let done = cli.run_with(manager, &args, text).await?;
         if done.code != 0 {
-            return Err(done.report("it should read its standard input"));
+            return Err(done.report("expected the data to be read from standard input"));
         }
         check_id(&done.stdout)?;
     }
@@ -117,7 +117,7 @@ fn check_id(printed: &str) -> Outcome<()> {
     if id.len() == 25 && id.bytes().all(|b| b.is_ascii_alphanumeric()) {
         Ok(())
     } else {
-        Err(format!("{id:?} is no id"))
+        Err(format!("{id:?} is not a valid ID"))
     }
 }
 
@@ -126,11 +126,11 @@ async fn check_list_and_inspect(cli: &Cli, manager: &Node) -> Outcome<()> {
     let listed = cli.ok(manager, &["secret", "ls"]).await?;
     let header: Vec<&str> = listed.lines().next().unwrap_or_default().split_whitespace().collect();
     if header != ["ID", "NAME", "DRIVER", "CREATED", "UPDATED"] || listed.lines().count() != 3 {
-        return Err(format!("not Docker's table of two secrets:\n{listed}"));
+        return Err(format!("expected Docker's table with two secrets:\n{listed}"));
     }
     let names = cli.ok(manager, &["config", "ls", "--format", "{{.Name}}"]).await?;
     if names.lines().collect::<Vec<_>>() != ["motd", "site.conf"] {
-        return Err(format!("not the two configs:\n{names}"));
+        return Err(format!("expected the two configs:\n{names}"));
     }
     for (filter, count) in [("name=api", 1), ("label=stage", 1), ("label=stage=prod", 0), ("name=d", 1)] {
         let found = cli.ok(manager, &["secret", "ls", "-q", "--filter", filter]).await?;
@@ -152,17 +152,17 @@ async fn check_list_and_inspect(cli: &Cli, manager: &Node) -> Outcome<()> {
 
 fn check_no_secret_data(shown: &str) -> Outcome<()> {
     let (plain, encoded) = (shown.contains(MARKER), shown.contains(MARKER_BASE64) || shown.contains("\"Data\""));
-    if plain || encoded { Err(format!("a secret's data is shown:\n{shown}")) } else { Ok(()) }
+    if plain || encoded { Err(format!("the output contains secret data:\n{shown}")) } else { Ok(()) }
 }
 
 async fn check_errors(cli: &Cli, manager: &Node) -> Outcome<()> {
     let exists = cli.run_with(manager, &["secret", "create", "db", "-"], MARKER).await?;
     if exists.code != 1 || !exists.stderr.contains("secret db already exists") {
-        return Err(exists.report("the name is taken"));
+        return Err(exists.report("expected a name conflict"));
     }
     let name = cli.run_with(manager, &["config", "create", "not/a/name", "-"], "x").await?;
     if name.code != 1 || !name.stderr.contains("only 64 [a-zA-Z0-9-_.] characters allowed") {
-        return Err(name.report("that is no name"));
+        return Err(name.report("expected an invalid-name error"));
     }
     let service = ["service", "create", "-d", "--no-resolve-image", "--name", "never"];
     for (args, code, message) in [
@@ -180,7 +180,7 @@ async fn check_errors(cli: &Cli, manager: &Node) -> Outcome<()> {
 }
 
 async fn any_container(manager: &Node) -> Outcome<String> {
-    container_names(manager, "app").await?.pop().ok_or_else(|| "no container of app runs".into())
+    container_names(manager, "app").await?.pop().ok_or_else(|| "the service app has no running container".into())
 }
 
 /// Checks that only its owner can read a file with mode 0400.
@@ -191,7 +191,11 @@ async fn check_file_owners(manager: &Node) -> Outcome<()> {
     docker.fails(manager, &["exec", "--user", "1000", &name, "/web", "look", key], 1, "Permission denied").await?;
     // The engine must know the files' paths but not their content.
     let output = docker.ok(manager, &["inspect", &name]).await?;
-    if output.contains(MARKER) { Err(format!("the engine tells a secret's data:\n{output}")) } else { Ok(()) }
+    if output.contains(MARKER) {
+        Err(format!("the engine's inspect output contains secret data:\n{output}"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that inspecting a service shows its secret references but no data.
@@ -206,7 +210,7 @@ async fn check_service_inspect(cli: &Cli, manager: &Node) -> Outcome<()> {
 
 /// Checks that updated data reaches the tasks through a rolling update.
 async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
-    log_step("labels, then new data in place: the service rolls to it");
+    log_step("update the labels, then the data, which triggers a rolling update");
     let before = tasks(cli, manager).await?;
     let api = manager.api();
     let secret = api.get("/secrets/db").await?;
@@ -228,7 +232,7 @@ async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
     if cli.name() == "swarmlite" {
         let done = cli.run_with(manager, &["secret", "update", "db", "-"], SECOND).await?;
         if done.code != 0 {
-            return Err(done.report("it should update the data"));
+            return Err(done.report("expected the data to be updated"));
         }
     } else {
         let version = api.get("/secrets/db").await?["Version"]["Index"].clone();
@@ -240,7 +244,11 @@ async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
         let count = logs.matches(&format!("/run/secrets/db 0:0 444 tmpfs {SECOND}")).count();
         let now = tasks(cli, manager).await?;
         let is_new = now.len() == 2 && now.iter().all(|task| !before.contains(task));
-        if is_new && count == 2 { Ok(()) } else { Err(format!("{count} have it; before {before:?}, now {now:?}")) }
+        if is_new && count == 2 {
+            Ok(())
+        } else {
+            Err(format!("{count} tasks have the new data; before {before:?}, now {now:?}"))
+        }
     })
     .await?;
     let state = ["service", "inspect", "--format", "{{.UpdateStatus.State}}", "app"];
@@ -256,7 +264,7 @@ async fn tasks(cli: &Cli, manager: &Node) -> Outcome<Vec<String>> {
 
 /// Replaces one secret with another, after which the old one can be removed.
 async fn check_secret_swap(cli: &Cli, manager: &Node) -> Outcome<()> {
-    log_step("one secret in the place of another");
+    log_step("replace one secret with another");
     let done = cli.run_with(manager, &["secret", "create", "db.v3", "-"], "the third").await?;
     check_id(&done.stdout)?;
     let update = ["service", "update", "--no-resolve-image", "--secret-rm", "db", "--secret-add"];
@@ -278,7 +286,7 @@ async fn check_secret_swap(cli: &Cli, manager: &Node) -> Outcome<()> {
 /// Checks that the `signal` policy replaces a file in running tasks, and that `keep` leaves it until the tasks are
 /// replaced.
 async fn check_in_place_update(cli: &Cli, manager: &Node) -> Outcome<()> {
-    log_step("new data without new tasks");
+    log_step("update data without replacing tasks");
     let before = tasks(cli, manager).await?;
     let name = any_container(manager).await?;
     let read_files = ["exec", &name, "/web", "look", "/motd", "/etc/site.conf"];
@@ -292,7 +300,9 @@ async fn check_in_place_update(cli: &Cli, manager: &Node) -> Outcome<()> {
     }
     let docker = Cli::docker();
     let expected = "/motd 0:0 444 tmpfs goodbye\n/etc/site.conf 7:8 640 tmpfs listen 80\n";
-    docker.until(manager, &read_files, "the one file is new and the other is not", |text| text == expected).await?;
+    docker
+        .until(manager, &read_files, "only the config with the signal policy is updated", |text| text == expected)
+        .await?;
     let now = tasks(cli, manager).await?;
     if now != before {
         return Err(format!("tasks were replaced: before {before:?}, now {now:?}"));
@@ -342,13 +352,13 @@ async fn check_removal(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<
         }
     }
     let (engine, ids) = (cluster.engine.clone().ok_or("no engine")?, cluster.ids());
-    wait::until("no container is left", UPDATE_TIMEOUT, || async {
+    wait::until("all containers are removed", UPDATE_TIMEOUT, || async {
         let left = engine.containers_of(&ids).await?;
         if left.is_empty() { Ok(()) } else { Err(format!("{} are left", left.len())) }
     })
     .await?;
     let run = std::path::Path::new(RUN_DIR);
-    wait::until_sync("no file of a task is left on any node", UPDATE_TIMEOUT, || {
+    wait::until_sync("all task files are removed from the nodes", UPDATE_TIMEOUT, || {
         let left = |id: &String| std::fs::read_dir(run.join(id)).into_iter().flatten().count();
         match ids.iter().map(left).sum::<usize>() {
             0 => Ok(()),
@@ -359,7 +369,7 @@ async fn check_removal(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<
     for node in &cluster.nodes {
         for secret in [MARKER, SECOND, MARKER_BASE64, SECOND_BASE64] {
             if node.log().contains(secret) {
-                return Err(format!("the log of {} has a secret's data in it", node.name()));
+                return Err(format!("the log of {} contains secret data", node.name()));
             }
         }
     }

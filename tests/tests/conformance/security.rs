@@ -70,7 +70,7 @@ with_both! {
 
 async fn tokens_and_root_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     rotate_token(cli, cluster).await?;
-    log_step("a new root certificate");
+    log_step("rotate the root CA");
     let one = &cluster.nodes[0];
     let old_root = cli.ok(one, &["swarm", "ca"]).await?;
     check_contains(&old_root, "-----BEGIN CERTIFICATE-----")?;
@@ -80,18 +80,18 @@ async fn tokens_and_root_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<(
     let new_root = cli.ok(one, &["swarm", "ca"]).await?;
     check_contains(&printed, new_root.trim())?;
     if new_root.trim() == old_root.trim() || token(cli, one, "manager").await? == old_token {
-        return Err("the root or the token is still the old one".into());
+        return Err("the root CA or the join token did not change".into());
     }
     cli.until(
         &cluster.nodes[1],
         &["node", "ls", "--format", "{{.Hostname}} {{.TLSStatus}}"],
-        "all have moved",
+        "all nodes use the new root CA",
         |text| text.lines().count() == 5 && text.lines().all(|line| line.ends_with(" Ready")),
     )
     .await?;
     for manager in cluster.managers() {
         if cli.ok(manager, &["swarm", "ca"]).await?.trim() != new_root.trim() {
-            return Err(format!("{} shows another root", manager.name()));
+            return Err(format!("{} shows a different root CA", manager.name()));
         }
     }
     Ok(())
@@ -104,7 +104,7 @@ async fn token(cli: &Cli, node: &Node, role: &str) -> Outcome<String> {
 /// Checks that rotation invalidates the old worker token, that the new one works, and that the manager token is
 /// unchanged.
 async fn rotate_token(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
-    log_step("a new join token");
+    log_step("rotate a join token");
     let remote = cluster.nodes[0].control_addr();
     let one = &cluster.nodes[0];
     let (old, managers) = (token(cli, one, "worker").await?, token(cli, one, "manager").await?);
@@ -121,7 +121,7 @@ async fn rotate_token(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let join = ["swarm", "join", "--listen-addr", &address, "--advertise-addr", &address, "--token"];
     let rejected = cli.run(&extra_node, &[&join[..], &[&old, &remote]].concat()).await?;
     if rejected.code != 1 || !rejected.stderr.contains("A valid join token is necessary to join this cluster") {
-        return Err(rejected.report("the old token should be refused"));
+        return Err(rejected.report("expected the old token to be rejected"));
     }
     check_contains(
         &cli.ok(&extra_node, &[&join[..], &[&new, &remote]].concat()).await?,
@@ -139,7 +139,7 @@ async fn rotate_token(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 async fn autolock_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let show_unlock_key = ["swarm", "unlock-key", "-q"];
     cli.fails(&cluster.nodes[0], &show_unlock_key, 1, "no unlock key is set").await?;
-    log_step("managers lock themselves");
+    log_step("enable autolock");
     let printed = cli.ok(&cluster.nodes[0], &["swarm", "update", "--autolock=true"]).await?;
     check_contains(&printed, "Swarm updated.")?;
     let key = cli.ok(&cluster.nodes[0], &["swarm", "unlock-key", "-q"]).await?.trim().to_string();
@@ -157,27 +157,27 @@ async fn autolock_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     for (sent, message) in [(wrong, "invalid key provided"), ("nonsense", "")] {
         let rejected = cli.run_with(two, &["swarm", "unlock"], &format!("{sent}\n")).await?;
         if rejected.code != 1 || !rejected.stderr.contains(message) {
-            return Err(rejected.report("a wrong key should be refused"));
+            return Err(rejected.report("expected a wrong key to be rejected"));
         }
     }
     let done = cli.run_with(two, &["swarm", "unlock"], &format!("{key}\n")).await?;
     if done.code != 0 {
-        return Err(done.report("the key should unlock it"));
+        return Err(done.report("expected the key to unlock the manager"));
     }
-    wait::until("it serves again", TIMEOUT, || async {
+    wait::until("the manager serves requests again", TIMEOUT, || async {
         let done = cli.run(two, &["node", "ls", "-q"]).await?;
         if done.code == 0 && done.stdout.lines().count() == 5 {
             Ok(())
         } else {
-            Err(done.report("it should list nodes"))
+            Err(done.report("expected a list of five nodes"))
         }
     })
     .await?;
     let again = cli.run_with(two, &["swarm", "unlock"], &format!("{key}\n")).await?;
     if again.code != 1 || !again.stderr.contains("swarm is not locked") {
-        return Err(again.report("it is not locked any more"));
+        return Err(again.report("expected an error that the swarm is not locked"));
     }
-    log_step("a new key, and none");
+    log_step("rotate the unlock key, then disable autolock");
     let one = &cluster.nodes[0];
     let rotated = cli.ok(one, &["swarm", "unlock-key", "--rotate"]).await?;
     check_contains(&rotated, "Successfully rotated manager unlock key.")?;
@@ -196,7 +196,7 @@ async fn restart_until_locked(cluster: &mut Cluster, index: usize) -> Outcome<()
         cluster.nodes[index].kill()?;
         cluster.restart(index).await?;
         let node = &cluster.nodes[index];
-        let state = wait::until("it knows its state", TIMEOUT, || async {
+        let state = wait::until("the node is locked or active", TIMEOUT, || async {
             let info = node.poll_api().get("/info").await?;
             match info["Swarm"]["LocalNodeState"].as_str() {
                 Some(state @ ("locked" | "active")) => Ok(state.to_string()),
@@ -208,5 +208,5 @@ async fn restart_until_locked(cluster: &mut Cluster, index: usize) -> Outcome<()
             return Ok(());
         }
     }
-    Err("it never locks itself".into())
+    Err("the manager was not locked after 10 restarts".into())
 }

@@ -60,12 +60,14 @@ async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
     check_contains(&cli.ok(manager, &CREATE.concat()).await?, "converged")?;
     log_step("docker service ls");
     let listed = cli.ok(manager, &["service", "ls"]).await?;
-    let [head, row] = listed.lines().collect::<Vec<_>>()[..] else { return Err(format!("not two lines:\n{listed}")) };
+    let [head, row] = listed.lines().collect::<Vec<_>>()[..] else {
+        return Err(format!("expected two lines:\n{listed}"));
+    };
     let columns = |line: &str| line.split_whitespace().map(String::from).collect::<Vec<_>>();
     if columns(head) != ["ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS"]
         || columns(row)[1..] != ["web", "replicated", "3/3", "nginx:1.17", "*:8080->80/tcp"]
     {
-        return Err(format!("this is not the table of the talk:\n{listed}"));
+        return Err(format!("the table differs from the one in the talk:\n{listed}"));
     }
     let nodes = cli.ok(manager, &["service", "ps", "web", "--format", "{{.Node}}"]).await?;
     let mut nodes: Vec<&str> = nodes.lines().collect();
@@ -73,18 +75,18 @@ async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
     if nodes != ["manager1", "manager2", "manager3"] {
         return Err(format!("one task should run on each manager: {nodes:?}"));
     }
-    log_step("the port is open on every node, the worker too, where no task runs");
+    log_step("every node serves the port, including the worker, which runs no task");
     for node in &cluster.nodes {
-        let address = format!("{}:8080", node.address).parse().expect("an address");
-        wait::until(&format!("{} answers", node.name()), START_TIMEOUT, || cluster.fetch(address, "/")).await?;
+        let address = format!("{}:8080", node.address).parse().expect("valid address");
+        wait::until(&format!("{} responds", node.name()), START_TIMEOUT, || cluster.fetch(address, "/")).await?;
     }
-    wait::until("the containers are as asked for", START_TIMEOUT, || check_containers(cluster)).await?;
+    wait::until("the containers match the spec", START_TIMEOUT, || check_containers(cluster)).await?;
     cli.ok(manager, &["service", "rm", "web"]).await.map(drop)
 }
 
 async fn run_with_input(cli: &Cli, manager: &Node, args: &[&str], input: &str) -> Outcome<()> {
     let done = cli.run_with(manager, args, input).await?;
-    if done.code == 0 { Ok(()) } else { Err(done.report("it should succeed")) }
+    if done.code == 0 { Ok(()) } else { Err(done.report("expected success")) }
 }
 
 /// Checks that every container has the environment variable and the secret.
@@ -92,7 +94,8 @@ async fn check_containers(cluster: &Cluster) -> Outcome<()> {
     for host_engine in &cluster.private_engines[..3] {
         let engine = Engine::at(&host_engine.address()).await?;
         let containers = engine.containers(TASK_LABEL).await?;
-        let running = containers.iter().find(|container| container.state == "running").ok_or("none runs")?;
+        let running =
+            containers.iter().find(|container| container.state == "running").ok_or("no container is running")?;
         let inspected = engine.api.get(&format!("/containers/{}/json", running.id)).await?;
         let env = inspected["Config"]["Env"].as_array().into_iter().flatten().any(|set| set == "MY_ENV=my-value");
         let mut mounts = inspected["Mounts"].as_array().into_iter().flatten();

@@ -51,7 +51,7 @@ async fn compare_file(node: &Node, file: &Path) -> Outcome<bool> {
     let (docker, swarmlite) = (Cli::docker(), Cli::swarmlite());
     let deployed = docker.run(node, &["stack", "deploy", "--detach=true", "-c", &path, "same"]).await?;
     if deployed.code != 0 {
-        log_step(&format!("{path}: docker refuses it: {}", deployed.stderr.trim()));
+        log_step(&format!("{path}: docker rejects the file: {}", deployed.stderr.trim()));
         return Ok(false);
     }
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
@@ -61,7 +61,7 @@ async fn compare_file(node: &Node, file: &Path) -> Outcome<bool> {
     }
     let plan = swarmlite.run(node, &["stack", "deploy", "--plan", "-c", &path, "same"]).await?;
     if plan.code != 0 || !plan.stdout.contains(NO_CHANGES) {
-        return Err(plan.report(&format!("{path} should mean the same to both")));
+        return Err(plan.report(&format!("expected both CLIs to convert {path} identically")));
     }
     swarmlite.ok(node, &["stack", "rm", "--detach=false", "same"]).await?;
     Ok(true)
@@ -107,15 +107,15 @@ async fn stack_scenario(node: &Node) -> Outcome<()> {
     let file = directory.path().join("shop.yml").display().to_string();
     let deploy = ["stack", "deploy", "-c", file.as_str()];
 
-    log_step("a plan of what is not there yet");
+    log_step("plan a new stack");
     let plan = cli.run(node, &[&deploy[..], &["--plan", "shop"]].concat()).await?;
     if plan.code != 2 || !plan.stdout.contains("network shop_front: new") {
-        return Err(plan.report("it should say what would be made"));
+        return Err(plan.report("expected the plan to list the new objects"));
     }
-    log_step("services come after those that they wait for");
+    log_step("services start after their dependencies");
     write("shop.yml", &full.replace("say, ready", "sleep"))?;
     cli.ok(node, &[&deploy[..], &["shop"]].concat()).await?;
-    let explains_wait = |output: &str| output.contains("waits until service shop_setup is done (0 of 1 task)");
+    let explains_wait = |output: &str| output.contains("waiting until service shop_setup has completed (0 of 1 task)");
     cli.until(node, &["service", "ps", "--no-trunc", "shop_web"], "the service waits", explains_wait).await?;
     write("shop.yml", &full)?;
     cli.ok(node, &[&deploy[..], &["--wait", "shop"]].concat()).await?;
@@ -126,35 +126,35 @@ async fn stack_scenario(node: &Node) -> Outcome<()> {
     )?;
     let tasks = cli.ok(node, &["stack", "ps", "--format", "{{.ID}}", "shop"]).await?;
 
-    log_step("the same file again changes nothing");
+    log_step("deploying the same file again changes nothing");
     cli.ok(node, &[&deploy[..], &["shop"]].concat()).await?;
     if cli.ok(node, &["stack", "ps", "--format", "{{.ID}}", "shop"]).await? != tasks {
         return Err("tasks were replaced though nothing changed".to_owned());
     }
 
-    log_step("newer data of a config, and a service less");
+    log_step("update a config and remove a service");
     write("page.txt", "two")?;
     let fewer = SHOP.replace("  old:\n    image: IMAGE\n    networks: [front]\n", "").replace("IMAGE", image::WEB_1);
     write("shop.yml", &fewer)?;
     let plan = cli.run(node, &[&deploy[..], &["--plan", "--prune", "shop"]].concat()).await?;
     if plan.code != 2 || !plan.stdout.contains("config shop_page: data 1 -> 2") || !plan.stdout.contains("shop_old") {
-        return Err(plan.report("it should say what would change"));
+        return Err(plan.report("expected the plan to list the changes"));
     }
     check_contains(&cli.ok(node, &[&deploy[..], &["--prune", "shop"]].concat()).await?, "Removing service shop_old")?;
 
-    log_step("back to what was there before");
+    log_step("roll the stack back");
     check_contains(&cli.ok(node, &["stack", "rollback", "shop"]).await?, "Creating service shop_old")?;
     check_contains(&cli.ok(node, &["stack", "ls"]).await?, "shop      3")?;
 
-    log_step("what is wrong with a file is said with its line");
+    log_step("an error in the file is reported with its line number");
     write("shop.yml", "services:\n  web:\n    imag: x\n")?;
     let rejected = cli.run(node, &[&deploy[..], &["shop"]].concat()).await?;
-    check_contains(&rejected.stderr, "shop.yml:3: services.web.imag: nobody knows this key; is it `image`?")?;
+    check_contains(&rejected.stderr, "shop.yml:3: services.web.imag: unknown key; did you mean `image`?")?;
 
     cli.ok(node, &["stack", "rm", "--detach=false", "shop"]).await?;
     let services = cli.run(node, &["stack", "services", "shop"]).await?;
     if services.code != 0 {
-        return Err(services.report("it should succeed, as with Docker"));
+        return Err(services.report("expected success, as with Docker"));
     }
     check_contains(&services.stderr, "Nothing found in stack: shop")
 }

@@ -30,7 +30,7 @@ fn endpoints_follow_spec_order_and_attachments() {
     assert_eq!(resolve(&task), Ok(expected));
     task.attachments.clear();
     assert!(
-        matches!(resolve(&task), Err(EngineError::Rejected(reason)) if reason.starts_with("the task was given no address"))
+        matches!(resolve(&task), Err(EngineError::Rejected(reason)) if reason.starts_with("the task has no address"))
     );
 }
 

@@ -119,8 +119,11 @@ fn delta_changes_only_the_named_records() {
     let state = state.apply(parts, 12).unwrap();
     assert_eq!((tasks(&state), state.desired.port, state.known().known.len()), (vec![id(1), id(2)], 4790, 1));
     assert_eq!(state.desired.networks.keys().collect::<Vec<_>>(), [&front.id]);
-    assert_eq!(ids(&state), [1], "with a network go its keys");
-    assert!(state.apply(NetworksDelta::default(), 13).is_none(), "a manager of the release before says nothing");
+    assert_eq!(ids(&state), [1], "a removed network's keys are removed too");
+    assert!(
+        state.apply(NetworksDelta::default(), 13).is_none(),
+        "a manager of an earlier release sends no network state"
+    );
 }
 
 #[test]
@@ -128,11 +131,11 @@ fn invalid_or_oversized_delta_is_rejected() {
     let (front, back) = (network(), Network { id: id(2), ..testing::network("back") });
     let good = || complete_update(&front, &[5]);
     for (case, change) in [
-        ("no id", proto::NetworkChange { network_id: "../x".into(), ..good() }),
+        ("invalid network ID", proto::NetworkChange { network_id: "../x".into(), ..good() }),
         ("noise", proto::NetworkChange { endpoints: vec![Bytes::from_static(b"\xc1")], ..good() }),
-        ("of another network", proto::NetworkChange { endpoints: vec![bytes(&endpoint(5, &back))], ..good() }),
+        ("endpoint of another network", proto::NetworkChange { endpoints: vec![bytes(&endpoint(5, &back))], ..good() }),
         ("another network", proto::NetworkChange { network: bytes(&back), ..good() }),
-        ("keys of another one", proto::NetworkChange { keys: bytes(&keys(&back, 1)), ..good() }),
+        ("keys of another network", proto::NetworkChange { keys: bytes(&keys(&back, 1)), ..good() }),
     ] {
         assert!(matches!(delta(vec![change]), Err(InvalidUpdate::BadNetwork(_))), "{case}");
     }

@@ -67,7 +67,7 @@ fn host_files(
             Ok(data) => Some(data),
             Err(ContentError::Missing(_)) if in_place => None,
             Err(ContentError::Missing(payload_name)) if directive.payloads.complete => {
-                return Err(EngineError::Rejected(format!("{payload_name} is not there any more")));
+                return Err(EngineError::Rejected(format!("{payload_name} no longer exists")));
             }
             Err(ContentError::Missing(_)) => return Ok(None),
             Err(ContentError::Template(reason)) => {
@@ -100,7 +100,9 @@ fn content(directive: &TaskDirective, file: &DependencyFile<'_>, node: &Template
         let mut files = directive.task.spec.dependency_files();
         let found = files.find(|f| f.id.kind() == kind && f.target.path.as_str() == target);
         found.ok_or_else(|| {
-            ContentError::Template(format!("the template uses a target that its task has not: {target:?}"))
+            ContentError::Template(format!(
+                "the template refers to {target:?}, which is not a secret or config target of the task"
+            ))
         })
     };
     let end = limits::CONFIG_BYTES_LIMIT;
@@ -126,12 +128,14 @@ fn content(directive: &TaskDirective, file: &DependencyFile<'_>, node: &Template
         if bytes < end {
             Ok(inserted)
         } else {
-            Err(ContentError::Template(format!("filled in, it has {end} bytes or more")))
+            Err(ContentError::Template(format!("the rendered template has {end} bytes or more")))
         }
     })?;
     let bytes = rendered.len();
     Data::of_config(rendered).map_err(|_| {
-        ContentError::Template(format!("filled in, it has {bytes} bytes; it must have some, and less than {end}"))
+        ContentError::Template(format!(
+            "the rendered template has {bytes} bytes; it must be nonempty and smaller than {end} bytes"
+        ))
     })
 }
 
@@ -187,7 +191,7 @@ impl Runner {
                 Ok(Some(new)) => new,
                 Ok(None) => return Ok(()),
                 Err(error) => {
-                    tracing::warn!(task = %directive.task.id, "secrets or configs cannot be updated in place: {error}");
+                    tracing::warn!(task = %directive.task.id, "failed to update secrets or configs in place: {error}");
                     return Ok(());
                 }
             };
@@ -198,7 +202,7 @@ impl Runner {
                 match self.context.engine.signal(id, signal.as_str()).await {
                     // A retry would be rejected for as long as the task runs, and the file is already current.
                     Err(EngineError::Rejected(reason)) => {
-                        tracing::warn!(task = %directive.task.id, ?signal, "the container is not told of it: {reason}");
+                        tracing::warn!(task = %directive.task.id, ?signal, "failed to signal the container after the update: {reason}");
                     }
                     result => result?,
                 }

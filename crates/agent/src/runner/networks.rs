@@ -18,7 +18,7 @@ impl Runner {
         if let Some(reason) = &self.context.networks.node.unavailable
             && directive.task.spec.swarm_networks().next().is_some()
         {
-            let reason = format!("containers on this node cannot be on networks of the swarm: {reason}");
+            let reason = format!("containers on this node cannot join swarm networks: {reason}");
             return Err(EngineError::Rejected(reason));
         }
         let Some(known) = self.wait_for_networks(&directive.task).await else { return Ok(None) };

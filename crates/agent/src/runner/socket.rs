@@ -34,8 +34,7 @@ impl Runner {
                 Err(error) if error.is_unavailable() => return Err(error),
                 Err(error) => tracing::warn!(
                     task = %directive.task.id,
-                    "its container keeps the API's socket of the last daemon, where nobody answers: {error}; restart the task, or have \
-                     systemd hold the socket (swarmlite.socket)"
+                    "failed to remount the API socket, so the container still has the previous daemon's dead socket: {error}; restart the task, or let systemd hold the socket (swarmlite.socket)"
                 ),
                 Ok(()) => {}
             }

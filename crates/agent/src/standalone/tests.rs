@@ -126,7 +126,7 @@ fn external_engine_network_makes_container_outward() {
     let network = |id: &str, internal| NetworkState { id: id.into(), internal, ..NetworkState::default() };
     let networks = [network("n", true), network("closed", true), network("own", false)];
     let outward = |desired: &DesiredNetworks| outward(desired, &driver, &members.iter().cloned().collect(), &networks);
-    assert_eq!(outward(&desired), OutwardAddresses::new(), "who is on a network that leads out is free anyway");
+    assert_eq!(outward(&desired), OutwardAddresses::new(), "containers on a non-internal network are unrestricted");
     let front = desired.networks.values_mut().next().unwrap();
     Arc::make_mut(front).spec.internal = true;
     let id = front.id.clone();

@@ -88,8 +88,8 @@ fn task_lifecycle_transitions() {
     let no_container = "No such container: web.1.0000000000000000000000001";
     let table: Vec<(TaskGoal, TaskState, ObservedContainer, String)> = vec![
         // An unknown state is always inspected first.
-        (WRunning, Running, ObservedContainer::Unknown, "look".into()),
-        (Deleted, Running, ObservedContainer::Unknown, "look".into()),
+        (WRunning, Running, ObservedContainer::Unknown, "inspect".into()),
+        (Deleted, Running, ObservedContainer::Unknown, "inspect".into()),
         // Startup.
         (WReady, Assigned, absent(), "accepted `accepted`".into()),
         (WReady, Accepted, absent(), "preparing `preparing`".into()),
@@ -201,7 +201,7 @@ fn oom_status_names_the_exhausted_limit() {
         line(&step(StepInput { was_unhealthy, ..step_input(task, TaskGoal::Running, &status, &observed) }, NOW))
     };
     let mut task = test_task(1);
-    let unlimited = "OOMKilled (out of memory: the task has no limit, the node had no more)";
+    let unlimited = "OOMKilled (out of memory: the task has no limit, and the node ran out)";
     assert_eq!(line_of(&task, false), format!("failed `was running` err `task: non-zero exit (137): {unlimited}`"));
     let limits = Some(Limits { memory_bytes: 16 << 20, ..Limits::default() });
     let resources = Some(ResourceRequirements { limits, ..ResourceRequirements::default() });
@@ -268,7 +268,7 @@ fn driver_published_ports_are_reported() {
     };
     assert_eq!(reported_ports(&task), [8443]);
     task.attachments.clear();
-    assert_eq!(reported_ports(&task), [0; 0], "on the host's own network there are none");
+    assert_eq!(reported_ports(&task), [0; 0], "a task on the host network has no published ports");
 }
 
 #[test]
@@ -404,6 +404,6 @@ proptest! {
                 }
             }
         }
-        prop_assert!(false, "it goes round in circles: {:?} {:?}", status, observed);
+        prop_assert!(false, "the task did not converge: {:?} {:?}", status, observed);
     }
 }

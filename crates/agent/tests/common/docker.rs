@@ -16,8 +16,7 @@ pub(crate) fn host() -> String {
     let found = candidates.iter().find(is_listening);
     found.cloned().unwrap_or_else(|| {
         panic!(
-            "this test needs a real Docker Engine on this machine, and none answers at {}: `cargo xtask docker up`, or set \
-             DOCKER_HOST to unix:///path",
+            "this test needs a real Docker Engine on this host, but none is listening at {}: run `cargo xtask docker up`, or set DOCKER_HOST to unix:///path",
             candidates.join(" or ")
         )
     })

@@ -558,7 +558,7 @@ impl Fixture {
         while !condition(self) {
             assert!(
                 started_at.elapsed() < Duration::from_secs(60),
-                "waited in vain until {description}\n{:#?}\n{:?}\n{:?}",
+                "timed out waiting until {description}\n{:#?}\n{:?}\n{:?}",
                 self.managers.iter().map(|m| m.state.lock().statuses.clone()).collect::<Vec<_>>(),
                 self.engine.containers(),
                 self.connector.failures.lock(),

@@ -152,7 +152,7 @@ async fn serve(mut stream: TcpStream, content: Arc<Content>) {
             let _ignored = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await;
             return;
         }
-        assert!(head.len() < 16 << 10, "a head without an end");
+        assert!(head.len() < 16 << 10, "the request head is too long");
         if !head.ends_with(b"\r\n\r\n") {
             continue;
         }

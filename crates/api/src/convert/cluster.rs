@@ -99,7 +99,7 @@ fn external_ca(sent: docker_api::ExternalCa) -> Result<ExternalCa, Failure> {
     let options: usize = sent.options.iter().map(|(key, value)| key.len() + value.len()).sum();
     if sent.url.len() + sent.ca_cert.len() + options > EXTERNAL_CA_BYTES_MAX {
         return Err(Failure::invalid(format_args!(
-            "an external CA's URL, options and certificate have at most {EXTERNAL_CA_BYTES_MAX} bytes together"
+            "an external CA's URL, options and certificate must not exceed {EXTERNAL_CA_BYTES_MAX} bytes in total"
         )));
     }
     let uri = sent.url.parse::<http::Uri>().ok().filter(|uri| {
@@ -111,7 +111,7 @@ fn external_ca(sent: docker_api::ExternalCa) -> Result<ExternalCa, Failure> {
     });
     if uri.is_none() {
         return Err(Failure::invalid(format_args!(
-            "external CA URL {:?} is not one like https://HOST[:PORT]/PATH",
+            "invalid external CA URL {:?}: use https://HOST[:PORT]/PATH",
             sent.url.chars().take(200).collect::<String>()
         )));
     }
@@ -149,7 +149,7 @@ pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<C
     to.raft = raft(&sent.raft, &to.raft).map_err(Failure::invalid)?;
     if sent.raft.snapshot_interval > SNAPSHOT_INTERVAL_MAX {
         return Err(Failure::invalid(format_args!(
-            "Raft.SnapshotInterval is {}: at most {SNAPSHOT_INTERVAL_MAX} log entries lie between two snapshots",
+            "invalid Raft.SnapshotInterval {}: it must be at most {SNAPSHOT_INTERVAL_MAX} log entries",
             sent.raft.snapshot_interval
         )));
     }

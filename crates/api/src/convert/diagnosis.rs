@@ -13,8 +13,8 @@ pub(crate) fn diagnosis(w: ServiceExplanation) -> docker_api::Diagnosis {
     let mut lines = w.lines;
     match more {
         0 => {}
-        1 => lines.push("and 1 more task is not where it should be".into()),
-        _ => lines.push(format!("and {more} more tasks are not where they should be")),
+        1 => lines.push("and 1 more task has not reached its desired state".into()),
+        _ => lines.push(format!("and {more} more tasks have not reached their desired state")),
     }
     docker_api::Diagnosis {
         service: DiagnosedService { id: w.service.to_string(), name: w.name },

@@ -122,15 +122,14 @@ fn cron(labels: &Labels<'_>, mode: &Mode) -> Result<Option<CronSpec>, Failure> {
     let Some(schedule) = labels.get(SCHEDULE) else {
         return match SCHEDULE_OPTION_LABELS.into_iter().find(|l| labels.get(l).is_some()) {
             Some(orphan) => Err(Failure::invalid(format_args!(
-                "the service label {orphan} says something of a schedule, and there is none: give {SCHEDULE} too, or leave it out"
+                "the service label {orphan} requires a schedule: also set {SCHEDULE}, or remove the label"
             ))),
             None => Ok(None),
         };
     };
     if !mode.is_job() {
         return Err(Failure::invalid(format_args!(
-            "only a job runs by a schedule, and the service is {}: give it the mode replicated-job or global-job, or leave out \
-             the service label {SCHEDULE}",
+            "only jobs can have a schedule, but the service mode is {}: use the mode replicated-job or global-job, or remove the service label {SCHEDULE}",
             mode.as_str()
         )));
     }
@@ -138,11 +137,11 @@ fn cron(labels: &Labels<'_>, mode: &Mode) -> Result<Option<CronSpec>, Failure> {
         CONCURRENCY,
         &[("forbid", Concurrency::Forbid), ("allow", Concurrency::Allow), ("replace", Concurrency::Replace)],
     )?;
-    let history = labels.parsed(HISTORY, "a number of finished runs to keep, 100 at most", |text| {
+    let history = labels.parsed(HISTORY, "the number of finished runs to keep, at most 100", |text| {
         text.parse().ok().filter(|n| *n <= limits::CRON_HISTORY_MAX)
     })?;
     let invalid =
-        |label: &str, reason: &dyn Display| Failure::invalid(format_args!("the service label {label}: {reason}"));
+        |label: &str, reason: &dyn Display| Failure::invalid(format_args!("invalid service label {label}: {reason}"));
     Ok(Some(CronSpec {
         schedule: schedule.parse().map_err(|e| invalid(SCHEDULE, &e))?,
         timezone: labels.get(TIMEZONE).unwrap_or("UTC").parse().map_err(|e| invalid(TIMEZONE, &e))?,
@@ -161,14 +160,14 @@ fn backoff(labels: &Labels<'_>) -> Result<Backoff, Failure> {
 }
 
 fn shutdown_delay(labels: &Labels<'_>) -> Result<Option<Duration>, Failure> {
-    labels.parsed(SHUTDOWN_DELAY, "a duration such as 500ms or 5s, 10m at most", |text| {
+    labels.parsed(SHUTDOWN_DELAY, "a duration of at most 10m, such as 500ms or 5s", |text| {
         let delay = text.parse::<GoDuration>().ok().and_then(GoDuration::to_std);
         delay.filter(|delay| *delay <= limits::SHUTDOWN_DELAY_MAX)
     })
 }
 
 fn depends_on(labels: &Labels<'_>) -> Result<BTreeMap<ServiceName, DependencyCondition>, Failure> {
-    let expected = "services, 64 at most, such as db,migration:complete";
+    let expected = "a list of at most 64 services, such as db,migration:complete";
     let after = labels.parsed(DEPENDS_ON, expected, |text| {
         let after: Option<BTreeMap<ServiceName, DependencyCondition>> = list(text).map(dependency).collect();
         after.filter(|after| after.len() <= limits::DEPENDS_ON_MAX)
@@ -192,16 +191,17 @@ fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<NativeRoute>, Fail
     let Some(text) = labels.get(ROUTE_LABEL) else { return Ok(Vec::new()) };
     if mode.is_job() {
         return Err(Failure::invalid(format_args!(
-            "a job takes no requests: leave out the service label {ROUTE_LABEL}, or make a service that goes on running"
+            "a job cannot have an HTTP route: remove the service label {ROUTE_LABEL}, or use the mode replicated or global"
         )));
     }
-    let invalid = |reason: &dyn Display| Failure::invalid(format_args!("the service label {ROUTE_LABEL}: {reason}"));
+    let invalid =
+        |reason: &dyn Display| Failure::invalid(format_args!("invalid service label {ROUTE_LABEL}: {reason}"));
     let routes: Result<Vec<NativeRoute>, Failure> =
         list(text).map(|route| route.parse().map_err(|e| invalid(&e))).collect();
     let mut routes = routes?;
     if routes.len() > limits::ROUTES_MAX {
         return Err(invalid(&format_args!(
-            "{} routes are more than the {} that a service can have",
+            "too many routes ({}): a service can have at most {}",
             routes.len(),
             limits::ROUTES_MAX
         )));
@@ -213,7 +213,7 @@ fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<NativeRoute>, Fail
 
 fn host_access(labels: &Labels<'_>) -> Result<HostAccess, Failure> {
     let shm_size_bytes = labels.parsed(SHM_SIZE, "a size such as 64m or 1g", size)?;
-    let gpus = labels.parsed(GPUS, "all, a number, or device= and the ids, such as device=0,2", gpus)?;
+    let gpus = labels.parsed(GPUS, "all, a number, or a list of device IDs such as device=0,2", gpus)?;
     Ok(HostAccess {
         privileged: labels.one_of(PRIVILEGED, &[("true", true), ("false", false)])?.unwrap_or(false),
         devices: devices(labels)?,
@@ -224,7 +224,7 @@ fn host_access(labels: &Labels<'_>) -> Result<HostAccess, Failure> {
 }
 
 fn devices(labels: &Labels<'_>) -> Result<Vec<Device>, Failure> {
-    let expected = "a list such as /dev/fuse,/dev/sda:/dev/xvda:r, of 64 devices at most";
+    let expected = "a list of at most 64 devices, such as /dev/fuse,/dev/sda:/dev/xvda:r";
     let devices = labels.parsed(DEVICES, expected, |text| {
         let devices: Option<Vec<Device>> = list(text).map(device).collect();
         devices.filter(|d| d.len() <= limits::DEVICES_MAX)
@@ -302,7 +302,7 @@ impl<'a> Labels<'a> {
             Some(unknown) => {
                 let unknown: String = unknown.chars().take(64).collect();
                 Err(Failure::invalid(format_args!(
-                    "the {} label {unknown} is not known: those that begin with {PREFIX} are {}",
+                    "unknown {} label {unknown}: the supported labels that start with {PREFIX} are {}",
                     self.kind,
                     known.join(", ")
                 )))
@@ -327,7 +327,7 @@ impl<'a> Labels<'a> {
             None => {
                 let shown: String = text.chars().take(64).collect();
                 Err(Failure::invalid(format_args!(
-                    "invalid value {shown:?} of the {} label {label}: give {expected}",
+                    "invalid value {shown:?} for the {} label {label}: expected {expected}",
                     self.kind
                 )))
             }
@@ -457,16 +457,16 @@ mod tests {
         let invalid = |text: &str| Err(format!("rpc error: code = InvalidArgument desc = {text}"));
         assert_eq!(
             read(&JOB, &[(PRIVILEGED, "maybe")]),
-            invalid("invalid value \"maybe\" of the service label swarmlite.privileged: give true or false")
+            invalid("invalid value \"maybe\" for the service label swarmlite.privileged: expected true or false")
         );
         assert_eq!(
             read(&JOB, &[(BACKOFF_MAX, "5")]),
             invalid(
-                "invalid value \"5\" of the service label swarmlite.restart.backoff-max: give a duration such as 90s or 1h30m"
+                "invalid value \"5\" for the service label swarmlite.restart.backoff-max: expected a duration such as 90s or 1h30m"
             )
         );
         let unknown = read(&JOB, &[("swarmlite.cron.shedule", "@daily")]).expect_err("a typo");
-        assert!(unknown.contains("the service label swarmlite.cron.shedule is not known"), "{unknown}");
+        assert!(unknown.contains("unknown service label swarmlite.cron.shedule"), "{unknown}");
         assert!(unknown.contains(SCHEDULE) && unknown.contains(UpdateBy::LABEL), "{unknown}");
     }
 
@@ -483,7 +483,7 @@ mod tests {
     #[test]
     fn schedule_requires_job_mode() {
         let read = |mode: &Mode, labels: &[(&str, &str)]| read(mode, labels).map(|e| e.cron);
-        let cron = read(&JOB, &[(SCHEDULE, "@hourly")]).expect("a schedule").expect("there is one");
+        let cron = read(&JOB, &[(SCHEDULE, "@hourly")]).expect("valid labels").expect("a schedule");
         assert_eq!(
             (cron.missed_run_window, cron.concurrency, cron.history),
             (Duration::from_secs(60), Concurrency::Forbid, 3)
@@ -495,23 +495,27 @@ mod tests {
             (CONCURRENCY, "replace"),
             (HISTORY, "7"),
         ];
-        let cron = read(&Mode::GlobalJob, &all).expect("a schedule").expect("there is one");
+        let cron = read(&Mode::GlobalJob, &all).expect("valid labels").expect("a schedule");
         assert_eq!(
             (cron.missed_run_window, cron.concurrency, cron.history),
             (Duration::from_secs(600), Concurrency::Replace, 7)
         );
         for (mode, labels, part) in [
-            (&Mode::Global, &[(SCHEDULE, "@hourly")][..], "only a job runs by a schedule, and the service is global"),
-            (&JOB, &[(TIMEZONE, "UTC")], "swarmlite.cron.timezone says something of a schedule, and there is none"),
-            (&JOB, &[(SCHEDULE, "every day")], "the service label swarmlite.cron.schedule: "),
+            (
+                &Mode::Global,
+                &[(SCHEDULE, "@hourly")][..],
+                "only jobs can have a schedule, but the service mode is global",
+            ),
+            (&JOB, &[(TIMEZONE, "UTC")], "swarmlite.cron.timezone requires a schedule"),
+            (&JOB, &[(SCHEDULE, "every day")], "invalid service label swarmlite.cron.schedule: "),
             (
                 &JOB,
                 &[(SCHEDULE, "@hourly"), (TIMEZONE, "Mars")],
-                "the service label swarmlite.cron.timezone: unknown time zone",
+                "invalid service label swarmlite.cron.timezone: unknown time zone",
             ),
-            (&JOB, &[(SCHEDULE, "@hourly"), (CONCURRENCY, "queue")], "give forbid or allow or replace"),
-            (&JOB, &[(SCHEDULE, "@hourly"), (HISTORY, "101")], "100 at most"),
-            (&JOB, &[(SCHEDULE, "@hourly"), (MISSED_RUN_WINDOW, "-1m")], "give a duration"),
+            (&JOB, &[(SCHEDULE, "@hourly"), (CONCURRENCY, "queue")], "expected forbid or allow or replace"),
+            (&JOB, &[(SCHEDULE, "@hourly"), (HISTORY, "101")], "at most 100"),
+            (&JOB, &[(SCHEDULE, "@hourly"), (MISSED_RUN_WINDOW, "-1m")], "expected a duration"),
         ] {
             let error = read(mode, labels).expect_err(part);
             assert!(error.contains(part), "{error}");

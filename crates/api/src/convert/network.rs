@@ -185,7 +185,7 @@ pub(super) fn requests_in(
     if let Some(exclusive) = exclusive.filter(|_| requests.len() > 1) {
         let name = &requests_out(std::slice::from_ref(exclusive))[0].target;
         return Err(Failure::invalid(format_args!(
-            "a container on network {name} can be on no other: leave the others out, or this one"
+            "network {name} cannot be combined with other networks: remove it or the others"
         ))
         .into());
     }
@@ -262,21 +262,21 @@ pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> 
     // Traffic to published ports uses separate tunnels, which are not encrypted.
     if sent.ingress && sent.options.contains_key(NetworkSpec::ENCRYPTED) {
         return Err(Failure::bad_request(
-            "the network of published ports cannot be encrypted: leave --opt encrypted out, and encrypt in the containers",
+            "the ingress network cannot be encrypted: remove --opt encrypted, and use TLS in the containers instead",
         ));
     }
     if sent.config_only || sent.config_from.is_some_and(|from| !from.network.is_empty()) {
         return Err(Failure::bad_request(
-            "a network of the swarm has its configuration itself; leave --config-only and --config-from out",
+            "swarm networks do not support config-only networks: remove --config-only and --config-from",
         ));
     }
     if sent.enable_ipv4 == Some(false) {
-        return Err(Failure::bad_request("a network of the swarm has IPv4 addresses; leave --ipv4=false out"));
+        return Err(Failure::bad_request("swarm networks require IPv4: remove --ipv4=false"));
     }
     let ipam = sent.ipam.unwrap_or_default();
     if !matches!(ipam.driver.as_str(), "" | "default") {
         return Err(Failure::bad_request(format_args!(
-            "IPAM driver {:?} is not supported: the swarm gives addresses itself; leave --ipam-driver out",
+            "IPAM driver {:?} is not supported, because the swarm allocates addresses itself: remove --ipam-driver",
             ipam.driver
         )));
     }
@@ -299,7 +299,7 @@ pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> 
 fn check_options(options: &BTreeMap<String, String>) -> Result<(), Failure> {
     if let Some(unknown) = options.keys().find(|name| !name.contains('.') && *name != NetworkSpec::ENCRYPTED) {
         return Err(Failure::bad_request(format_args!(
-            "unknown option {unknown:?}: a network of the swarm has {:?} and {MTU:?}",
+            "unknown option {unknown:?}: swarm networks support {:?} and {MTU:?}",
             NetworkSpec::ENCRYPTED
         )));
     }
@@ -308,7 +308,7 @@ fn check_options(options: &BTreeMap<String, String>) -> Result<(), Failure> {
     match options.get(MTU).filter(|text| !is_valid_mtu(text)) {
         None => Ok(()),
         Some(text) => Err(Failure::invalid(format_args!(
-            "invalid value {text:?} for {MTU}: give the bytes of the longest packet, from {MTU_MIN} to {}",
+            "invalid value {text:?} for {MTU}: expected a number of bytes from {MTU_MIN} to {}",
             u16::MAX
         ))),
     }

@@ -75,7 +75,7 @@ pub(crate) fn node_spec(s: NodeSpec) -> Result<model::NodeSpec, Failure> {
     if let Some(value) = s.labels.get(SPARE_MANAGER_LABEL).filter(|v| !matches!(v.as_str(), "true" | "false")) {
         let shown: String = value.chars().take(64).collect();
         return Err(Failure::invalid(format_args!(
-            "invalid value {shown:?} of the node label {SPARE_MANAGER_LABEL}: give true or false"
+            "invalid value {shown:?} for the node label {SPARE_MANAGER_LABEL}: expected true or false"
         )));
     }
     Ok(model::NodeSpec { name: s.name, labels: s.labels, role, availability: availability(&s.availability)? })

@@ -12,7 +12,7 @@ pub(super) fn placement_in(p: docker_api::Placement) -> Result<Placement, Failur
     for (field, count) in [("constraints", p.constraints.len()), ("preferences", p.preferences.len())] {
         if count > limits::CONSTRAINTS_MAX {
             return Err(Failure::invalid(format_args!(
-                "{count} placement {field} are too many: at most {} are accepted for one service",
+                "too many placement {field} ({count}): a service can have at most {}",
                 limits::CONSTRAINTS_MAX
             )));
         }
@@ -52,12 +52,10 @@ pub(super) fn resources_in(r: docker_api::ResourceRequirements) -> Result<Resour
     if let Some(swap) = r.swap_bytes {
         let has_limit = limits.is_some_and(|l| l.memory_bytes > 0);
         if swap < -1 {
-            return Err(Failure::invalid(format_args!("invalid swap limit {swap}: use -1 for any amount")));
+            return Err(Failure::invalid(format_args!("invalid swap limit {swap}: use -1 for unlimited swap")));
         }
         if swap > 0 && !has_limit {
-            return Err(Failure::invalid(
-                "a swap limit works together with a memory limit only: give Limits.MemoryBytes",
-            ));
+            return Err(Failure::invalid("a swap limit requires a memory limit: set Limits.MemoryBytes"));
         }
     }
     if let Some(swappiness) = r.memory_swappiness.filter(|s| !(-1..=100).contains(s)) {
@@ -84,7 +82,7 @@ fn generic_in(
 ) -> Result<(Vec<GenericRequest>, Vec<GenericResource>), Failure> {
     if requested.len() > limits::GENERIC_KINDS_MAX {
         return Err(Failure::invalid(format_args!(
-            "{} generic resources are too many: at most {} are accepted for one service",
+            "too many generic resources ({}): a service can have at most {}",
             requested.len(),
             limits::GENERIC_KINDS_MAX
         )));
@@ -94,7 +92,7 @@ fn generic_in(
         match (resource.discrete, resource.named) {
             (Some(d), _) if d.kind.is_empty() || d.value < 0 => {
                 return Err(Failure::invalid(format_args!(
-                    "invalid generic-resource request `{}={}`: it needs a kind, and a number that is not negative",
+                    "invalid generic-resource request `{}={}`: it requires a kind and a non-negative amount",
                     d.kind, d.value
                 )));
             }

@@ -56,15 +56,14 @@ pub(super) fn check(
 ) -> Result<(), Failure> {
     if *access != HostAccess::default() {
         return Err(Failure::invalid(
-            "the labels of the service give its containers access to their nodes, and its tasks are plugins: leave the labels \
-             out, and say in PluginSpec.Privileges what the plugins may do",
+            "host access labels apply only to containers, not to plugins: remove the labels, and grant access in PluginSpec.Privileges",
         ));
     }
     if endpoint.is_some_and(|e| !e.ports.is_empty()) {
-        return Err(Failure::invalid("EndpointSpec: a plugin publishes no ports: leave them out"));
+        return Err(Failure::invalid("EndpointSpec: a plugin cannot publish ports: remove the ports"));
     }
     if !networks.is_empty() {
-        return Err(Failure::invalid("TaskSpec: a plugin is on no network: leave the networks out"));
+        return Err(Failure::invalid("TaskSpec: a plugin cannot attach to networks: remove the networks"));
     }
     Ok(())
 }

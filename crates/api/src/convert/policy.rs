@@ -65,7 +65,7 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
         host: HostPolicy {
             privileged: allowed(PRIVILEGED)?.unwrap_or(false),
             devices: devices(&labels)?,
-            shm_size_bytes_max: labels.parsed(SHM_SIZE, "the largest size, such as 1g", size)?,
+            shm_size_bytes_max: labels.parsed(SHM_SIZE, "a maximum size such as 1g", size)?,
             gpus: allowed(GPUS)?.unwrap_or(false),
             docker_socket: labels.one_of(DOCKER_SOCKET, &DOCKER_SOCKET_VALUES)?.unwrap_or_default(),
         },
@@ -89,24 +89,23 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
 }
 
 fn acme(labels: &Labels<'_>) -> Result<Option<AcmePolicy>, Failure> {
-    let server =
-        "letsencrypt, letsencrypt-staging, off, or the address of an authority's directory, which begins with https://";
+    let server = "letsencrypt, letsencrypt-staging, off, or the https:// URL of an ACME directory";
     let directory = labels.parsed(ACME_SERVER, server, |text| match text {
         "off" | "" => Some(None),
         url if url.starts_with("https://") => Some(Some(url.to_owned())),
         name => ACME_SERVERS.iter().find(|(known, _)| *known == name).map(|(_, url)| Some((*url).to_owned())),
     })?;
-    let email = labels.parsed(ACME_EMAIL, "an address such as ops@example.org", |text| {
+    let email = labels.parsed(ACME_EMAIL, "an email address such as ops@example.org", |text| {
         let is_email = text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'));
         (is_email && !text.contains(char::is_whitespace)).then(|| text.to_owned())
     })?;
     let is_root = |text: &str| ca::PemFile::parse(text.as_bytes()).is_ok_and(|file| file.certificates().is_ok());
     let root = |text: &str| is_root(text).then(|| text.to_owned());
-    let root_pem = labels.parsed(ACME_CA, "a certificate in PEM", root)?;
+    let root_pem = labels.parsed(ACME_CA, "a certificate in PEM format", root)?;
     Ok(directory.flatten().map(|directory| AcmePolicy { directory, email, root_pem }))
 }
 
-const EXPECTED_SUBNETS: &str = "addresses or subnets with commas between them, such as 10.0.0.5,10.1.0.0/24";
+const EXPECTED_SUBNETS: &str = "comma-separated addresses or subnets, such as 10.0.0.5,10.1.0.0/24";
 
 /// Parses a list of subnets. A plain address is a single-host subnet.
 fn subnets(text: &str) -> Option<Vec<IpNet>> {
@@ -114,7 +113,7 @@ fn subnets(text: &str) -> Option<Vec<IpNet>> {
     list(text).map(one).collect()
 }
 
-const EXPECTED_RESERVED: &str = "hosts and a label each, with commas between them, such as *.pay.example.org:team=pay";
+const EXPECTED_RESERVED: &str = "comma-separated HOST:LABEL=VALUE entries, such as *.pay.example.org:team=pay";
 
 fn reserved(text: &str) -> Option<Vec<ReservedHost>> {
     let one = |text: &str| {
@@ -125,8 +124,7 @@ fn reserved(text: &str) -> Option<Vec<ReservedHost>> {
     list(text).map(one).collect()
 }
 
-const EXPECTED_NODES: &str =
-    "managers, all, off, or constraints with commas between them, such as node.labels.edge==true";
+const EXPECTED_NODES: &str = "managers, all, off, or comma-separated constraints such as node.labels.edge==true";
 
 /// Parses the constraints that select proxy nodes. The inner `None` means no node.
 fn route_nodes(text: &str) -> Option<Option<Vec<Constraint>>> {
@@ -139,7 +137,7 @@ fn route_nodes(text: &str) -> Option<Option<Vec<Constraint>>> {
 }
 
 fn devices(labels: &Labels<'_>) -> Result<AllowedDevices, Failure> {
-    let expected = "* or a list of paths such as /dev/fuse,/dev/kvm, of 64 devices at most";
+    let expected = "* or a list of at most 64 device paths, such as /dev/fuse,/dev/kvm";
     let allowed = labels.parsed(DEVICES, expected, |text| {
         if text == "*" {
             return Some(AllowedDevices::All);
@@ -221,21 +219,21 @@ mod tests {
             (
                 PRIVILEGED,
                 "true",
-                "invalid value \"true\" of the swarm label swarmlite.policy.privileged: give allow or deny",
+                "invalid value \"true\" for the swarm label swarmlite.policy.privileged: expected allow or deny",
             ),
-            (DEVICES, "fuse", "give * or a list of paths"),
-            (DEVICES, "/dev/../etc", "give * or a list of paths"),
-            (SHM_SIZE, "0", "give the largest size"),
-            (DOCKER_SOCKET, "deny", "give swarm or engine"),
-            (OnNodeLoss::POLICY_LABEL, "move", "give wait or start-empty"),
-            (REBALANCE, "on", "give off or on-join"),
-            (AUTOPILOT_AFTER, "10", "give a duration"),
-            (ROUTE_NODES, "edge", "give managers, all, off, or constraints"),
-            (ACME_SERVER, "http://ca", "give letsencrypt, letsencrypt-staging, off, or"),
-            (ACME_EMAIL, "ops", "give an address"),
-            (ACME_CA, "ca.pem", "give a certificate in PEM"),
-            ("swarmlite.policy.privilegd", "deny", "the swarm label swarmlite.policy.privilegd is not known"),
-            ("swarmlite.privileged", "true", "the swarm label swarmlite.privileged is not known"),
+            (DEVICES, "fuse", "expected * or a list of at most 64 device paths"),
+            (DEVICES, "/dev/../etc", "expected * or a list of at most 64 device paths"),
+            (SHM_SIZE, "0", "expected a maximum size"),
+            (DOCKER_SOCKET, "deny", "expected swarm or engine"),
+            (OnNodeLoss::POLICY_LABEL, "move", "expected wait or start-empty"),
+            (REBALANCE, "on", "expected off or on-join"),
+            (AUTOPILOT_AFTER, "10", "expected a duration"),
+            (ROUTE_NODES, "edge", "expected managers, all, off, or comma-separated constraints"),
+            (ACME_SERVER, "http://ca", "expected letsencrypt, letsencrypt-staging, off, or"),
+            (ACME_EMAIL, "ops", "expected an email address"),
+            (ACME_CA, "ca.pem", "expected a certificate in PEM format"),
+            ("swarmlite.policy.privilegd", "deny", "unknown swarm label swarmlite.policy.privilegd"),
+            ("swarmlite.privileged", "true", "unknown swarm label swarmlite.privileged"),
         ] {
             let error = read(&[(label, value)]).expect_err(label);
             assert!(error.contains(part), "{error}");

@@ -33,7 +33,7 @@ fn seccomp(s: SeccompOptions) -> Result<Seccomp, Failure> {
     };
     if !s.profile.0.is_empty() {
         return Err(Failure::bad_request(
-            "invalid Privileges.Seccomp: a profile is for the mode custom only: leave it out, or say custom",
+            "invalid Privileges.Seccomp: a profile requires the mode custom: remove the profile, or set Mode to custom",
         ));
     }
     Ok(plain)

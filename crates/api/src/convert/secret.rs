@@ -37,7 +37,7 @@ pub(crate) fn templating(sent: Option<&Driver>) -> Result<Option<Templating>, Fa
     match sent {
         None => Ok(None),
         Some(d) if !d.options.is_empty() => Err(Failure::bad_request(
-            "Templating.Options is not supported by this release of Swarmlite: golang has no options; leave it out",
+            "Templating.Options is not supported by this release of Swarmlite: the golang driver has no options; remove the field",
         )),
         Some(d) => match d.name.as_str() {
             "" => Ok(None),

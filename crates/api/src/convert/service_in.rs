@@ -77,15 +77,13 @@ pub(crate) fn service_spec(
     spec.has_traefik_routes &= !spec.task.networks.iter().any(is_host_or_none);
     if spec.task.networks.iter().any(is_host_or_none) && spec.mesh_ports().next().is_some() {
         return Err(Failure::invalid(
-            "EndpointSpec: a port published with ingress mode needs a network of the container's own: publish it with host mode, or \
-             leave the networks host and none out",
+            "EndpointSpec: a port published in ingress mode cannot be used with the network host or none: publish it in host mode, or remove that network",
         )
         .into());
     }
     if spec.task.networks.iter().any(is_host_or_none) && !spec.routes.is_empty() {
         return Err(Failure::invalid(
-            "a service with a route needs a network of its containers' own: leave the networks host and none out, or the label \
-             swarmlite.route",
+            "an HTTP route cannot be used with the network host or none: remove that network, or the label swarmlite.route",
         )
         .into());
     }
@@ -179,7 +177,7 @@ fn bounded(number: u64, when_negative: &str) -> Result<u64, Failure> {
     }
     if number > limits::REPLICAS_MAX {
         return Err(Failure::invalid(format_args!(
-            "{number} replicas are too many: at most {} are accepted for one service",
+            "too many replicas ({number}): a service can have at most {}",
             limits::REPLICAS_MAX
         )));
     }
@@ -252,8 +250,7 @@ fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
     let automatic = ports.iter().find(|p| p.mode == PublishMode::Host && p.published_port == 0);
     if let Some(automatic) = automatic.filter(|_| ports.iter().any(|p| p.mode == PublishMode::Ingress)) {
         return Err(Failure::invalid(format_args!(
-            "EndpointSpec: port {} is published on the task's node alone, and beside ports that are published on every node it needs a \
-             published port of your choice",
+            "EndpointSpec: host-mode port {} needs an explicit published port, because the service also publishes ports in ingress mode",
             automatic.target_port
         )));
     }
@@ -273,8 +270,9 @@ fn port(p: docker_api::PortConfig) -> Result<PortConfig, Failure> {
         _ => return Err(Failure::bad_request(format_args!("invalid PublishMode: {:?}", p.publish_mode))),
     };
     let number = |n: u32, field: &str| {
-        u16::try_from(n)
-            .map_err(|_| Failure::invalid(format_args!("EndpointSpec: {field} port {n} is not below 65536")))
+        u16::try_from(n).map_err(|_| {
+            Failure::invalid(format_args!("EndpointSpec: invalid {field} port {n}: it must be below 65536"))
+        })
     };
     let target_port = number(p.target_port, "target")?;
     if target_port == 0 {

@@ -62,7 +62,7 @@ impl EngineEvents {
             }
         };
         if tokio::time::timeout(REPLAY_TIMEOUT, read).await.is_err() {
-            tracing::warn!("the container engine did not tell its past events within {REPLAY_TIMEOUT:?}");
+            tracing::warn!("the container engine did not return its past events within {REPLAY_TIMEOUT:?}");
         }
         let late = lines.iter().filter(|line| line.at_unix_ns >= until.saturating_sub(OVERLAP_NS));
         self.replayed = late.map(|line| line.text.clone()).collect();
@@ -111,11 +111,11 @@ impl EngineEvents {
                 Ok(LineReader { body: reply.into_body(), partial: BytesMut::new() })
             }
             Ok(reply) => {
-                tracing::debug!(status = %reply.status(), "the engine refused to tell its events");
+                tracing::debug!(status = %reply.status(), "the engine rejected the events request");
                 Err(SubscribeError::Rejected)
             }
             Err(e) => {
-                tracing::debug!(error = %e, "the engine's events cannot be had");
+                tracing::debug!(error = %e, "failed to subscribe to the engine's events");
                 Err(SubscribeError::Unreachable)
             }
         }
@@ -149,7 +149,7 @@ impl LineReader {
             }
             scanned = self.partial.len();
             if scanned > limits::API_BODY_BYTES_MAX {
-                tracing::warn!("an event of the engine is longer than any event should be; its events end here");
+                tracing::warn!("closing the engine's event stream: an event exceeds the size limit");
                 return None;
             }
             let frame = self.body.frame().await?.ok()?;

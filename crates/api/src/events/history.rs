@@ -80,7 +80,7 @@ struct TrackedObjects {
 
 impl HistoryEntry {
     pub(super) fn message(&self) -> EventMessage {
-        serde_json::from_slice(&self.line).expect("the line was made of a message")
+        serde_json::from_slice(&self.line).expect("the line was serialized from an EventMessage")
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) fn hijacked(
     api.deps().tasks.spawn("exec tunnel", async move {
         match client.await {
             Ok(client) => relay(TokioIo::new(client), tunnel, tty).await,
-            Err(e) => tracing::debug!(error = %e, "an upgrade was not completed"),
+            Err(e) => tracing::debug!(error = %e, "connection upgrade failed"),
         }
         drop(permit);
     });

@@ -131,8 +131,9 @@ impl LogCollector {
         let last_times = futures::future::join_all(reading).await;
         let buffer = buffer.into_inner();
         if buffer.is_truncated {
-            self.shared
-                .record_missing("the lines are too long for so many of them: ask for fewer, or for one task".into());
+            self.shared.record_missing(
+                "the requested lines exceed the buffer size: use a smaller --tail, or request a single task".into(),
+            );
         }
         for (task, line) in buffer.into_lines() {
             if self.shared.out.send(self.shared.format.line(&task, &line)).await.is_err() {
@@ -191,7 +192,8 @@ impl LogCollector {
             return false;
         }
         if self.opened.len() >= TASKS_MAX {
-            self.shared.record_missing(format!("there are more than {TASKS_MAX} tasks: ask for one task"));
+            self.shared
+                .record_missing(format!("there are more than {TASKS_MAX} tasks: request the logs of a single task"));
             return false;
         }
         self.opened.insert(task.id.clone());

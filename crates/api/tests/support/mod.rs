@@ -274,7 +274,7 @@ pub fn task(service: &Service, n: usize) -> Task {
 
 impl TestResponse {
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("no JSON ({e}): {:?}", self.body))
+        serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("invalid JSON ({e}): {:?}", self.body))
     }
     pub fn message(&self) -> String {
         self.json()["message"].as_str().unwrap_or_default().to_owned()

@@ -121,7 +121,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     let path = absolute(&args.file)?;
     let disk = |e: std::io::Error| CliError::text(format!("cannot write {}: {e}", path.display()));
     if ctx.disk.read(&path).await.map_err(disk)?.is_some() {
-        return Err(CliError::text(format!("{} is there already: give the name of a new file", path.display())));
+        return Err(CliError::text(format!("{} already exists: specify a new file name", path.display())));
     }
     let (key, is_new) = match &args.key_file {
         Some(file) => (parse_key(&ctx.read_text(file).await?)?, false),
@@ -132,7 +132,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     let mut file = BytesMut::new();
     while let Some(chunk) = response.next().await? {
         if file.len() + chunk.len() > BACKUP_BYTES_MAX {
-            return Err(CliError::text("the backup is larger than any can be: nothing was written"));
+            return Err(CliError::text("the backup exceeds the maximum backup size: nothing was written"));
         }
         file.extend_from_slice(&chunk);
     }
@@ -140,7 +140,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     // Verify the file on disk, not the bytes that were received.
     let written = ctx.disk.read(&path).await.map_err(disk)?.unwrap_or_default();
     let backup = Backup::decrypt(&written, &key).map_err(|e| {
-        CliError::text(format!("{} was written and cannot be used: {e}; remove it and try again", path.display()))
+        CliError::text(format!("{} was written but failed verification: {e}; remove it and try again", path.display()))
     })?;
     ctx.line(format_args!(
         "{}\nWritten to {} ({} bytes) and verified.",
@@ -148,10 +148,10 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
         path.display(),
         written.len()
     ))?;
-    ctx.line("It holds everything of the swarm: the root key, the join tokens, the unlock key, all secrets.")?;
+    ctx.line("The backup contains the entire swarm state, including the root CA key, the join tokens, the unlock key and all secrets.")?;
     if is_new {
         ctx.line(format_args!(
-            "\nIt opens only with this key, which is not kept anywhere and not shown again:\n\n    {}\n\nKeep the key, and apart from the file.",
+            "\nYou need this key to restore the backup. It is not stored anywhere and will not be shown again:\n\n    {}\n\nStore the key separately from the backup file.",
             key.to_text()
         ))?;
     }
@@ -187,10 +187,10 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
         data_dir.display()
     ))?;
     if backup.state.cluster().is_some_and(|c| c.security.unlock_key.is_some()) {
-        ctx.line("The swarm is locked: the manager needs its unlock key first (swarmlite swarm unlock).")?;
+        ctx.line("The swarm is locked: unlock the manager with `swarmlite swarm unlock` after it starts.")?;
     }
     ctx.line(
-        "Former managers are workers in it. Have each start over before its daemon starts again (the operator's guide says how, under Starting over), or never start it.",
+        "Former managers are now workers. Reset each of them before its daemon starts again (see \"Starting over\" in the backup and disaster recovery guide), or never start it.",
     )
 }
 
@@ -204,7 +204,7 @@ impl KeyArgs {
             (None, Some(file)) => parse_key(&ctx.read_text(file).await?),
             (None, None) => match std::env::var(KEY_ENV).ok().filter(|text| !text.is_empty()) {
                 Some(text) => parse_key(&text),
-                None => Err(CliError::text(format!("the backup's key is needed: --key, --key-file or {KEY_ENV}"))),
+                None => Err(CliError::text(format!("a backup key is required: set --key, --key-file or {KEY_ENV}"))),
             },
         }
     }
@@ -215,7 +215,7 @@ fn parse_key(text: &str) -> Result<BackupKey, CliError> {
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, CliError> {
-    std::path::absolute(path).map_err(|e| CliError::text(format!("{} is no path: {e}", path.display())))
+    std::path::absolute(path).map_err(|e| CliError::text(format!("invalid path {}: {e}", path.display())))
 }
 
 async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
@@ -235,7 +235,7 @@ fn describe(backup: &Backup) -> String {
     let managers: Vec<&str> = state.managers().map(|(_, m)| m.addr.as_str()).collect();
     let contents: Vec<String> = backup.contents().map(|(n, kind)| count(n, kind)).collect();
     format!(
-        "Backup of swarm {}, made {} by node {} (version {}) at log index {}: {}. Its nodes know managers at {}.",
+        "Backup of swarm {}, created {} by node {} (version {}) at log index {}: {}. Manager addresses: {}.",
         head.cluster_id,
         at.map_or_else(|| "at an unknown time".to_owned(), |at| at.to_string()),
         head.node_id,
@@ -251,7 +251,7 @@ pub(crate) async fn rotate_gossip_key(ctx: &Context, args: &RotateGossipKeyArgs)
     let response = ctx.client.post("/swarmlite/gossip/rotate", &[], &serde_json::json!({})).await?;
     let rotation: GossipKeyRotation = decode("POST /swarmlite/gossip/rotate", &response)?;
     if args.detach {
-        return ctx.line("A new gossip key is being made and handed out.");
+        return ctx.line("Gossip key rotation started.");
     }
     let (started, mut last_step) = (Instant::now(), None);
     loop {
@@ -260,16 +260,16 @@ pub(crate) async fn rotate_gossip_key(ctx: &Context, args: &RotateGossipKeyArgs)
             [only] if only > rotation.replaces => {
                 return ctx.line(format!("Gossip key {only} has replaced key {}.", rotation.replaces));
             }
-            [first, ..] if first > rotation.replaces => "every node is to seal with the new key",
-            [_, _, ..] => "every node is to get the new key",
-            _ => "a new key is to be made",
+            [first, ..] if first > rotation.replaces => "for all nodes to encrypt with the new key",
+            [_, _, ..] => "for all nodes to receive the new key",
+            _ => "for a new key to be generated",
         };
         if last_step.replace(step) != Some(step) {
-            ctx.note(format_args!("waiting: {step}"));
+            ctx.note(format_args!("waiting {step}"));
         }
         if started.elapsed() > ROTATION_WAIT_TIMEOUT {
             return Err(CliError::text(format!(
-                "still waiting after {ROTATION_WAIT_TIMEOUT:?}: {step}; it goes on without this command (see /swarmlite/gossip)"
+                "timed out after {ROTATION_WAIT_TIMEOUT:?} waiting {step}; the rotation continues in the background (see /swarmlite/gossip)"
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

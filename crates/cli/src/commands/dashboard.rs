@@ -107,7 +107,7 @@ async fn create(ctx: &Context, args: CreateArgs) -> Result<(), CliError> {
         return ctx.line(&created.login.0);
     }
     ctx.line(format_args!(
-        "The login of {}, which is not shown again. It opens the dashboard of all managers that have a --dashboard-addr:\n\n    {}\n",
+        "Login for {}, valid on every manager that has a --dashboard-addr. It will not be shown again:\n\n    {}\n",
         request.name, created.login.0
     ))
 }
@@ -144,11 +144,11 @@ async fn serve(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
     let port = listener.local_addr().map_err(listen_error)?.port();
     let swarm = Arc::new(LocalDashboard { client: ctx.client.clone(), port, tokens: Mutex::default() });
     ctx.line(format_args!(
-        "The dashboard is open until you press Ctrl-C. This link works once:\n\n    {}\n",
+        "The dashboard is running until you press Ctrl-C. Open this single-use link:\n\n    {}\n",
         swarm.new_link()
     ))?;
     ctx.line(format_args!(
-        "From another machine: ssh -L {port}:127.0.0.1:{port} THIS-MACHINE, and then the same link there."
+        "From another host, run `ssh -L {port}:127.0.0.1:{port} THIS-HOST` and open the same link there."
     ))?;
     let (tasks, permits) = (Tasks::new(), Arc::new(Semaphore::new(MAX_CONNECTIONS)));
     loop {
@@ -205,7 +205,7 @@ impl DashboardBackend for LocalDashboard {
             session
         };
         // Print a new link, so that the user can sign in again or from another browser.
-        eprintln!("The link was followed. Another one: {}", self.new_link());
+        eprintln!("The link was used. New link: {}", self.new_link());
         Some(DashboardSession { token: session, name: String::new(), is_viewer: false })
     }
 

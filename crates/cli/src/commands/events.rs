@@ -52,7 +52,7 @@ pub(crate) async fn run(ctx: &Context, args: EventsArgs) -> Result<(), CliError>
                     ctx.line(format_event(event, format == "json", template.as_ref())?)?;
                 }
                 Err(e) if e.is_eof() => break,
-                Err(e) => return Err(CliError::text(format!("the daemon sent an event that cannot be read: {e}"))),
+                Err(e) => return Err(CliError::text(format!("the daemon sent an invalid event: {e}"))),
             }
         }
         buffer.drain(..used);
@@ -70,8 +70,8 @@ fn format_event(event: serde_json::Value, json: bool, template: Option<&GoTempla
     if let Some(template) = template {
         return Ok(template.render(&with_go_names(event))?);
     }
-    let event: EventMessage = serde_json::from_value(event)
-        .map_err(|e| CliError::text(format!("the daemon sent an event that cannot be read: {e}")))?;
+    let event: EventMessage =
+        serde_json::from_value(event).map_err(|e| CliError::text(format!("the daemon sent an invalid event: {e}")))?;
     let nanos =
         if event.time_unix_ns > 0 { event.time_unix_ns } else { event.time_unix_s.saturating_mul(1_000_000_000) };
     let time = GoTime::from_unix_ns(u64::try_from(nanos).unwrap_or_default());

@@ -64,9 +64,9 @@ pub(crate) async fn run(ctx: &Context, args: InfoArgs) -> Result<(), CliError> {
         None => {}
     }
     let info: Info = serde_json::from_value(raw)
-        .map_err(|e| CliError::text(format!("the daemon's answer to GET /info cannot be read: {e}")))?;
+        .map_err(|e| CliError::text(format!("invalid response from the daemon to GET /info: {e}")))?;
     let mut out = String::new();
-    write_info(&mut out, &info).map_err(|e| CliError::text(format!("cannot show the information: {e}")))?;
+    write_info(&mut out, &info).map_err(|e| CliError::text(format!("failed to format the system information: {e}")))?;
     ctx.out(&out)?;
     let warnings = info.warnings.unwrap_or_default();
     // The daemon lists the swarm's warnings in both fields.

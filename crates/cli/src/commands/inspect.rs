@@ -67,7 +67,7 @@ pub(crate) async fn show(
         }
     }
     let text = found.iter().map(|b| std::str::from_utf8(b).map(str::trim)).collect::<Result<Vec<_>, _>>();
-    let text = text.map_err(|e| CliError::text(format!("the daemon's answer is not text: {e}")))?;
+    let text = text.map_err(|e| CliError::text(format!("the daemon's response is not valid UTF-8: {e}")))?;
     // Make sure that everything printed below is valid JSON.
     for object in &found {
         decode::<serde::de::IgnoredAny>("inspect", object)?;

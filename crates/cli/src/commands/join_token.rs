@@ -86,14 +86,14 @@ const VIEW: TableView = TableView {
 /// Parses a `--ttl` value, which must be positive.
 pub(super) fn ttl(text: &str) -> Result<GoDuration, String> {
     match opts::duration(text)? {
-        GoDuration(0) => Err("must be more than 0; leave it out for one without an end".to_owned()),
+        GoDuration(0) => Err("must be greater than 0; omit the flag for no expiry".to_owned()),
         ttl => Ok(ttl),
     }
 }
 
 fn uses(text: &str) -> Result<u64, String> {
     match opts::uint(text)? {
-        0 => Err("must be at least 1; leave it out for any number of nodes".to_owned()),
+        0 => Err("must be at least 1; omit the flag for unlimited uses".to_owned()),
         uses if uses > u64::from(u32::MAX) => Err(format!("must be at most {}", u32::MAX)),
         uses => Ok(uses),
     }
@@ -171,7 +171,7 @@ async fn create(ctx: &Context, args: CreateArgs) -> Result<(), CliError> {
     };
     ctx.line(format!(
         "To add a {} to this swarm, run the following command:\n\n    swarmlite swarm join --token {} {addr}\n\n\
-         The token is good {validity}. It is not shown again; its id is {}.",
+         The token is valid {validity}. It will not be shown again. Its ID is {}.",
         args.role, created.token.0, created.id
     ))
 }
@@ -195,7 +195,7 @@ fn token_row(token: &TokenSummary, now: Duration) -> Row {
         "Expires": duration::expiry(token.expires_at, now),
         "UsesLeft": token.uses_left.map_or("any".to_owned(), |n| n.to_string()),
         "Labels": labels.join(","),
-        "Note": if token.old_root { "of the old root: revoke it" } else { "" },
+        "Note": if token.old_root { "predates CA rotation: revoke it" } else { "" },
     }
 }
 
@@ -227,7 +227,7 @@ mod tests {
         let want = "\
 ID                          ROLE      CREATED       EXPIRES            USES LEFT   LABELS    NOTE
 aaaaaaaaaaaaaaaaaaaaaaaaa   worker    2 hours ago   in about an hour   1           zone=a
-aaaaaaaaaaaaaaaaaaaaaaaaa   worker    2 hours ago   never              any                   of the old root: revoke it
+aaaaaaaaaaaaaaaaaaaaaaaaa   worker    2 hours ago   never              any                   predates CA rotation: revoke it
 ";
         let shown = VIEW.render(&rows, None, false).unwrap();
         let trimmed = |s: &str| s.lines().map(|l| l.trim_end().to_owned()).collect::<Vec<_>>();

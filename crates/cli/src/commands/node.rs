@@ -213,10 +213,10 @@ fn format_quorum_summary(managers: usize, reachable: usize, unknown: usize) -> S
     match reachable.checked_sub(quorum) {
         // This manager has just started and has no status for its peers yet.
         None if reachable + unknown >= quorum => {
-            format!("{count}, {unknown} not heard from yet: look again in a moment.")
+            format!("{count}, {unknown} with unknown status: try again in a moment.")
         }
         None => {
-            format!("{count}: fewer than the {quorum} that the cluster needs to decide anything. Bring managers back.")
+            format!("{count}: fewer than the {quorum} needed for quorum. Bring the missing managers back online.")
         }
         Some(spare) => format!("{count}: the cluster can lose {}.", format_spare_managers(spare as u64)),
     }
@@ -321,7 +321,7 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
 fn pretty(raw: &[u8]) -> Result<String, CliError> {
     let node: Node = decode("node inspect", raw)?;
     let mut out = String::new();
-    write_node(&mut out, &node).map_err(|e| CliError::text(format!("cannot show the node: {e}")))?;
+    write_node(&mut out, &node).map_err(|e| CliError::text(format!("failed to format the node: {e}")))?;
     Ok(out)
 }
 
@@ -432,7 +432,7 @@ cxxxxxxxxxxxxxxxxxxxxxxxx     host3      Ready     Active                       
         assert_eq!(VIEW.render(&rows, None, false).unwrap(), want);
         assert_eq!(
             quorum_summary(&[leader, other, worker]),
-            "2 managers, 1 reachable: fewer than the 2 that the cluster needs to decide anything. Bring managers back."
+            "2 managers, 1 reachable: fewer than the 2 needed for quorum. Bring the missing managers back online."
         );
     }
 
@@ -455,7 +455,7 @@ cxxxxxxxxxxxxxxxxxxxxxxxx     host3      Ready     Active                       
             (3, 3, 0, "3 managers, 3 reachable: the cluster can lose 1 more manager."),
             (5, 5, 0, "5 managers, 5 reachable: the cluster can lose 2 more managers."),
             (5, 3, 0, "5 managers, 3 reachable: the cluster can lose no more managers."),
-            (3, 1, 2, "3 managers, 1 reachable, 2 not heard from yet: look again in a moment."),
+            (3, 1, 2, "3 managers, 1 reachable, 2 with unknown status: try again in a moment."),
         ] {
             assert_eq!(format_quorum_summary(managers, reachable, unknown), want);
         }

@@ -101,7 +101,7 @@ async fn ensure_plan_support(ctx: &Context) -> Result<(), CliError> {
         return Ok(());
     }
     Err(CliError::text(format!(
-        "--plan needs a Swarmlite daemon: this one calls itself {server:?} and would make the change instead. Nothing was changed"
+        "--plan requires a Swarmlite daemon: this one identifies as {server:?} and would apply the change. Nothing was changed"
     )))
 }
 
@@ -156,7 +156,7 @@ fn steps_table(steps: &[DryRunReportStep]) -> Option<String> {
 }
 
 fn format_offset(ms: u64) -> String {
-    if ms == 0 { "at once".to_owned() } else { format!("+{}", millis(ms)) }
+    if ms == 0 { "now".to_owned() } else { format!("+{}", millis(ms)) }
 }
 
 fn millis(ms: u64) -> GoDuration {
@@ -212,13 +212,13 @@ fn placement_table(nodes: &[DryRunNode]) -> Option<String> {
 
 fn format_outcome(ends: &str) -> String {
     match ends {
-        "" => "Nothing was changed: this is a plan.\n".to_owned(),
-        "settled" => "In the end everything is settled. Nothing was changed: this is a plan.\n".to_owned(),
+        "" => "This is a plan; nothing was changed.\n".to_owned(),
+        "settled" => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
         "waiting" => {
-            "In the end something still waits, for a place or for time to pass. Nothing was changed: this is a plan.\n"
+            "Some tasks would still be waiting for a node or for a delay to expire. This is a plan; nothing was changed.\n"
                 .to_owned()
         }
-        other => format!("In the end: {other}. Nothing was changed: this is a plan.\n"),
+        other => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
     }
 }
 
@@ -252,7 +252,7 @@ mod tests {
 node host1: availability active -> drain
 
 AT        ACTION          TASK      NODE             WHY
-at once   move            web.1     host1 -> host2   the node is drained
+now       move            web.1     host1 -> host2   the node is drained
 +1.5s     stop            agent     host1            the node is drained
 +1m5s     update-status   web       -                update completed
 
@@ -267,7 +267,7 @@ NODE      TASKS IN THE END
 host1     -
 host2     1 agent, 3 web
 
-In the end something still waits, for a place or for time to pass. Nothing was changed: this is a plan.
+Some tasks would still be waiting for a node or for a delay to expire. This is a plan; nothing was changed.
 
 Note: health checks are taken to pass
 ";

@@ -30,8 +30,8 @@ pub(crate) async fn run(ctx: &Context, args: RebalanceArgs) -> Result<(), CliErr
     let started: RebalanceRequest =
         if response.is_empty() { request } else { decode(&format!("POST {PATH}"), &response)? };
     match started.services.as_slice() {
-        [] => ctx.line("Rebalancing all services, one task of each at a time.")?,
-        some => ctx.line(format!("Rebalancing {}, one task of each at a time.", some.join(", ")))?,
+        [] => ctx.line("Rebalancing all services, one task per service at a time.")?,
+        some => ctx.line(format!("Rebalancing {}, one task per service at a time.", some.join(", ")))?,
     }
-    ctx.line("Use `swarmlite node rebalance --plan` to see what is left to do.")
+    ctx.line("Use `swarmlite node rebalance --plan` to see the remaining moves.")
 }

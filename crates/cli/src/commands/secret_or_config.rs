@@ -93,7 +93,7 @@ async fn read_content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
         0 => Err(CliError::text(format!("error reading from {source}: data is empty"))),
         n if n > MAX_CONTENT_BYTES => {
             let max = MAX_CONTENT_BYTES >> 20;
-            Err(CliError::text(format!("error reading from {source}: it is longer than {max} MiB")))
+            Err(CliError::text(format!("error reading from {source}: data exceeds {max} MiB")))
         }
         _ => Ok(bytes),
     }
@@ -105,7 +105,7 @@ pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateOptions
         Some(file) => read_content(ctx, file).await?,
         None if args.label_add.is_empty() && args.label_rm.is_empty() => {
             return Err(CliError::text(format!(
-                "nothing to change: name a file with the {}'s new content (or - for STDIN), or use --label-add or --label-rm",
+                "nothing to update: specify a file with the {}'s new content (or - for STDIN), or use --label-add or --label-rm",
                 kind.name
             )));
         }
@@ -200,7 +200,7 @@ pub(crate) fn pretty_config(raw: &[u8]) -> Result<String, CliError> {
 
 fn write_to_string(write: impl FnOnce(&mut String) -> fmt::Result) -> Result<String, CliError> {
     let mut out = String::new();
-    write(&mut out).map_err(|e| CliError::text(format!("cannot show it: {e}")))?;
+    write(&mut out).map_err(|e| CliError::text(format!("failed to format the output: {e}")))?;
     Ok(out)
 }
 

@@ -29,14 +29,14 @@ pub(crate) struct SimulateArgs {
 
 fn parse_scale(text: &str) -> Result<(String, u64), String> {
     let parts = text.rsplit_once('=').filter(|(service, _)| !service.is_empty());
-    let (service, replicas) = parts.ok_or("it is a service and a number, such as web=5")?;
+    let (service, replicas) = parts.ok_or("expected SERVICE=REPLICAS, such as web=5")?;
     Ok((service.to_owned(), opts::uint(replicas)?))
 }
 
 /// Requests and prints the simulation, without changing anything. The exit code is the same as for `--plan`.
 pub(crate) async fn run(ctx: &Context, args: SimulateArgs) -> Result<(), CliError> {
     if args.kill.is_empty() && args.drain.is_empty() && args.scale.is_empty() {
-        return Err(CliError::text("nothing to simulate: give at least one of --kill, --drain and --scale"));
+        return Err(CliError::text("nothing to simulate: specify at least one of --kill, --drain or --scale"));
     }
     let request = SimulateRequest { kill: args.kill, drain: args.drain, scale: args.scale.into_iter().collect() };
     let response = ctx.client.post(PATH, &[], &request).await?;

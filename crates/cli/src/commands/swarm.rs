@@ -264,7 +264,7 @@ pub(crate) fn token<'a>(swarm: &'a Swarm, role: &str) -> Result<&'a str, CliErro
     let token = if role == "worker" { &tokens.worker.0 } else { &tokens.manager.0 };
     match token.as_str() {
         "" => Err(CliError::text(
-            "the daemon does not show join tokens to a viewer's certificate: use an administrator's",
+            "join tokens are not available with a viewer's certificate: use an administrator's certificate",
         )),
         token => Ok(token),
     }
@@ -287,7 +287,7 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
     let flags = &args.spec;
     if flags.is_empty() && args.policy.is_empty() {
         return Err(CliError::text(
-            "nothing to update: give at least one of the flags that `swarmlite swarm update --help` lists",
+            "nothing to update: specify at least one flag (see `swarmlite swarm update --help`)",
         ));
     }
     let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;

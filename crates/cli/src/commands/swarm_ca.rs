@@ -181,7 +181,7 @@ fn paint(now: &RotationProgress, before: Option<&RotationProgress>, in_place: bo
     text.push_str(&format!("  rotated TLS certificates:  {}/{} nodes\n", now.certificates, now.nodes));
     text.push_str(&format!("  rotated CA certificates:   {}/{} nodes\n", now.roots, now.nodes));
     if in_place || !pending.is_empty() {
-        text.push_str(&format!("  waiting for: {}\n", if pending.is_empty() { "nobody" } else { &pending }));
+        text.push_str(&format!("  waiting for: {}\n", if pending.is_empty() { "none" } else { &pending }));
     }
     text
 }
@@ -285,7 +285,7 @@ mod tests {
             "  rotated TLS certificates:  7/7 nodes\n  rotated CA certificates:   0/7 nodes\n"
         );
         assert!(paint(&second, Some(&first), true).starts_with("\x1b[4A\x1b[Jdesired root digest: sha256:"));
-        assert_eq!(paint(&second, None, true).lines().count(), 4, "always as many as are written over");
+        assert_eq!(paint(&second, None, true).lines().count(), 4, "the line count must match the cursor movement");
     }
 
     #[test]

@@ -81,20 +81,20 @@ pub(crate) struct PolicyFlags {
 
 /// Parses and validates a `--policy` value.
 fn policy(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("it is a policy and its value, such as privileged=allow")?;
-    let bad = |want: &str| Err(format!("invalid value {value:?} for the policy {name}: it must be {want}"));
+    let (name, value) = text.split_once('=').ok_or("expected POLICY=VALUE, such as privileged=allow")?;
+    let bad = |want: &str| Err(format!("invalid value {value:?} for policy {name}: must be {want}"));
     let valid = match name {
         _ if value.is_empty() => Ok(()),
         "privileged" | "gpus" if !matches!(value, "allow" | "deny") => bad("allow or deny"),
         "docker-socket" if !matches!(value, "swarm" | "engine") => bad("swarm or engine"),
         "volume-on-node-loss" if !matches!(value, "wait" | "start-empty") => bad("wait or start-empty"),
         "devices" if value != "*" && !value.split(',').all(|path| path.trim().starts_with('/')) => {
-            bad("paths with a comma between them, or *")
+            bad("comma-separated absolute paths, or *")
         }
         "shm-size" => opts::bytes(value).map(drop),
         "privileged" | "gpus" | "devices" | "docker-socket" | "volume-on-node-loss" => Ok(()),
         _ => Err(format!(
-            "unknown policy {name:?}: there are privileged, devices, shm-size, gpus, docker-socket and volume-on-node-loss"
+            "unknown policy {name:?}: must be privileged, devices, shm-size, gpus, docker-socket or volume-on-node-loss"
         )),
     };
     valid.map(|()| (name.to_owned(), value.to_owned()))
@@ -214,13 +214,13 @@ mod tests {
         );
         assert_eq!(labels(&["--policy", "devices="], json!({"swarmlite.policy.devices": "*"})), Ok(json!({})));
         for (args, want) in [
-            (["--policy", "privileged=yes"], "it must be allow or deny"),
-            (["--policy", "devices=x"], "paths with a comma between them, or *"),
-            (["--policy", "docker-socket=docker"], "it must be swarm or engine"),
-            (["--policy", "volume-on-node-loss=move"], "it must be wait or start-empty"),
+            (["--policy", "privileged=yes"], "must be allow or deny"),
+            (["--policy", "devices=x"], "comma-separated absolute paths, or *"),
+            (["--policy", "docker-socket=docker"], "must be swarm or engine"),
+            (["--policy", "volume-on-node-loss=move"], "must be wait or start-empty"),
             (["--policy", "shm-size=x"], "invalid size: 'x'"),
             (["--policy", "foo=x"], "unknown policy \"foo\""),
-            (["--policy", "foo"], "a policy and its value"),
+            (["--policy", "foo"], "expected POLICY=VALUE"),
             (["--autopilot", "maybe"], "invalid value 'maybe'"),
             (["--autopilot-after", "5"], "missing unit"),
             (["--label-rm", "nope"], "key nope doesn't exist in swarm's labels"),

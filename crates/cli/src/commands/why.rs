@@ -94,7 +94,7 @@ fn exclusions(why: &Diagnosis) -> Option<&str> {
 fn format_explanation(why: &Diagnosis) -> String {
     let mut out = format!("{} ({})\n", why.service.name, short_id(&why.service.id));
     if why.lines.is_empty() && why.update.is_empty() && why.tasks.is_empty() {
-        out.push_str("Everything is as it should be.\n");
+        out.push_str("No problems found.\n");
     }
     why.lines.iter().for_each(|line| out.push_str(&format!("{line}\n")));
     if !why.update.is_empty() && !why.lines.contains(&why.update) {
@@ -182,7 +182,7 @@ web.2 (u) on node nnnnnnnnnnnn: failed, should be running
             service: docker_api::DiagnosedService { id: "s".into(), name: "web".into() },
             ..Diagnosis::default()
         };
-        assert_eq!(format_explanation(&fine), "web (s)\nEverything is as it should be.\n");
+        assert_eq!(format_explanation(&fine), "web (s)\nNo problems found.\n");
     }
 
     #[test]
@@ -196,7 +196,7 @@ web.2 (u) on node nnnnnnnnnnnn: failed, should be running
             ("it runs on 0 of 0 nodes", "", Some("left out: a: drained")),
             ("done on 0 of 0 nodes, 0 running", "", Some("left out: a: drained")),
             ("it runs on 0 of 1 node", "", None),
-            ("it runs on 0 of 0 nodes", "the update waits until service db runs (0 of 1 task)", None),
+            ("it runs on 0 of 0 nodes", "the update is waiting until service db is running (0 of 1 task)", None),
         ] {
             assert_eq!(permanent_exclusions(&why(first, update)), expected, "{first} {update}");
         }

@@ -6,47 +6,41 @@ use std::path::PathBuf;
 /// The error of a `swarmlite dev` command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DevError {
-    #[error("no directory for the cluster: neither XDG_STATE_HOME nor HOME is set; name one with --dir")]
+    #[error("no directory for the cluster: neither XDG_STATE_HOME nor HOME is set; specify one with --dir")]
     NoDirectory,
     #[error("cannot use {path}: {source}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("another `swarmlite dev` is at work in {0}; try again when it is done")]
+    #[error("another `swarmlite dev` command is running in {0}; try again when it has finished")]
     Busy(PathBuf),
-    #[error(
-        "{0} is no description of a cluster that this version understands ({1}); remove its directory and start over"
-    )]
+    #[error("invalid or incompatible cluster file {0} ({1}); remove its directory and start over")]
     InvalidClusterFile(PathBuf, serde_json::Error),
     #[error(
-        "a cluster is in {dir} already ({running} of {nodes} nodes running); see it with `swarmlite dev ls`, start its nodes with \
-         `swarmlite dev start`, or remove it with `swarmlite dev down`"
+        "a cluster already exists in {dir} ({running} of {nodes} nodes running); list its nodes with `swarmlite dev ls`, start them with `swarmlite dev start`, or remove it with `swarmlite dev down`"
     )]
     Exists { dir: PathBuf, running: usize, nodes: usize },
-    #[error("there is no cluster in {0}; bring one up with `swarmlite dev up`")]
+    #[error("there is no cluster in {0}; create one with `swarmlite dev up`")]
     NoCluster(PathBuf),
     #[error("no node `{name}` in this cluster; its nodes are {nodes}")]
     NoNode { name: String, nodes: String },
-    #[error("the cluster has no leader at the moment, or none of its managers answers; name a node instead")]
+    #[error("the cluster has no leader, or no manager is responding; specify a node name instead")]
     NoLeader,
     #[error("{0} is not running; start it with `swarmlite dev start {0}`")]
     NotRunning(String),
-    #[error("{0} is running already")]
+    #[error("{0} is already running")]
     Running(String),
-    #[error(
-        "the socket {0} would have a path of {1} bytes, and a Unix socket's has at most 107; choose a shorter --dir"
-    )]
+    #[error("the socket path {0} is {1} bytes long, but Unix sockets allow at most 107; choose a shorter --dir")]
     LongPath(PathBuf, usize),
     #[error(
-        "no loopback network is free: something listens on port 2377 or 7946 of every 127.0.77.1 to 127.0.99.1; stop one of those clusters"
+        "no free loopback network: port 2377 or 7946 is in use in every network from 127.0.77.0 to 127.0.99.0; stop another dev cluster"
     )]
     NoAddress,
     #[error(
-        "no Docker Engine at {host} ({reason}); start it, name another one with --docker-host, or try the cluster without one \
-         with --engine embedded (which keeps containers in memory and runs nothing)"
+        "no Docker Engine at {host} ({reason}); start it, specify another with --docker-host, or use --engine embedded (which only simulates containers in memory)"
     )]
     NoEngine { host: String, reason: String },
     #[error("cannot start {program}: {source}")]
     Spawn { program: PathBuf, source: io::Error },
-    #[error("{name} ended at once ({how}); its log, {log}, ends with:\n{tail}", log = log.display())]
+    #[error("{name} exited during startup ({how}); its log, {log}, ends with:\n{tail}", log = log.display())]
     Exited { name: String, how: String, log: PathBuf, tail: String },
     #[error("{name} did not {action} within {seconds} s{reason}; its log is {log}", log = log.display())]
     Timeout { name: String, action: &'static str, seconds: u64, reason: String, log: PathBuf },

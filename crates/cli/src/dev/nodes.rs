@@ -66,7 +66,7 @@ async fn terminate(
             reason: String::new(),
         });
     }
-    eprintln!("{} ended after {} ms", node.name, started.elapsed().as_millis());
+    eprintln!("{} exited after {} ms", node.name, started.elapsed().as_millis());
     cluster.nodes[index].process = None;
     cluster_dir.save(&cluster)?;
     Ok(node)

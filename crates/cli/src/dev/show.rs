@@ -107,7 +107,7 @@ pub(super) fn print_next_steps(cluster_dir: &ClusterDir, cluster: &Cluster) {
     println!("  {program} dev --dir {dir} start");
     println!("  {program} dev --dir {dir} down");
     if cluster.engine == EngineKind::Embedded {
-        println!("\nThe engine is EMBEDDED: containers exist in memory only, and nothing runs in them.");
+        println!("\nThe engine is EMBEDDED: containers are only simulated in memory and run nothing.");
     }
 }
 

@@ -95,16 +95,16 @@ async fn bring_up(api: &DevClient, cluster_dir: &ClusterDir, cluster: &mut Clust
     let first = cluster.nodes[0].clone();
     api.post(&first, "/swarm/init", &init_request(&first))
         .await
-        .map_err(request_failed(&first, "cannot make it a swarm"))?;
+        .map_err(request_failed(&first, "failed to initialize the swarm"))?;
     cluster.nodes[0].node_id = wait_for_membership(api, &first).await?;
-    let swarm = api.get(&first, "/swarm").await.map_err(request_failed(&first, "cannot read the join tokens"))?;
+    let swarm = api.get(&first, "/swarm").await.map_err(request_failed(&first, "failed to read the join tokens"))?;
     for index in 1..cluster.nodes.len() {
         let node = &cluster.nodes[index];
-        eprintln!("{} joins …", node.name);
+        eprintln!("joining {} …", node.name);
         let token = &swarm["JoinTokens"][if node.manager { "Manager" } else { "Worker" }];
         api.post(node, "/swarm/join", &join_request(node, &first, token))
             .await
-            .map_err(request_failed(node, "cannot join"))?;
+            .map_err(request_failed(node, "failed to join the swarm"))?;
         cluster.nodes[index].node_id = wait_for_membership(api, node).await?;
         cluster_dir.save(cluster)?;
     }
@@ -123,7 +123,7 @@ pub(super) async fn wait_for_api(api: &DevClient, node: &DevNode, child: Option<
         };
         let ended = match &mut child {
             Some(child) => child.try_wait().map_err(DevError::io("the daemon"))?.map(|status| status.to_string()),
-            None => (!node.is_running()).then(|| "it is gone".to_string()),
+            None => (!node.is_running()).then(|| "the process no longer exists".to_string()),
         };
         if let Some(how) = ended {
             return Err(DevError::Exited {
@@ -133,7 +133,7 @@ pub(super) async fn wait_for_api(api: &DevClient, node: &DevNode, child: Option<
                 tail: process::log_tail(node, 10),
             });
         }
-        sleep_or_time_out(node, deadline, "answer", START_TIMEOUT, reason).await?;
+        sleep_or_time_out(node, deadline, "respond", START_TIMEOUT, reason).await?;
     }
 }
 
@@ -150,7 +150,7 @@ pub(super) async fn wait_for_membership(api: &DevClient, node: &DevNode) -> Resu
                     return Ok(node.node_id.clone());
                 }
                 (state, _) => {
-                    format!("it is {} {}", state.unwrap_or("?"), info["Swarm"]["Error"].as_str().unwrap_or_default())
+                    format!("state: {} {}", state.unwrap_or("?"), info["Swarm"]["Error"].as_str().unwrap_or_default())
                 }
             },
             Err(reason) => reason,

@@ -210,7 +210,7 @@ fn label(args: &[Value]) -> FuncResult {
     let name = text(args, 1, "label")?;
     let Value::Object(row) = argument(args, 0, "label")? else { return Ok(Value::from("")) };
     let Some(Value::Map(labels)) = row.get(LABELS) else {
-        return Err(FuncError::Generic("there are no labels here".to_owned()));
+        return Err(FuncError::Generic("this object has no labels".to_owned()));
     };
     Ok(labels.get(&name).cloned().unwrap_or_else(|| Value::from("")))
 }
@@ -219,12 +219,13 @@ fn label(args: &[Value]) -> FuncResult {
 fn data(args: &[Value]) -> FuncResult {
     let Value::Object(object) = argument(args, 0, "data")? else { return Ok(Value::from("")) };
     let Some(Value::Map(spec)) = object.get("Spec") else {
-        return Err(FuncError::Generic("there is no data here".to_owned()));
+        return Err(FuncError::Generic("this object has no data".to_owned()));
     };
     let Some(data) = spec.get("Data") else { return Ok(Value::from("")) };
     let data: Data = serde_json::from_value(to_json(data)).map_err(|e| FuncError::Generic(e.to_string()))?;
-    let text = String::from_utf8(data.0)
-        .map_err(|_| FuncError::Generic("the data is no text: {{json .Spec.Data}} prints it in base64".to_owned()))?;
+    let text = String::from_utf8(data.0).map_err(|_| {
+        FuncError::Generic("the data is not valid UTF-8: {{json .Spec.Data}} prints it in base64".to_owned())
+    })?;
     Ok(Value::from(text))
 }
 

@@ -56,7 +56,9 @@ pub(crate) fn or_empty<T>(
 /// Parses and normalizes `HOST[/PATH][=PORT]`. Commas are rejected, because they separate routes in the label.
 pub(crate) fn route(text: &str) -> Result<String, String> {
     if text.contains(',') {
-        return Err(format!("`{text}` has a comma: give each route a flag of its own, and write %2C in a path"));
+        return Err(format!(
+            "`{text}` contains a comma: use a separate flag for each route, and write %2C for a comma in a path"
+        ));
     }
     text.parse::<NativeRoute>().map(|route| route.to_string()).map_err(|error| error.to_string())
 }

@@ -41,7 +41,7 @@ pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
         }
     }
     fields.push(field);
-    if quoted { Err(format!("a quote is not closed in {text:?}")) } else { Ok(fields) }
+    if quoted { Err(format!("unterminated quote in {text:?}")) } else { Ok(fields) }
 }
 
 fn set(mount: &mut Mount, key: &str, value: Option<&str>, field: &str) -> Result<(), String> {
@@ -128,7 +128,7 @@ fn absolute(source: String) -> Result<String, String> {
     if !source.starts_with('.') {
         return Ok(source);
     }
-    let cwd = std::env::current_dir().map_err(|e| format!("cannot tell the current directory: {e}"))?;
+    let cwd = std::env::current_dir().map_err(|e| format!("failed to get the current directory: {e}"))?;
     let mut path = cwd.clone();
     for part in Path::new(&source).components() {
         match part {
@@ -137,7 +137,7 @@ fn absolute(source: String) -> Result<String, String> {
             part => path.push(part),
         }
     }
-    path.into_os_string().into_string().map_err(|p| format!("{} is not UTF-8 text", p.to_string_lossy()))
+    path.into_os_string().into_string().map_err(|p| format!("{} is not valid UTF-8", p.to_string_lossy()))
 }
 
 fn check(mount: &Mount) -> Result<(), String> {

@@ -25,7 +25,7 @@ pub(crate) fn network(text: &str) -> Result<NetworkAttachmentConfig, String> {
             }
             // Docker parses these, but only `docker run` uses them.
             "ip" | "ip6" | "link-local-ip" | "mac-address" | "gw-priority" => {
-                return Err(format!("{} is for containers: a service's tasks cannot share an address", key.trim()));
+                return Err(format!("{} is not supported for services: tasks cannot share an address", key.trim()));
             }
             key => return Err(format!("invalid field key {key}")),
         }
@@ -81,7 +81,7 @@ mod tests {
             ("name=n1,foo=b", "invalid field key foo"),
             ("alias=b", "network name/id is not specified"),
             ("name=n1,driver-opt=k", "invalid key value pair format in driver options"),
-            ("name=n1,ip=1.2.3.4", "ip is for containers: a service's tasks cannot share an address"),
+            ("name=n1,ip=1.2.3.4", "ip is not supported for services: tasks cannot share an address"),
         ] {
             assert_eq!(network(text).unwrap_err(), want, "{text}");
         }

@@ -100,7 +100,7 @@ pub(crate) fn credential_spec(text: &str) -> Result<CredentialSpec, String> {
 /// Validates `/dev/x[:/dev/y[:rwm]]` and returns it unchanged. Commas are rejected, because they separate devices in
 /// the label.
 pub(crate) fn device(text: &str) -> Result<String, String> {
-    let bad = || format!("bad format for path: {text}: it is /dev/x, /dev/x:/dev/y or /dev/x:/dev/y:rwm");
+    let bad = || format!("bad format for path: {text}: expected /dev/x, /dev/x:/dev/y or /dev/x:/dev/y:rwm");
     let parts: Vec<&str> = text.split(':').collect();
     let modes = |m: &str| !m.is_empty() && m.chars().all(|c| "rwm".contains(c));
     let good = match parts.as_slice() {
@@ -118,7 +118,7 @@ pub(crate) fn gpus(text: &str) -> Result<(), String> {
     let good = text == "all"
         || text.strip_prefix("device=").is_some_and(ids)
         || uint(text).is_ok_and(|n| (1..=MAX_GPUS).contains(&n));
-    if good { Ok(()) } else { Err(format!("{text:?} is no request for GPUs: it is all, a number, or device=ID,ID")) }
+    if good { Ok(()) } else { Err(format!("invalid GPU request {text:?}: expected all, a number, or device=ID,ID")) }
 }
 
 #[cfg(test)]

@@ -9,8 +9,7 @@ use std::time::Duration;
 pub(crate) fn timestamp(flag: &str, text: &str, now: Duration) -> Result<String, String> {
     parse_time_arg(text, now, local_offset(now)).ok_or_else(|| {
         format!(
-            "invalid value for --{flag}: {text:?} is no time: give one like 2013-01-02T13:23:37Z (without the Z: of this \
-             machine's zone), or how long ago, like 42m"
+            "invalid value for --{flag}: {text:?} is not a valid time: use a timestamp such as 2013-01-02T13:23:37Z (local time without the Z), or a relative time such as 42m"
         )
     })
 }

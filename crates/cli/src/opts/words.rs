@@ -12,7 +12,7 @@ pub(crate) fn words(text: &str) -> Result<Vec<String>, String> {
             (Some(q), c) if c == q => quote = None,
             (Some('\''), c) => word.get_or_insert_default().push(c),
             (_, '\\') => {
-                let next = chars.next().ok_or_else(|| format!("nothing follows the last backslash in {text:?}"))?;
+                let next = chars.next().ok_or_else(|| format!("trailing backslash in {text:?}"))?;
                 word.get_or_insert_default().push(next);
             }
             (Some(_), c) => word.get_or_insert_default().push(c),
@@ -25,7 +25,7 @@ pub(crate) fn words(text: &str) -> Result<Vec<String>, String> {
         }
     }
     if quote.is_some() {
-        return Err(format!("a quote is not closed in {text:?}"));
+        return Err(format!("unterminated quote in {text:?}"));
     }
     out.extend(word);
     Ok(out)

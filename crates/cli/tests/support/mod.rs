@@ -172,9 +172,9 @@ pub(crate) async fn start_daemon(mut command: Command) -> Child {
                 return;
             }
         }
-        panic!("it ended: {log}");
+        panic!("the daemon exited: {log}");
     };
-    tokio::time::timeout(Duration::from_secs(60), ready).await.expect("it is ready in time");
+    tokio::time::timeout(Duration::from_secs(60), ready).await.expect("the daemon becomes ready in time");
     // Keep draining the log, so that the daemon does not block on it.
     let tasks = Tasks::new();
     tasks.spawn("the daemon's log", async move { while let Ok(Some(_)) = lines.next_line().await {} });

@@ -219,7 +219,7 @@ mod tests {
         let mut given = BTreeSet::from(["10.0.1.2/24".parse::<IpNet>().unwrap()]);
         for n in 100..352 {
             let (tx, address) = allocate(&state, &id(n % 2 + 1), &request(10, None), id(n), NOW).unwrap();
-            assert!(given.insert(address), "{address} is somebody's");
+            assert!(given.insert(address), "{address} was allocated twice");
             state = after(&state, &tx.unwrap()).unwrap();
         }
         let full = allocate(&state, &id(1), &request(10, None), id(99), NOW).unwrap_err();
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(rejected(1, request(11, None)), AttachError::NotAttachable("closed".parse().unwrap()));
         let taken = |at: &str| AttachError::Taken { network: "open".parse().unwrap(), address: at.parse().unwrap() };
         assert_eq!(rejected(2, request(10, Some("10.0.1.2"))), taken("10.0.1.2"));
-        assert_eq!(rejected(2, request(10, Some("10.0.1.1"))), taken("10.0.1.1"), "the gateway's");
+        assert_eq!(rejected(2, request(10, Some("10.0.1.1"))), taken("10.0.1.1"), "the gateway address");
         assert!(matches!(rejected(1, request(12, None)), AttachError::NoNetwork(_)));
         // A task's restarted container keeps its address.
         let own = allocate(&state, &id(1), &request(11, Some("10.0.1.2")), id(100), NOW).unwrap();

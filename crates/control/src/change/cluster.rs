@@ -208,7 +208,7 @@ impl std::fmt::Debug for NewRoot {
         f.write_str(match self {
             NewRoot::Generated => "Generated",
             NewRoot::Given { .. } => "Given",
-            NewRoot::External { .. } => "Elsewhere",
+            NewRoot::External { .. } => "External",
         })
     }
 }

@@ -19,7 +19,7 @@ const INGRESS_NAME: &str = "ingress";
 pub enum SubnetError {
     /// The subnet overlaps another network.
     #[error(
-        "invalid pool request: Pool overlaps with other one on this address space: {subnet} has addresses of network {of}; choose another --subnet"
+        "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps network {of}; choose another --subnet"
     )]
     Taken {
         /// The requested subnet.
@@ -29,7 +29,7 @@ pub enum SubnetError {
     },
     /// Two requested subnets overlap.
     #[error(
-        "invalid pool request: Pool overlaps with other one on this address space: {subnet} has addresses of {other}, which is asked for as well; leave out one of them"
+        "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps {other}, which is also requested; remove one of them"
     )]
     OverlapsRequested {
         /// The requested subnet.
@@ -39,7 +39,7 @@ pub enum SubnetError {
     },
     /// The address pools are exhausted.
     #[error(
-        "could not find an available, non-overlapping address pool among the swarm's pools ({pools}): remove networks that nobody needs, or name a --subnet"
+        "could not find an available, non-overlapping address pool among the swarm's pools ({pools}): remove unused networks, or specify a --subnet"
     )]
     PoolsExhausted {
         /// The pools.
@@ -107,7 +107,7 @@ pub fn create_ingress_after_upgrade(state: &Snapshot, id: NetworkId, now: Timest
 }
 
 fn ingress_spec() -> NetworkSpec {
-    NetworkSpec { ingress: true, ..NetworkSpec::named(INGRESS_NAME.parse().expect("it is a name")) }
+    NetworkSpec { ingress: true, ..NetworkSpec::named(INGRESS_NAME.parse().expect("a valid network name")) }
 }
 
 /// Rejects the change if a manager runs an older release that cannot decode networks.
@@ -241,7 +241,7 @@ fn free_vni(state: &Snapshot, cluster: &Cluster) -> Vni {
     let after = cluster.newest_vni.filter(|v| *v < Vni::LAST).map_or(Vni::FIRST.0, |v| v.0 + 1);
     let is_free = |vni: &u32| state.networks().all(|n| n.vni.0 != *vni);
     let free = (after..=Vni::LAST.0).chain(Vni::FIRST.0..after).find(is_free);
-    Vni(free.expect("there are sixteen million numbers"))
+    Vni(free.expect("the 24-bit VNI space is never exhausted"))
 }
 
 #[cfg(test)]
@@ -279,7 +279,11 @@ mod tests {
         assert_eq!(subnets_of(&last, 11), ["10.0.1.0/24 10.0.1.1"]);
         assert_eq!(subnets_of(&last, 13), ["10.0.3.0/24 10.0.3.1"]);
         let gone = after(&last, &remove(&last, last.network(&id(13)).unwrap(), NOW).unwrap()).unwrap();
-        assert_eq!(with(&gone, 14, spec("e", &[])).network(&id(14)).unwrap().vni.0, 4100, "numbers rest");
+        assert_eq!(
+            with(&gone, 14, spec("e", &[])).network(&id(14)).unwrap().vni.0,
+            4100,
+            "a freed VNI is not reused immediately"
+        );
     }
 
     #[test]

@@ -178,7 +178,7 @@ mod tests {
         let demoted = |n, group: &RaftGroup| changed(&swarm, n, Some(group), |s| s.role = Role::Worker);
         let partitioned = group(&[1, 2, 3], &[1, 3]);
         assert_eq!(demoted(3, &partitioned), Err(Rejection::QuorumLoss));
-        assert!(demoted(2, &partitioned).is_ok(), "who is lost may go");
+        assert!(demoted(2, &partitioned).is_ok(), "an unreachable manager can be demoted");
         let all = group(&[1, 2, 3], &[1, 2, 3]);
         let (two, three) = (demoted(2, &all).unwrap(), demoted(3, &all).unwrap());
         let swarm = after(&swarm, &two).unwrap();
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(
             removed(4, true, Some(&group(&[1, 4], &[1, 4]))),
             Err(Rejection::IsManager(id(4))),
-            "it still votes"
+            "the node is still a voter"
         );
         assert_eq!(removed(4, false, None), Err(Rejection::NotDown(id(4))));
         assert!(removed(4, true, None).is_ok());
@@ -234,6 +234,6 @@ mod tests {
         let blocked = after(&swarm, &tx).unwrap().cluster().unwrap().removed_nodes.clone();
         assert_eq!(blocked.len(), limits::REMOVED_NODES_MAX);
         let is_blocked = |n| blocked.contains_key(&id::<NodeId>(n));
-        assert!(is_blocked(4) && !is_blocked(100), "the one that ends first is forgotten");
+        assert!(is_blocked(4) && !is_blocked(100), "the entry that expires first is evicted");
     }
 }

@@ -52,7 +52,7 @@ pub struct TooManyVersions {
 /// The error for data that would exceed the total size limit of secrets and configs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the secrets and configs of the swarm hold {held} bytes, and can hold {} together: remove some that no service uses",
+    "the swarm's secrets and configs already hold {held} bytes, and their total limit is {} bytes: remove unused secrets or configs",
     MAX_TOTAL_DATA_BYTES
 )]
 pub struct DataQuotaExceeded {

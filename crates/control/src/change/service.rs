@@ -59,7 +59,7 @@ pub struct PortTaken {
 /// Generates an unused service name.
 pub fn free_name(state: &Snapshot, rng: &dyn Rand) -> ServiceName {
     let taken = |name: &str| name.parse().is_ok_and(|name| state.service_named(&name).is_some());
-    names::generate(rng, taken).parse().expect("two joined words are a service's name")
+    names::generate(rng, taken).parse().expect("two joined words are a valid service name")
 }
 
 /// Creates a service.
@@ -200,14 +200,13 @@ pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<
     };
     let is_new = |port: (Protocol, u16)| has(spec, port) && !before.is_some_and(|before| has(before, port));
     let needed = [
-        (SSH, "SSH to the node itself"),
-        (DNS, "a node that asks a name server of its own, unless that is systemd-resolved"),
+        (SSH, "SSH connections to the node itself"),
+        (DNS, "queries to a node's local DNS server (unless it is systemd-resolved)"),
     ];
     let warnings = needed.into_iter().filter(|(port, _)| is_new(*port)).map(|((_, number), traffic)| {
         let name = &spec.name;
         format!(
-            "from now on port {number} of every node leads to service {name}, also for {traffic}; another port, or \
-             mode=host, does not do that"
+            "port {number} of every node now goes to service {name}, including {traffic}; to avoid this, publish another port or use mode=host"
         )
     });
     let warnings: Vec<String> = warnings.collect();
@@ -459,7 +458,11 @@ mod tests {
         let open = state([open_cluster().into(), secret().into()]);
         let created = |state: &Snapshot, container| create(state, id(9), spec("web", container), NOW).map(drop);
         assert_eq!(created(&state([open_cluster().into()]), privileged_with_secret("key")), not_found("key"));
-        assert_eq!(created(&open, privileged_with_secret("other")), not_found("other"), "a name goes with its secret");
+        assert_eq!(
+            created(&open, privileged_with_secret("other")),
+            not_found("other"),
+            "the name must match the secret's ID"
+        );
         assert_eq!(
             created(&closed, privileged_with_secret("key")),
             Err(Rejection::HostAccess(HostAccessDenied::Privileged))
@@ -544,19 +547,17 @@ mod tests {
         let on_host = PortConfig { mode: PublishMode::Host, ..testing::port(22) };
         let endpoint = Some(EndpointSpec { mode: EndpointMode::Vip, ports: vec![on_host] });
         let on_host = ServiceSpec { endpoint, ..without.clone() };
-        assert!(
-            port_warning(&with, None).unwrap().starts_with("from now on port 22 of every node leads to service git")
-        );
+        assert!(port_warning(&with, None).unwrap().starts_with("port 22 of every node now goes to service git"));
         assert!(port_warning(&with, Some(&on_host)).is_some());
         for (spec, before) in [(&with, Some(&with)), (&without, Some(&with)), (&on_host, None)] {
             assert_eq!(port_warning(spec, before), None);
         }
         let mut dns = publishing("dns", &[22, 53]);
-        assert!(!port_warning(&dns, None).unwrap().contains("port 53"), "names are asked for over UDP");
+        assert!(!port_warning(&dns, None).unwrap().contains("port 53"), "DNS uses UDP");
         dns.endpoint.as_mut().unwrap().ports[1].protocol = Protocol::Udp;
         let warnings = port_warning(&dns, None).unwrap();
         assert!(warnings.contains("port 22 of every node") && warnings.contains("port 53 of every node"), "{warnings}");
-        assert!(port_warning(&dns, Some(&with)).unwrap().starts_with("from now on port 53"));
+        assert!(port_warning(&dns, Some(&with)).unwrap().starts_with("port 53 of every node"));
     }
 
     #[test]
@@ -585,7 +586,7 @@ mod tests {
         let back = step(&step(&updating, more, false), with("r.org/web:2", "new"), true);
         let spec = &back.service(&id(9)).unwrap().spec;
         assert_eq!((spec.task.image_reference(), spec.replicas()), ("r.org/web:1", Some(5)));
-        assert_eq!(spec.task.registry_auth().unwrap().0, "old", "the new one may be why the update failed");
+        assert_eq!(spec.task.registry_auth().unwrap().0, "old", "the new credentials may have caused the failure");
         // An update that also scales down, sent twice.
         let none = || ServiceSpec { mode: Mode::Replicated { replicas: 0 }, ..with("r.org/web:2", "new") };
         let back = step(&step(&in_progress(step(&created, none(), false)), none(), false), none(), true);

@@ -100,9 +100,9 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
         ("schedule", b.cron != a.cron),
         ("restart backoff", b.backoff != a.backoff),
         ("preference for local tasks", b.prefer_local != a.prefer_local),
-        ("limits of requests", b.route_limits != a.route_limits),
+        ("request limits", b.route_limits != a.route_limits),
         ("shutdown delay", b.shutdown_delay != a.shutdown_delay),
-        ("what comes before it", b.after != a.after),
+        ("dependencies", b.after != a.after),
         ("routes", b.routes != a.routes),
     ];
     out.extend(differing(&others));
@@ -111,7 +111,7 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
         out.push(format!("run {} of the job", run.iteration + 1));
     }
     if moves && a.rebalance.is_some() && a.rebalance != b.rebalance {
-        out.push("to be spread anew".into());
+        out.push("rebalance requested".into());
     }
     out
 }
@@ -133,7 +133,7 @@ pub(super) fn task(b: &TaskSpec, a: &TaskSpec) -> Vec<String> {
     out.extend(differing(&parts));
     if out.is_empty() && b.registry_auth() == a.registry_auth() && b != a {
         let is_data = !b.payloads().eq(a.payloads());
-        out.push(if is_data { "other data of a secret or config" } else { "container settings" }.into());
+        out.push(if is_data { "new secret or config data" } else { "container settings" }.into());
     }
     out
 }
@@ -257,6 +257,6 @@ mod tests {
             });
             spec
         };
-        assert_eq!(task(&with(1), &with(2)), ["other data of a secret or config"]);
+        assert_eq!(task(&with(1), &with(2)), ["new secret or config data"]);
     }
 }

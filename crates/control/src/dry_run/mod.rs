@@ -175,8 +175,8 @@ impl fmt::Display for DryRunOutcome {
             DryRunOutcome::Settled => f.write_str("settled"),
             DryRunOutcome::Waiting => f.write_str("waiting"),
             DryRunOutcome::TimedOut(time) => write!(f, "failed to settle within {time:?}"),
-            DryRunOutcome::TooLarge(changes) => write!(f, "failed to settle within {changes} changes of tasks"),
-            DryRunOutcome::TooMuchWork(visits) => write!(f, "failed to settle within {visits} looks at tasks"),
+            DryRunOutcome::TooLarge(changes) => write!(f, "failed to settle within {changes} task changes"),
+            DryRunOutcome::TooMuchWork(visits) => write!(f, "failed to settle within {visits} task evaluations"),
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn placed(
         Some(s) if is_outdated(s, before) => (StepAction::Restart, updated(s, before)),
         Some(s) if rebalance::is_requested(&s.progress) && moves => (StepAction::Move, REBALANCED.into()),
         _ if moves => (StepAction::Move, unsuited(before, names)),
-        _ => (StepAction::Restart, "it is replaced".into()),
+        _ => (StepAction::Restart, "the task is replaced".into()),
     }
 }
 
@@ -53,13 +53,13 @@ pub(super) fn removed(base: &Snapshot, after: &Snapshot, task: &Task, names: &No
     }
     let run = service.progress.job.map(|j| j.iteration);
     if task.job_iteration.is_some() && task.job_iteration != run {
-        return "it belongs to an earlier run of the job".into();
+        return "the task belongs to an earlier run of the job".into();
     }
     node_unavailable(after, task, names).unwrap_or_else(|| unsuited(task, names))
 }
 
 const SERVICE_REMOVED: &str = "the service is removed";
-const REBALANCED: &str = "the tasks are spread anew";
+const REBALANCED: &str = "the service is rebalanced";
 
 fn created(base: &Snapshot, service: Option<&Service>, task: &Task) -> String {
     let Some(service) = service else { return String::new() };
@@ -70,8 +70,8 @@ fn created(base: &Snapshot, service: Option<&Service>, task: &Task) -> String {
         return "the service is new".into();
     }
     scaled(base, service).unwrap_or_else(|| match service.spec.mode {
-        Mode::Global | Mode::GlobalJob => "the node may have it now".into(),
-        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => "it is missing".into(),
+        Mode::Global | Mode::GlobalJob => "the node is now eligible".into(),
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => "a task is missing".into(),
     })
 }
 
@@ -84,7 +84,7 @@ fn scaled(base: &Snapshot, service: &Service) -> Option<String> {
 fn node_unavailable(after: &Snapshot, task: &Task, names: &NodeNames) -> Option<String> {
     let id = task.node_id.as_ref()?;
     let name = names.get(id).map_or(id.as_str(), String::as_str);
-    let Some(node) = after.node(id) else { return Some(format!("node {name} is gone")) };
+    let Some(node) = after.node(id) else { return Some(format!("node {name} was removed")) };
     match (node.status.state, node.spec.availability) {
         (NodeState::Down, _) => Some(format!("node {name} is down")),
         (_, Availability::Drain) => Some(format!("node {name} is drained")),
@@ -100,7 +100,7 @@ fn ended(task: &Task) -> Option<String> {
         _ => return None,
     };
     let err = if task.status.err.is_empty() { String::new() } else { format!(": {}", task.status.err) };
-    Some(format!("the one before it {how}{err}"))
+    Some(format!("the previous task {how}{err}"))
 }
 
 /// Returns true if the task's spec differs from the service's. The control loops decide whether the difference requires
@@ -122,5 +122,5 @@ fn updated(service: &Service, old: &Task) -> String {
 
 fn unsuited(task: &Task, names: &NodeNames) -> String {
     let name = task.node_id.as_ref().and_then(|id| names.get(id));
-    name.map_or_else(String::new, |name| format!("node {name} does not suit it any more"))
+    name.map_or_else(String::new, |name| format!("node {name} no longer meets the task's requirements"))
 }

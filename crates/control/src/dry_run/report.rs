@@ -174,9 +174,7 @@ impl Notes {
     fn assumptions(&mut self, steps: &[DryRunStep]) {
         if steps.iter().any(|s| s.action != StepAction::UpdateStatus) {
             self.0.push(format!(
-                "it is taken that images are there and that what is started runs well: a task runs {:?} after it was given \
-                 to its node (with a health check: an interval later), stops within {:?}, and one of a job ends {:?} \
-                 after it began",
+                "this plan assumes that images are available and new tasks start successfully: a task is running {:?} after it is assigned (plus one interval if it has a health check), stops within {:?}, and a job's task completes after {:?}",
                 agents::PREPARE_TIME + agents::START_TIME,
                 agents::STOP_TIME,
                 agents::JOB_TIME
@@ -192,25 +190,25 @@ impl Notes {
         let services: Vec<&str> = services.into_iter().collect();
         let services = services.join(", ");
         self.0.push(match steps.len() {
-            1 => format!("1 step of {services} happens anyway and is left out"),
-            n => format!("{n} steps of {services} happen anyway and are left out"),
+            1 => format!("1 step of {services} happens without this change and is not shown"),
+            n => format!("{n} steps of {services} happen without this change and are not shown"),
         });
     }
 
     fn limits(&mut self, run_result: &RunResult, steps: &[DryRunStep], unplaced: usize) {
         match run_result.records.omitted {
             0 => {}
-            1 => self.0.push("1 more step follows and is left out".into()),
-            n => self.0.push(format!("{n} more steps follow and are left out")),
+            1 => self.0.push("1 more step is not shown".into()),
+            n => self.0.push(format!("{n} more steps are not shown")),
         }
         match unplaced {
             _ if steps.is_empty() => {}
             0 => {}
-            1 => self.0.push("1 task has no node as it is".into()),
-            n => self.0.push(format!("{n} tasks have no node as it is")),
+            1 => self.0.push("1 task is already unschedulable without this change".into()),
+            n => self.0.push(format!("{n} tasks are already unschedulable without this change")),
         }
         if matches!(run_result.outcome, DryRunOutcome::TooLarge(_) | DryRunOutcome::TooMuchWork(_)) {
-            self.0.push("the change is too large to be followed to its end; what is shown is its beginning".into());
+            self.0.push("the change is too large to simulate completely; only its beginning is shown".into());
         }
     }
 
@@ -220,7 +218,9 @@ impl Notes {
             let name = &impact.service;
             let state = service.current_update().map(|u| u.state);
             if matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused)) {
-                self.0.push(format!("the update of {name} is paused: nothing replaces its tasks until it is updated"));
+                self.0.push(format!(
+                    "the update of {name} is paused: its tasks are not replaced until the service is updated again"
+                ));
             }
             let failed = end
                 .tasks_of_service(id)
@@ -229,7 +229,7 @@ impl Notes {
                 .count();
             if failed > 0 {
                 let tasks = pluralize(failed, "task", "tasks");
-                self.0.push(format!("{tasks} of {name} failed as it is to be: more of them may"));
+                self.0.push(format!("{tasks} of {name} failed with the same spec: more may fail"));
             }
         }
     }
@@ -254,7 +254,7 @@ impl Notes {
         if left < up(base) && left < needed {
             let (all, needed) = (pluralize(all, "manager", "managers"), pluralize(needed, "is", "are"));
             self.0.push(format!(
-                "{left} of {all} would be left, {needed} needed: nothing of this would happen before enough of them are back"
+                "{left} of {all} would remain and {needed} needed for quorum: none of these steps would happen until enough managers are back"
             ));
         }
     }

@@ -22,7 +22,7 @@ pub enum WhatIfError {
         mode: &'static str,
     },
     /// The replica count exceeds the limit.
-    #[error("service {service} cannot have {requested} replicas: at most {}", limits::REPLICAS_MAX)]
+    #[error("service {service} cannot have {requested} replicas: the limit is {}", limits::REPLICAS_MAX)]
     TooMany {
         /// The service.
         service: ServiceName,
@@ -52,7 +52,7 @@ pub fn what_if(
     for (id, node) in &mut nodes {
         if kill.contains(id) && node.status.state != NodeState::Down {
             (node.status.state, node.status.since) = (NodeState::Down, now);
-            node.status.message = "what if it were down".into();
+            node.status.message = "assumed to be down for this plan".into();
         }
         if drain.contains(id) {
             node.spec.availability = Availability::Drain;

@@ -116,6 +116,9 @@ mod tests {
             assert_eq!(explain(obstacles.into_iter()), expected);
         }
         assert_eq!(reasons([Constraints].into_iter()), "scheduling constraints not satisfied on 1 node");
-        assert!(Filter::ALL.into_iter().enumerate().all(|(i, f)| f as usize == i), "they are counted by their number");
+        assert!(
+            Filter::ALL.into_iter().enumerate().all(|(i, f)| f as usize == i),
+            "the discriminants are used as indexes"
+        );
     }
 }

@@ -76,8 +76,8 @@ fn reason(
         Filter::Plugins => {
             let missing = missing_plugins(node, request)
                 .map(|(kind, name)| format!("{} driver {name} missing", kind.to_lowercase()));
-            let networks = network_obstacle(node, request)
-                .map(|cause| format!("it cannot have networks of the swarm, because {cause}"));
+            let networks =
+                network_obstacle(node, request).map(|cause| format!("cannot use swarm networks, because {cause}"));
             missing.chain(networks).collect::<Vec<_>>().join(", ")
         }
         Filter::Constraints => {
@@ -112,7 +112,7 @@ pub(crate) fn unavailable(node: &Node) -> String {
         (NodeState::Ready, _) => "drained".into(),
         (NodeState::Down, _) => format!("down{because}"),
         (NodeState::Disconnected, _) => "its daemon was stopped".into(),
-        (NodeState::Unknown, _) => format!("not heard of yet{because}"),
+        (NodeState::Unknown, _) => format!("no heartbeat received yet{because}"),
     }
 }
 
@@ -135,7 +135,7 @@ fn describe_shortage(view: &NodeView, request: &TaskRequirements<'_>, held: Opti
     }
     for named in request.named {
         let kind = named.kind();
-        short.push(format!("{kind} is given out by number, not by name: ask for DiscreteResourceSpec {kind}"));
+        short.push(format!("{kind} is allocated by count, not by name: request DiscreteResourceSpec {kind}"));
     }
     short.join(", ")
 }
@@ -151,9 +151,9 @@ pub(crate) fn unmet(constraint: &Constraint, node: &Node) -> String {
         None => key.to_owned(),
     };
     match (constraint.value_on(node), constraint.is_equal()) {
-        (None, _) => format!("nothing is known as {key}"),
+        (None, _) => format!("unknown constraint key {key}"),
         (Some(""), true) if label.is_some() => format!("{name}={value} missing"),
-        (Some(""), true) => format!("{name} is not known, and not {value}"),
+        (Some(""), true) => format!("{name} is unknown, expected {value}"),
         (Some(found), true) => format!("{name} is {found}, not {value}"),
         (Some(found), false) => format!("{name} is {found}"),
     }

@@ -188,5 +188,5 @@ fn count<'m>(counts: &'m mut BTreeMap<NodeId, usize>, node: &NodeId) -> &'m mut 
     if !counts.contains_key(node) {
         counts.insert(node.clone(), 0);
     }
-    counts.get_mut(node).expect("it was just inserted")
+    counts.get_mut(node).expect("the key was just inserted")
 }

@@ -188,7 +188,7 @@ impl Diagnosis<'_> {
         let managers = join_list(&managers.collect::<Vec<_>>(), "or", MAX_NAMED);
         for (node, reason) in &self.plan.unavailable {
             let line = format!(
-                "{} is not there ({reason}): see whether its daemon runs, and whether it reaches a manager at {managers}",
+                "{} is unavailable ({reason}): check that its daemon is running and can reach a manager at {managers}",
                 self.names.node(node)
             );
             self.fault([node], line);
@@ -196,7 +196,7 @@ impl Diagnosis<'_> {
         for (node, response) in responses {
             if let Err(reason) = &response.report {
                 let line = format!(
-                    "{} does not answer ({reason}): see whether its daemon runs, and whether it reaches a manager at {managers}",
+                    "{} does not respond ({reason}): check that its daemon is running and can reach a manager at {managers}",
                     self.names.node(node)
                 );
                 self.fault([node], line);
@@ -222,13 +222,13 @@ impl Diagnosis<'_> {
             let subject =
                 if all { "no node".to_owned() } else { self.named(failures.iter().map(|(from, _)| *from), "and") };
             let verb = match (all, failures.len()) {
-                (true, _) => "reaches",
-                (false, 1) => "does not reach",
-                (false, _) => "do not reach",
+                (true, _) => "can reach",
+                (false, 1) => "cannot reach",
+                (false, _) => "cannot reach",
             };
             let (name, reason) = (self.names.node(manager), failures[0].1);
             let line = format!(
-                "{subject} {verb} the control port of {name}, {addr}/tcp ({reason}): open it there for all nodes"
+                "{subject} {verb} the control port of {name}, {addr}/tcp ({reason}): open that port for all nodes"
             );
             let nodes: Vec<&NodeId> =
                 if all { vec![manager] } else { failures.iter().map(|(from, _)| *from).chain([manager]).collect() };
@@ -272,16 +272,14 @@ impl Diagnosis<'_> {
             _ => None,
         };
         let sends = |r: &ProbeReport| matches!(r.data_path, DataPathReport::Probed { .. });
-        self.collect_paths(("packets of the swarm's networks", format!("{port}/udp")), received, sends)
+        self.collect_paths(("overlay network traffic", format!("{port}/udp")), received, sends)
     }
 
     fn encrypted(&self) -> UdpPaths {
         let port = self.state.cluster().map_or(0, |c| model::encrypted_port(c.data_path_port));
         let received =
             |report: &ProbeReport, from: &NodeId| report.encrypted.as_ref().map(|received| received.contains(from));
-        self.collect_paths(("packets of encrypted networks", format!("{port}/udp")), received, |r| {
-            r.encrypted.is_some()
-        })
+        self.collect_paths(("encrypted network traffic", format!("{port}/udp")), received, |r| r.encrypted.is_some())
     }
 
     /// Reports one line per suspected firewall. A firewall on a node blocks all of that node's paths in one direction.
@@ -293,8 +291,7 @@ impl Diagnosis<'_> {
         let nodes: BTreeSet<&NodeId> = tried.iter().flat_map(|(from, to)| [from, to]).collect();
         if blocked == tried && nodes.len() > 2 {
             let line = format!(
-                "no node hears another's {traffic}: open {port} between all nodes. Some platforms keep such a port for themselves; then a \
-                 swarm needs another one from its `init`"
+                "no node receives {traffic} from any other: open {port} between all nodes. Some platforms reserve this port; in that case, choose another one at `swarm init`"
             );
             return self.fault(nodes, line);
         }
@@ -307,11 +304,14 @@ impl Diagnosis<'_> {
             nodes.iter().copied().filter(|n| all_of(&|(from, _)| from == *n)).collect();
         for node in &no_inbound {
             let name = self.names.node(node);
-            self.fault([*node], format!("{name} hears no other node's {traffic}: open {port} on {name} for all nodes"));
+            self.fault(
+                [*node],
+                format!("{name} receives no {traffic} from any node: open {port} on {name} for all nodes"),
+            );
         }
         for node in no_outbound.difference(&no_inbound) {
             let name = self.names.node(node);
-            let line = format!("no other node hears {name}'s {traffic}: let {name} send to {port} of all nodes");
+            let line = format!("no node receives {traffic} from {name}: allow {name} to send to {port} on all nodes");
             self.fault([*node], line);
         }
         let mut rest: BTreeMap<&NodeId, Vec<&NodeId>> = BTreeMap::new();
@@ -320,7 +320,7 @@ impl Diagnosis<'_> {
         }
         for (to, from) in rest {
             let (name, others) = (self.names.node(to), self.named(from.iter().copied(), "or"));
-            let line = format!("{name} does not hear {others}: {traffic} must pass from there to {port} on {name}");
+            let line = format!("{name} receives nothing from {others}: allow {traffic} from there to {port} on {name}");
             self.fault(from.into_iter().chain([to]), line);
         }
     }
@@ -334,13 +334,12 @@ impl Diagnosis<'_> {
             let name = self.names.node(to);
             let received = match &report.data_path {
                 DataPathReport::Probed { from, error: trouble, .. } => {
-                    let line =
-                        |reason| format!("the kernel of {name} does not have its networks as they should be: {reason}");
+                    let line = |reason| format!("failed to configure networks in the kernel of {name}: {reason}");
                     own.extend(trouble.as_ref().map(|reason| (line(reason), vec![(*to).clone()])));
                     from
                 }
                 DataPathReport::Unavailable(reason) => {
-                    let line = format!("{name} cannot have networks of the swarm: {reason}");
+                    let line = format!("{name} cannot use swarm networks: {reason}");
                     own.push((line, vec![(*to).clone()]));
                     continue;
                 }
@@ -364,8 +363,7 @@ impl Diagnosis<'_> {
             let (from, to): (BTreeSet<&NodeId>, BTreeSet<&NodeId>) = paths.iter().copied().unzip();
             let inner = length.saturating_sub(to.iter().next().map_or(0, |to| self.overhead(to)));
             let line = format!(
-                "packets of {mtu} bytes from {} do not arrive whole at {}, those of {length} do: give the links between them one MTU, \
-                 or make networks with --opt com.docker.network.driver.mtu={inner}",
+                "packets of {mtu} bytes from {} do not arrive intact at {}, but packets of {length} bytes do: use the same MTU on all links between them, or create networks with --opt com.docker.network.driver.mtu={inner}",
                 self.named(from.iter().copied(), "and"),
                 self.named(to.iter().copied(), "and"),
             );
@@ -396,7 +394,7 @@ impl Diagnosis<'_> {
                 let (name, offset) = (self.names.node(node), format_duration(offset));
                 let side = if *ms > 0 { "ahead of" } else { "behind" };
                 let line = format!(
-                    "the clock of {name} is {offset} {side} the others': have it set by NTP; certificates and logs depend on it"
+                    "the clock of {name} is {offset} {side} the other nodes: synchronize it with NTP, because certificates and logs depend on it"
                 );
                 self.fault([node], line);
             }

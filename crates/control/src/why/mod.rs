@@ -236,7 +236,7 @@ impl<'a> Explainer<'a> {
         let cron = self.service.spec.cron.as_ref().filter(|_| self.service.spec.mode.is_job())?;
         Some(match cron.next_after(self.now) {
             Some(at) => format!("next run: {}", cron.format_time(at)),
-            None => "its schedule has no time that is yet to come".into(),
+            None => "its schedule has no future run".into(),
         })
     }
 

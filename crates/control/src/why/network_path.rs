@@ -82,10 +82,12 @@ pub fn trace_to_service(state: &Snapshot, from: &Service, to: &Service, name: &s
     let end = tracer.trace(&mut steps);
     let is_open = end.is_ok();
     let end = end.unwrap_or_else(|()| match steps.last().map(|s| s.part) {
-        Some(TraceStage::Network) | None => "a connection has no way to go: the two are on no network together".into(),
-        Some(TraceStage::Name) => "a connection does not begin: the name leads nowhere".into(),
-        Some(TraceStage::Tasks) => "a connection is refused: nobody is there to take it".into(),
-        Some(TraceStage::Nodes) => "a connection does not begin: nobody is there to make one".into(),
+        Some(TraceStage::Network) | None => "the connection fails: the services share no network".into(),
+        Some(TraceStage::Name) => "the connection fails: the name does not resolve".into(),
+        Some(TraceStage::Tasks) => "the connection is refused: no task accepts connections".into(),
+        Some(TraceStage::Nodes) => {
+            "no connection is made: the client has no running task, or a node has no data path address".into()
+        }
     });
     ConnectionTrace { from: from.spec.name.to_string(), to: to.spec.name.to_string(), steps, end, is_open }
 }
@@ -107,7 +109,7 @@ pub fn trace_to_container(state: &Snapshot, from: &Service, name: &str) -> Optio
         }
         Target::Container(standalone) => {
             let container = standalone.container.as_ref().map_or(name, |container| &container.name);
-            (container.to_owned(), &standalone.attachment, &standalone.node, ", which is no task of a service")
+            (container.to_owned(), &standalone.attachment, &standalone.node, ", a standalone container")
         }
     };
     let (address, node) = (attachment.addresses.first()?.addr(), names.node(node));
@@ -117,10 +119,10 @@ pub fn trace_to_container(state: &Snapshot, from: &Service, name: &str) -> Optio
         step(TraceStage::Name, format!("{name} resolves to {address}, the address of the container {container}")),
         step(
             TraceStage::Nodes,
-            format!("{container} is on node {node}; `swarmlite network check` tries the ways there"),
+            format!("{container} is on node {node}; run `swarmlite network check` to test the paths to it"),
         ),
     ];
-    let end = format!("a connection ends at {container}{end}");
+    let end = format!("the connection reaches {container}{end}");
     Some(ConnectionTrace { from: from.spec.name.to_string(), to: container, steps, end, is_open: true })
 }
 
@@ -144,7 +146,7 @@ impl<'a> Tracer<'a> {
         let clients = self.started(self.from);
         step(TraceStage::Nodes, self.nodes(&clients, &ready, network))?;
         let ends: Vec<String> = ready.iter().map(|t| self.names.task(t)).collect();
-        Ok(format!("a connection ends at {}", join_list(&ends, "or", MAX_NAMED)))
+        Ok(format!("the connection reaches {}", join_list(&ends, "or", MAX_NAMED)))
     }
 
     /// Returns the networks that both services are on, starting with the one on which the name resolves.
@@ -165,8 +167,7 @@ impl<'a> Tracer<'a> {
             if running.peek().is_some() && !running.any(|t| is_attached(&t)) {
                 let name = &service.spec.name;
                 return Err(format!(
-                    "{from} and {to} are both to be on {}, but the tasks of {name} that run are from before that: its update \
-                     has not come so far (`swarmlite service why {name}`)",
+                    "{from} and {to} are both configured for {}, but the running tasks of {name} are not on it yet: its update has not reached them (`swarmlite service why {name}`)",
                     network.spec.name
                 ));
             }
@@ -187,7 +188,7 @@ impl<'a> Tracer<'a> {
                 NetworkTarget::None => "none".into(),
             };
             let names: Vec<String> = service.spec.task.networks.iter().map(name).collect();
-            if names.is_empty() { "no network of the swarm".to_owned() } else { names.join(", ") }
+            if names.is_empty() { "no swarm network".to_owned() } else { names.join(", ") }
         };
         let (from, to) = (&self.from.spec.name, &self.to.spec.name);
         let first = |service: &Service| {
@@ -197,7 +198,7 @@ impl<'a> Tracer<'a> {
         let remedy = match (first(self.to), first(self.from)) {
             (Some(network), _) => format!("`swarmlite service update --network-add {network} {from}`"),
             (None, Some(network)) => format!("`swarmlite service update --network-add {network} {to}`"),
-            (None, None) => "make a network with `swarmlite network create -d overlay`, and add it to both".into(),
+            (None, None) => "create a network with `swarmlite network create -d overlay`, and add it to both".into(),
         };
         format!("{from} is on {}; {to} is on {}: {remedy}", on(self.from), on(self.to))
     }
@@ -214,7 +215,7 @@ impl<'a> Tracer<'a> {
             self.resolved.iter().flat_map(|resolved| &resolved.targets).filter_map(other).collect();
         let others = match &others[..] {
             [] => String::new(),
-            others => format!("; {} answers to that name there, too", join_list(others, "and", MAX_NAMED)),
+            others => format!("; the name also resolves to {} on that network", join_list(others, "and", MAX_NAMED)),
         };
         if self.resolved.as_ref().is_some_and(|resolved| resolved.kind == NameKind::Tasks) {
             return Ok(format!("{name} resolves to the addresses of the tasks of {to}{others}"));
@@ -225,11 +226,9 @@ impl<'a> Tracer<'a> {
         }
         let address = self.to.endpoint.addresses.iter().find(|a| a.network == network.id);
         match address {
-            Some(a) => Ok(format!("{name}{alias_note} resolves to {}, its virtual address{others}", a.address.addr())),
-            None => Err(allocation_error(self.state, self.to).map_or_else(
-                || format!("{to} has no virtual address on {network_name} yet"),
-                |error| error.to_string(),
-            )),
+            Some(a) => Ok(format!("{name}{alias_note} resolves to {}, its virtual IP{others}", a.address.addr())),
+            None => Err(allocation_error(self.state, self.to)
+                .map_or_else(|| format!("{to} has no virtual IP on {network_name} yet"), |error| error.to_string())),
         }
     }
 
@@ -260,8 +259,8 @@ impl<'a> Tracer<'a> {
         let problem = why.tasks.iter().find(|t| !ready.iter().any(|r| r.id == t.id));
         let problem = problem.map(|t| format!("{}: {}", t.name, t.line));
         if ready.is_empty() {
-            let why = problem.unwrap_or_else(|| format!("{} has none", self.to.spec.name));
-            return Err(format!("no task takes connections; {why}"));
+            let why = problem.unwrap_or_else(|| format!("{} has no tasks", self.to.spec.name));
+            return Err(format!("no task accepts connections; {why}"));
         }
         let describe = |task: &&Arc<Task>| {
             let at = task.attachments.iter().filter(|a| a.network == network.id).flat_map(|a| &a.addresses);
@@ -270,7 +269,7 @@ impl<'a> Tracer<'a> {
             format!("{} ({at} on node {node})", self.names.task(task))
         };
         let backends: Vec<String> = ready.iter().map(describe).collect();
-        let verb = if ready.len() == 1 { "takes" } else { "take" };
+        let verb = if ready.len() == 1 { "accepts" } else { "accept" };
         let problem = problem.map(|why| format!("; {why}")).unwrap_or_default();
         let is_starting = ready.iter().all(|task| task.status.state == TaskState::Starting);
         let starting = if is_starting { " while no task is healthy" } else { "" };
@@ -282,7 +281,7 @@ impl<'a> Tracer<'a> {
         let (from, to) = (nodes(clients), nodes(ready));
         if from.is_empty() {
             let name = &self.from.spec.name;
-            return Err(format!("no task of {name} runs (`swarmlite service why {name}`)"));
+            return Err(format!("no task of {name} is running (`swarmlite service why {name}`)"));
         }
         let named = |ids: &BTreeSet<NodeId>| {
             join_list(&ids.iter().map(|id| self.names.node(id)).collect::<Vec<_>>(), "and", MAX_NAMED)
@@ -292,15 +291,12 @@ impl<'a> Tracer<'a> {
         }
         let unaddressed = from.union(&to).find(|id| self.state.node(id).and_then(|n| Node::data_path(n)).is_none());
         if let Some(unaddressed) = unaddressed {
-            return Err(format!(
-                "node {} has not said where it takes packets from others",
-                self.names.node(unaddressed)
-            ));
+            return Err(format!("node {} has not reported its data path address", self.names.node(unaddressed)));
         }
         let data_path = self.state.cluster().map_or(0, |c| c.data_path_port);
         let port = if network.spec.is_encrypted() { model::encrypted_port(data_path) } else { data_path };
         Ok(format!(
-            "from {} to {} over {port}/udp; `swarmlite network check` tries whether that is open",
+            "from {} to {} over {port}/udp; run `swarmlite network check` to test whether that port is open",
             named(&from),
             named(&to)
         ))

@@ -58,7 +58,8 @@ impl<'a> RouteHealth<'a> {
         let policy = &cluster.spec.policy;
         if policy.route_nodes.is_none() {
             // Traefik serves its own labels then.
-            let message = "no node takes requests for its routes, because routes are switched off: run `swarm update --route-nodes managers`";
+            let message =
+                "no node serves its routes, because routing is turned off: run `swarm update --route-nodes managers`";
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
         }
         let own = routes::read([&routing::labels(service, &policy.routes)]);
@@ -143,7 +144,7 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
     if up.is_empty() {
         let cause = if down.is_empty() { "no node matches --route-nodes" } else { "all route nodes are down" };
         return vec![format!(
-            "no node takes requests for its routes, because {cause}: choose others with `swarm update --route-nodes`"
+            "no node serves its routes, because {cause}: choose other nodes with `swarm update --route-nodes`"
         )];
     }
     let mut by_error = BTreeMap::<&str, Vec<String>>::new();

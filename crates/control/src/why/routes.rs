@@ -33,14 +33,14 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     if parsed.routes.iter().any(|route| route.port.is_none()) {
         let port = super::route_health::default_port(snapshot, service);
         lines.push(format!(
-            "requests go to port {port} of its tasks: another one stands after `=` in --route, or is published"
+            "requests go to container port {port}; to use another port, set `--route HOST=PORT` or publish it"
         ));
     }
     if !service.spec.has_routes() {
         lines.push(match service.spec.task.networks.iter().any(|r| !r.network.has_own_interface()) {
-            true => "requests do not reach it: its containers have no network of their own".into(),
+            true => "requests cannot reach the service, because its containers have no network namespace of their own".into(),
             false => format!(
-                "its labels for Traefik are older than the swarm's own routes: `service update --force {}` makes them count",
+                "its Traefik labels are inactive, because they predate the swarm's built-in routing: run `service update --force {}` to activate them",
                 service.spec.name
             ),
         });
@@ -50,7 +50,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         || snapshot.objects_of(Kind::Secret).filter_map(|o| o.dependency()).any(|s| s.spec.is_certificate());
     if policy.acme.is_none() && !has_certificate() {
         lines.push(
-            "its hosts have no certificate: name an authority with `swarm update --acme-server`, or give your own"
+            "its hosts have no certificate: set an ACME server with `swarm update --acme-server`, or add your own certificate"
                 .into(),
         );
     }
@@ -58,8 +58,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
             let (route, auth) = (&route.name, &auth.host);
             lines.push(format!(
-                "nobody gets through route {route}: {auth} decides on it, and the name resolves to no service, or to several: \
-                 write its full name, and put it on a network of the service that defines the middleware"
+                "route {route} rejects all requests: its auth service {auth} resolves to no service or to several; use the full service name, and attach it to a network of the service that defines the middleware"
             ));
         }
     }
@@ -80,7 +79,7 @@ fn port_conflict(snapshot: &Snapshot, port: u16) -> Option<String> {
     let by = snapshot.services().find(|service| routing::publishes(service, port))?;
     let name = &by.spec.name;
     Some(format!(
-        "service {name} publishes port {port}, and gets all requests that come there. Where routes have other ports (--http-port, --https-port), that is as it should be"
+        "service {name} publishes port {port} and receives all requests on it. This is harmless if routes use other ports (--http-port, --https-port)"
     ))
 }
 
@@ -137,22 +136,22 @@ mod tests {
             (lines("new"), lines("labelled"))
         };
         let (new, labeled) = explain(false);
-        assert!(new[0].starts_with("no node takes requests"), "{new:?}");
-        assert_eq!(labeled, [""; 0], "they are for Traefik then");
+        assert!(new[0].starts_with("no node serves its routes"), "{new:?}");
+        assert_eq!(labeled, [""; 0], "the labels are left to Traefik");
         let expected = [
-            "requests go to port 80 of its tasks: another one stands after `=` in --route, or is published",
-            "service old publishes port 80, and gets all requests that come there. Where routes have other ports (--http-port, --https-port), that is as it should be",
-            "its hosts have no certificate: name an authority with `swarm update --acme-server`, or give your own",
+            "requests go to container port 80; to use another port, set `--route HOST=PORT` or publish it",
+            "service old publishes port 80 and receives all requests on it. This is harmless if routes use other ports (--http-port, --https-port)",
+            "its hosts have no certificate: set an ACME server with `swarm update --acme-server`, or add your own certificate",
             "requests for a.org go to service old, which is older",
-            "no certificate for b.org yet: DNS problem; it is tried again in 2 min",
+            "no certificate for b.org yet: DNS problem; retrying in 2 min",
         ];
         let (new, labeled) = explain(true);
         assert_eq!(new, expected);
+        assert!(labeled[0].starts_with("label traefik.http.routers.a.middlewares: middleware"), "{labeled:?}");
+        assert!(labeled[2].contains("`service update --force labelled` to activate them"), "{labeled:?}");
         assert!(
-            labeled[0].starts_with("label traefik.http.routers.a.middlewares: there is no middleware"),
+            labeled.iter().any(|line| line.contains("route b rejects all requests: its auth service auth ")),
             "{labeled:?}"
         );
-        assert!(labeled[2].contains("`service update --force labelled` makes them count"), "{labeled:?}");
-        assert!(labeled.iter().any(|line| line.contains("route b: auth decides on it")), "{labeled:?}");
     }
 }

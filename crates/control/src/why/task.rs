@@ -63,7 +63,7 @@ pub(super) fn line(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected
     let replaced = slot.newest().filter(|n| n.is_wanted() && n.task.id != task.id);
     match replaced {
         Some(newer) => {
-            format!("{}; {} has taken its place", describe_end(task), explainer.names.task_with_id(&newer.task))
+            format!("{}; it was replaced by {}", describe_end(task), explainer.names.task_with_id(&newer.task))
         }
         None => format!("{}; {}", describe_end(task), describe_restart_decision(explainer, slot, task)),
     }
@@ -72,8 +72,8 @@ pub(super) fn line(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected
 fn describe_converged(explainer: &Explainer<'_>, task: &Task) -> String {
     let node = task.node_id.as_ref().map(|id| explainer.names.node(id)).unwrap_or_default();
     match task.status.state {
-        TaskState::Complete => format!("is done: it ended well on node {node}"),
-        _ => format!("runs on node {node}, as it should"),
+        TaskState::Complete => format!("completed on node {node}"),
+        _ => format!("is running on node {node}"),
     }
 }
 
@@ -85,12 +85,12 @@ fn describe_active(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected
         return format!("{}; it is about to be replaced", describe_end(task));
     }
     if is_down(explainer.snapshot.node(node)) {
-        return format!("node {name} is gone or down; another task is about to take its place");
+        return format!("node {name} was removed or is down; the task is about to be replaced");
     }
     if let Some(handover) = slot.handover() {
         return match handover.standby.id == task.id {
             true => format!("{}{}", describe_starting(explainer, task, &name), error_suffix(task)),
-            false => format!("runs on node {name} until its replacement has its image and is ready to start"),
+            false => format!("is running on node {name} until its replacement has its image and is ready to start"),
         };
     }
     if task.desired < TaskState::Running {
@@ -119,14 +119,12 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
     }
     let reason = |r: &NodeRejection| (explainer.names.node(&r.node), r.reason.clone());
     match (&task.for_node, rejected.len()) {
-        (Some(_), 0) => {
-            describe_predecessor_wait(explainer, slot).unwrap_or_else(|| "the node fits; it is about to get it".into())
-        }
-        (Some(node), _) => format!("waits for node {}: {}", explainer.names.node(node), rejected[0].reason),
-        (None, 0) if explainer.snapshot.nodes().len() == 0 => "there is no node".into(),
-        (None, n) if n < explainer.snapshot.nodes().len() => {
-            describe_predecessor_wait(explainer, slot).unwrap_or_else(|| "a node fits; it is about to get one".into())
-        }
+        (Some(_), 0) => describe_predecessor_wait(explainer, slot)
+            .unwrap_or_else(|| "the node fits; the task is about to be assigned to it".into()),
+        (Some(node), _) => format!("waiting for node {}: {}", explainer.names.node(node), rejected[0].reason),
+        (None, 0) if explainer.snapshot.nodes().len() == 0 => "the swarm has no nodes".into(),
+        (None, n) if n < explainer.snapshot.nodes().len() => describe_predecessor_wait(explainer, slot)
+            .unwrap_or_else(|| "a node fits; the task is about to be assigned".into()),
         (None, _) => {
             // Only a few reasons are listed, so start with a lack of capacity, which the user can fix.
             let (capacity, others): (Vec<_>, Vec<_>) = rejected.iter().partition(|r| r.filter.is_capacity());
@@ -155,12 +153,13 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
     let mut before = before.filter(|t| must_precede(explainer.service, &t.slot_key(), &slot.key));
     before.find_map(|old| match shutdown_state(explainer.snapshot, old) {
         ShutdownState::Ended => None,
-        ShutdownState::Stopping => Some(format!("waits for {} to stop", name_with_node(explainer, old))),
+        ShutdownState::Stopping => Some(format!("waiting for {} to stop", name_with_node(explainer, old))),
         ShutdownState::Unconfirmed(since, time) => {
             let remaining = time_left(explainer, since, time);
             let old = name_with_node(explainer, old);
-            (!remaining.is_zero())
-                .then(|| format!("waits {} for {old}, which went down while it stopped it", format_duration(remaining)))
+            (!remaining.is_zero()).then(|| {
+                format!("waiting {} for {old}, which went down while stopping that task", format_duration(remaining))
+            })
         }
     })
 }
@@ -168,7 +167,7 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
 /// Describes how the previous task ended, such as `3rd failure in a row, last error: …`.
 fn describe_failure(before: &Task, failures: u32) -> String {
     let error = match before.status.err.as_str() {
-        "" => format!("the last one {}", describe_end(before)),
+        "" => format!("the previous task {}", describe_end(before)),
         err => format!("last error: {err}"),
     };
     if failures > 1 { format!("{} failure in a row, {error}", ordinal(failures)) } else { error }
@@ -178,30 +177,33 @@ fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     let since = format_duration(explainer.now.since(task.status.at));
     let assigned = task.node_id.as_ref().and_then(|id| explainer.snapshot.node(id));
     if assigned.is_some_and(|n| n.status.state == NodeState::Unknown) {
-        return format!("node {node} has not been heard of since a manager took over ({} there)", task.status.state);
+        return format!(
+            "node {node} has sent no heartbeat since the leader changed (last known state: {})",
+            task.status.state
+        );
     }
     match task.status.state {
-        TaskState::Assigned => format!("waits for node {node} to take it, since {since}"),
-        TaskState::Accepted => format!("node {node} has taken it and not begun, since {since}"),
+        TaskState::Assigned => format!("has been waiting for node {node} to accept it for {since}"),
+        TaskState::Accepted => format!("was accepted by node {node} {since} ago and is not being prepared yet"),
         TaskState::Preparing => {
             let activity = match &task.spec.runtime {
-                Runtime::Container(container) => format!("pulls {} or makes the container", container.image),
-                Runtime::Plugin(plugin) => format!("installs the plugin {}", plugin.remote),
+                Runtime::Container(container) => format!("pulling {} or creating the container", container.image),
+                Runtime::Plugin(plugin) => format!("installing the plugin {}", plugin.remote),
             };
-            format!("node {node} prepares it, since {since}: it {activity}")
+            format!("has been preparing on node {node} for {since}: {activity}")
         }
-        TaskState::Ready => format!("is ready on node {node}, and not started, since {since}"),
+        TaskState::Ready => format!("has been ready on node {node} for {since} but has not started"),
         TaskState::Starting if task.spec.container().is_some_and(|c| c.healthcheck.is_some()) => {
-            format!("starts on node {node}, since {since}; it counts as running once it is healthy")
+            format!("has been starting on node {node} for {since}; it is reported as running once it is healthy")
         }
-        state => format!("is {state} on node {node}, since {since}"),
+        state => format!("has been {state} on node {node} for {since}"),
     }
 }
 
 /// In a start-first update, describes the old task that keeps running until this one runs.
 fn describe_old_task(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
     let old = slot.present().find(|i| i.is_wanted() && i.task.id != task.id);
-    old.map_or_else(String::new, |i| format!("; {} goes on until then", name_with_node(explainer, &i.task)))
+    old.map_or_else(String::new, |i| format!("; {} keeps running until then", name_with_node(explainer, &i.task)))
 }
 
 fn error_suffix(task: &Task) -> String {
@@ -210,8 +212,7 @@ fn error_suffix(task: &Task) -> String {
     let is_of_driver = ["/swarmlite.sock", "plugin \"swarmlite\" not found"].iter().any(|text| err.contains(text));
     match is_of_driver {
         true => format!(
-            " ({err}); its engine does not reach the driver of the swarm's networks, which is the daemon there: see that it runs, and \
-             listens where the engine looks (--network-socket)"
+            " ({err}); the node's engine cannot reach the swarm's network driver: check that the daemon is running there and listens on the socket that the engine uses (--network-socket)"
         ),
         false if err.is_empty() => String::new(),
         false => format!(" ({err})"),
@@ -223,19 +224,19 @@ fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     let is_kept =
         |id: &NodeId| eligibility(explainer.snapshot, id, &explainer.service.spec.task) == Eligibility::KeepExisting;
     if let Some(blocked) = &explainer.blocked_reason {
-        return format!("runs on node {node} as the service was before; the update {blocked}");
+        return format!("is running on node {node} with the previous spec; the update is {blocked}");
     }
     let waits = match explainer.service.current_update().map(|u| u.state) {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => "the update is paused",
         _ if task.for_node.as_ref().is_some_and(is_kept) => {
-            "the node takes no other while it is paused, or not heard of"
+            "the node gets no replacement while it is paused or has sent no heartbeat"
         }
         Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
-            "what was to replace it failed, and is tried again from time to time"
+            "its replacement failed and is retried periodically"
         }
-        _ => "waits for its turn in the update",
+        _ => "the update has not reached it yet",
     };
-    format!("runs on node {node} as the service was before; {waits}")
+    format!("is running on node {node} with the previous spec; {waits}")
 }
 
 /// Returns the error of the last task that failed to replace the slot's running one.
@@ -246,19 +247,19 @@ fn replacement_error(explainer: &Explainer<'_>, slot: &Slot) -> String {
 }
 
 fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
-    let Some(node) = &task.node_id else { return "is about to go".into() };
+    let Some(node) = &task.node_id else { return "is about to be deleted".into() };
     let name = explainer.names.node(node);
     match explainer.snapshot.node(node) {
-        None => format!("node {name} was removed; the task is about to be given up"),
+        None => format!("node {name} was removed; the task is about to be marked as orphaned"),
         Some(n) if is_down(Some(n)) => {
             let remaining = time_left(explainer, down_since(n), limits::NODE_ORPHAN_PERIOD);
             format!(
-                "node {name} is down; what became of the task is known once it is back, and it is given up in {}",
+                "node {name} is down; the task's state is unknown until the node returns, and it will be marked as orphaned in {}",
                 format_duration(remaining)
             )
         }
         Some(_) if task.status.stop_reason() == Some(StopReason::NodeUnsuitable) => {
-            format!("leaves node {name}, which no longer meets its constraints")
+            format!("is leaving node {name}, which no longer meets its constraints")
         }
         Some(_) => match &task.spec.runtime {
             Runtime::Container(_) => {
@@ -268,13 +269,12 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
                 let late = explainer.now.since(task.meta.updated_at.plus(grace.saturating_add(limits::KILL_MARGIN)));
                 if late.is_zero() {
                     return format!(
-                        "is being stopped on node {name}; it has {} until it is killed",
+                        "is being stopped on node {name}; its stop grace period is {}",
                         format_duration(grace)
                     );
                 }
                 format!(
-                    "should have been killed on node {name} {} ago: look at the engine there; nothing takes its place until it has \
-                     stopped, or its node is down or removed",
+                    "should have been killed on node {name} {} ago: check the engine on that node; no replacement starts until the task has stopped or the node is down or removed",
                     format_duration(late)
                 )
             }
@@ -286,10 +286,10 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
 /// Describes how the task ended.
 fn describe_end(task: &Task) -> String {
     let how = match task.status.state {
-        TaskState::Complete => "ended well",
+        TaskState::Complete => "completed",
         TaskState::Failed => "failed",
         TaskState::Rejected => "was rejected",
-        TaskState::Orphaned => "was given up with its node",
+        TaskState::Orphaned => "was orphaned with its node",
         _ => "was stopped",
     };
     let code = task.status.container.as_ref().and_then(|c| c.exit_code).filter(|c| *c != 0);
@@ -304,26 +304,26 @@ fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task
     let policy = task.spec.restart_policy();
     let newest = slot.newest().filter(|n| n.task.id == task.id);
     match (policy.condition(), newest) {
-        _ if explainer.is_of_old_run(slot) => "its run is over".into(),
+        _ if explainer.is_of_old_run(slot) => "its run has finished".into(),
         (_, Some(n)) if may_restart(slot, n) => {
             let ineligible = slot.key.node().filter(|id| {
                 let status = eligibility(explainer.snapshot, id, &explainer.service.spec.task);
                 status != Eligibility::Eligible
             });
             match ineligible {
-                Some(id) => format!("another follows when node {} takes tasks again", explainer.names.node(id)),
-                None => "another is about to follow".into(),
+                Some(id) => format!("it will be replaced when node {} accepts tasks again", explainer.names.node(id)),
+                None => "it is about to be replaced".into(),
             }
         }
         (RestartCondition::None, _) => "its restart condition is none".into(),
         (RestartCondition::OnFailure, _) if task.status.state == TaskState::Complete => {
             "its restart condition is on-failure".into()
         }
-        _ if task.status.state == TaskState::Complete && task.job_iteration.is_some() => "it is done".into(),
+        _ if task.status.state == TaskState::Complete && task.job_iteration.is_some() => "no restart is needed".into(),
         _ => match policy.max_attempts.filter(|n| *n > 0) {
             Some(1) => "its only restart attempt is used up".into(),
             Some(attempts) => format!("its {attempts} restart attempts are used up"),
-            None => "nothing follows it".into(),
+            None => "it will not be restarted".into(),
         },
     }
 }

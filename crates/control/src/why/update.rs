@@ -15,7 +15,7 @@ pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String 
     if let Some(blocked) =
         explainer.blocked_reason.as_ref().filter(|_| service.revision_before_pending_change().is_some())
     {
-        return format!("the update {blocked}");
+        return format!("the update is {blocked}");
     }
     let Some(status) = service.current_update() else { return String::new() };
     let rollback = matches!(status.state, UpdateState::RollbackStarted | UpdateState::RollbackPaused);
@@ -24,7 +24,7 @@ pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String 
         UpdateState::Completed | UpdateState::RollbackCompleted => return String::new(),
         // Docker's status message gives the reason.
         UpdateState::Paused | UpdateState::RollbackPaused => {
-            return format!("{}; it goes on with the next change of the service", status.message);
+            return format!("{}; it resumes with the next update of the service", status.message);
         }
         UpdateState::Updating | UpdateState::RollbackStarted => {}
     }
@@ -54,7 +54,7 @@ fn describe_pending_task(explainer: &Explainer<'_>, new: &[&Slot]) -> Option<Str
     };
     let until = if first.task.desired < TaskState::Running { "start" } else { "run" };
     Some(format!(
-        "waits for {}{more} to {until} ({})",
+        "waiting for {}{more} to {until} ({})",
         explainer.names.task_with_id(&first.task),
         first.task.status.state
     ))
@@ -75,9 +75,9 @@ fn describe_remaining_delay(
     };
     let last = new.iter().filter(of_update).filter_map(since).max()?;
     let (time, period) = if more && !config.delay.is_zero() {
-        (time_left(explainer, last, config.delay), "of the delay between two tasks")
+        (time_left(explainer, last, config.delay), "of the update delay")
     } else {
-        (time_left(explainer, last, monitor), "in which the last new task is watched")
+        (time_left(explainer, last, monitor), "of the monitoring period of the last new task")
     };
     (!time.is_zero()).then(|| format!("{} left {period}", format_duration(time)))
 }

@@ -76,8 +76,8 @@ impl World {
 
     /// Applies a transaction as the Raft log would, and checks all invariants.
     pub fn apply(&mut self, transaction: &Transaction) -> Result<(), Conflict> {
-        let bytes = transaction.encode().expect("a transaction fits the log");
-        let transaction = Transaction::decode(&bytes).expect("what we encode we decode");
+        let bytes = transaction.encode().expect("the transaction fits in a log entry");
+        let transaction = Transaction::decode(&bytes).expect("an encoded transaction decodes");
         let before = self.store.snapshot();
         self.index += 1;
         let outcome = self.store.apply(self.index, &transaction);
@@ -101,7 +101,7 @@ impl World {
     /// afterward.
     pub fn apply_unchecked(&mut self, transaction: &Transaction) {
         self.index += 1;
-        self.store.apply(self.index, transaction).expect("nobody else writes");
+        self.store.apply(self.index, transaction).expect("no concurrent writer");
         while self.changes.try_next().is_some() {}
         self.change_leader();
     }
@@ -114,7 +114,7 @@ impl World {
             planned.push(transaction);
             return;
         }
-        self.apply(&transaction).expect("nobody else writes");
+        self.apply(&transaction).expect("no concurrent writer");
     }
 
     // --- nodes ---
@@ -146,7 +146,7 @@ impl World {
     }
 
     pub fn change_node(&mut self, id: &NodeId, f: impl FnOnce(&mut Node)) {
-        let mut node = self.snapshot().node(id).expect("the node is there").as_ref().clone();
+        let mut node = self.snapshot().node(id).expect("the node exists").as_ref().clone();
         f(&mut node);
         self.commit(|t| _ = t.update(node));
     }
@@ -263,7 +263,7 @@ impl World {
     }
 
     pub fn service(&self, id: &ServiceId) -> Service {
-        self.snapshot().service(id).expect("the service is there").as_ref().clone()
+        self.snapshot().service(id).expect("the service exists").as_ref().clone()
     }
 
     pub fn update_state(&self, id: &ServiceId) -> Option<(UpdateState, String)> {
@@ -293,7 +293,7 @@ impl World {
     }
 
     pub fn set_status_with(&mut self, id: &TaskId, state: TaskState, f: impl FnOnce(&mut TaskStatus)) {
-        let mut task = self.snapshot().task(id).expect("the task is there").as_ref().clone();
+        let mut task = self.snapshot().task(id).expect("the task exists").as_ref().clone();
         move_to(&mut task, state, self.now);
         f(&mut task.status);
         self.commit(|t| _ = t.update(task));
@@ -314,7 +314,7 @@ impl World {
         }
         let any = !transaction.is_empty();
         if any {
-            self.apply(&transaction).expect("nobody else writes");
+            self.apply(&transaction).expect("no concurrent writer");
         }
         any
     }
@@ -336,14 +336,14 @@ impl World {
             let batch = reconcile_services(&self.snapshot(), services.clone(), self.now, self.budget);
             services.iter().for_each(|s| _ = self.timers.remove(s));
             let idle = batch.transaction.is_empty();
-            assert!(!idle || batch.wakes.values().all(|at| *at > now), "an idle loop asks to be run again at once");
+            assert!(!idle || batch.wakes.values().all(|at| *at > now), "an idle pass requested an immediate wake-up");
             self.timers.extend(batch.wakes);
             if !idle {
-                self.apply(&batch.transaction).expect("nobody else writes");
+                self.apply(&batch.transaction).expect("no concurrent writer");
                 self.commits += 1;
             }
         }
-        panic!("the loops do not come to an end");
+        panic!("the control loops do not converge");
     }
 
     /// Like `control`, and also asserts that a full pass would find nothing more to do.
@@ -352,7 +352,7 @@ impl World {
         let more = self.plan();
         assert!(
             self.only_updates_reasons(&more) || only_rebalances_for_join(&more),
-            "what the changes did not show: {more:#?}"
+            "a full pass found work that the change stream missed: {more:#?}"
         );
     }
 
@@ -399,7 +399,7 @@ impl World {
                 return;
             }
         }
-        panic!("the world does not come to rest: {:#?}", self.snapshot().tasks().collect::<Vec<_>>());
+        panic!("the cluster does not converge: {:#?}", self.snapshot().tasks().collect::<Vec<_>>());
     }
 
     pub fn pass(&mut self, time: Duration) {
@@ -442,7 +442,7 @@ impl World {
             }
             match self.next_event() {
                 Some(at) => self.now = at.max(self.now),
-                None => panic!("nothing moves any more, and yet: {unsettled:#?}"),
+                None => panic!("stuck before reaching the desired state: {unsettled:#?}"),
             }
         }
         if let Err(unsettled) = invariants::check_converged(&self.snapshot()) {
@@ -501,7 +501,7 @@ fn excess_slots(snapshot: &Snapshot) -> Vec<String> {
             Mode::ReplicatedJob { .. } | Mode::GlobalJob => continue,
         };
         if have as u64 > most {
-            found.push(format!("{have} places of {} are filled, of {most}", service.spec.name));
+            found.push(format!("{have} slots of {} are active, but the limit is {most}", service.spec.name));
         }
     }
     found

@@ -30,7 +30,7 @@ impl Script {
                     let (name, n) = value.split_once('=').ok_or("NAME=NUMBER is needed")?;
                     scale.insert(self.service_id(name)?, number(n)?);
                 }
-                _ => return Err(format!("{flag} is no flag of simulate")),
+                _ => return Err(format!("unknown flag {flag}")),
             }
             Ok(())
         })?;
@@ -43,21 +43,21 @@ impl Script {
         let snapshot = self.world.snapshot();
         let report = simulate(&snapshot, changes, self.world.now, options).map_err(|e| e.to_string())?;
         let again = simulate(&snapshot, changes, self.world.now, options).map_err(|e| e.to_string())?;
-        assert_eq!(report, again, "the same question has the same answer");
+        assert_eq!(report, again, "a dry run is deterministic");
         let mut text = if report.changes { String::new() } else { "no change\n".into() };
         report.objects.iter().for_each(|o| text.push_str(&format!("{o}\n")));
         text.push_str(&steps(&report));
         for s in report.services.iter().filter(|s| !s.degraded_for.is_zero()) {
             let (service, least, desired, dip) =
                 (&s.service, s.min_running, s.desired_after, format_duration(s.degraded_for));
-            text.push_str(&format!("{service} has {least} of {desired} running at least, and too few for {dip}\n"));
+            text.push_str(&format!("{service}: at least {least} of {desired} running, degraded for {dip}\n"));
         }
         for u in &report.unplaced {
-            text.push_str(&format!("no place for {}.{}: {}\n", u.service, u.slot, u.reason));
+            text.push_str(&format!("{}.{} is unschedulable: {}\n", u.service, u.slot, u.reason));
         }
         for landing in report.placement.iter().filter(|_| options.show_all_placements) {
             let tasks = landing.tasks.iter().map(|(service, n)| format!("{service}={n}")).collect::<Vec<_>>();
-            text.push_str(&format!("{} then has {}\n", landing.hostname, tasks.join(" ")));
+            text.push_str(&format!("{} would run {}\n", landing.hostname, tasks.join(" ")));
         }
         Ok(format!("{text}{}\n", report.outcome))
     }
@@ -83,7 +83,7 @@ impl Script {
             text = text.replace(&task.name(), &format!("{name}.{}", self.slot(&task)));
             text = text.replace(task.id.as_str(), &format!("{name}.{}", self.slot(&task)));
         }
-        Ok(if text.is_empty() { "all is as it should be\n".into() } else { text })
+        Ok(if text.is_empty() { "no problems\n".into() } else { text })
     }
 
     /// `node rebalance SERVICE`
@@ -103,7 +103,7 @@ impl Script {
             ("rebalance", "off") => cluster.spec.policy.rebalance = RebalancePolicy::Off,
             ("autopilot", "off") => cluster.spec.policy.autopilot.on = false,
             ("autopilot", after) => cluster.spec.policy.autopilot = Autopilot { on: true, after: duration(after)? },
-            _ => return Err(format!("{key} is no policy")),
+            _ => return Err(format!("unknown policy {key}")),
         }
         self.world.commit(|t| _ = t.update(cluster));
         Ok(String::new())

@@ -73,7 +73,7 @@ fn mode(old: &Mode, flag: &str, value: &str) -> Result<Mode, String> {
         ("--max-concurrent", n, Mode::ReplicatedJob { total_completions, .. }) => {
             Mode::ReplicatedJob { max_concurrent: number(n)?, total_completions: *total_completions }
         }
-        _ => return Err(format!("{flag} {value} does not go with mode {}", old.as_str())),
+        _ => return Err(format!("{flag} {value} is invalid for mode {}", old.as_str())),
     })
 }
 
@@ -81,8 +81,8 @@ fn set_task(task: &mut TaskSpec, flag: &str, value: &str) -> Result<(), String> 
     match flag {
         "--image" => task.container_mut().unwrap().image = value.into(),
         "--plugin" => task.runtime = PluginSpec { name: value.into(), ..PluginSpec::default() }.into(),
-        "--remote" => task.plugin_mut().ok_or("its tasks are no plugins")?.remote = value.into(),
-        "--plugin-disabled" => task.plugin_mut().ok_or("its tasks are no plugins")?.disabled = value == "true",
+        "--remote" => task.plugin_mut().ok_or("not a plugin service")?.remote = value.into(),
+        "--plugin-disabled" => task.plugin_mut().ok_or("not a plugin service")?.disabled = value == "true",
         "--force" => task.force_update += 1,
         "--env" => task.container_mut().unwrap().env.push(value.into()),
         "--stop-grace-period" => task.container_mut().unwrap().stop_grace_period = Some(duration(value)?),
@@ -120,7 +120,7 @@ fn set_placement(placement: &mut Placement, flag: &str, value: &str) -> Result<(
             let (os, architecture) = value.split_once('/').ok_or("a platform is OS/ARCHITECTURE")?;
             placement.platforms.push(Platform { architecture: architecture.into(), os: os.into() });
         }
-        _ => return Err(format!("{flag} is no flag that scenarios know")),
+        _ => return Err(format!("unknown flag {flag}")),
     }
     Ok(())
 }
@@ -139,7 +139,7 @@ fn set_update(config: &mut UpdateConfig, option: &str, value: &str) -> Result<()
                 "pause" => FailureAction::Pause,
                 "continue" => FailureAction::Continue,
                 "rollback" => FailureAction::Rollback,
-                _ => return Err(format!("{value:?} is no failure action")),
+                _ => return Err(format!("invalid failure action {value:?}")),
             };
         }
         "max-failure-ratio" => config.max_failure_ratio_ppm = (number::<f64>(value)? * 1e6) as u32,
@@ -147,10 +147,10 @@ fn set_update(config: &mut UpdateConfig, option: &str, value: &str) -> Result<()
             config.order = match value {
                 "stop-first" => UpdateOrder::StopFirst,
                 "start-first" => UpdateOrder::StartFirst,
-                _ => return Err(format!("{value:?} is no order")),
+                _ => return Err(format!("invalid order {value:?}")),
             };
         }
-        _ => return Err(format!("--update-{option} is no flag")),
+        _ => return Err(format!("unknown flag --update-{option}")),
     }
     Ok(())
 }
@@ -168,13 +168,13 @@ fn set_restart(spec: &mut ServiceSpec, option: &str, value: &str) -> Result<(), 
                         "none" => RestartCondition::None,
                         "on-failure" => RestartCondition::OnFailure,
                         "any" => RestartCondition::Any,
-                        _ => return Err(format!("{value:?} is no condition")),
+                        _ => return Err(format!("invalid restart condition {value:?}")),
                     });
                 }
                 "delay" => policy.delay = Some(duration(value)?),
                 "max-attempts" => policy.max_attempts = Some(number(value)?),
                 "window" => policy.window = Some(duration(value)?),
-                _ => return Err(format!("--restart-{option} is no flag")),
+                _ => return Err(format!("unknown flag --restart-{option}")),
             }
         }
     }
@@ -200,10 +200,10 @@ fn set_cron(spec: &mut ServiceSpec, flag: &str, value: &str) -> Result<(), Strin
                 "forbid" => Concurrency::Forbid,
                 "allow" => Concurrency::Allow,
                 "replace" => Concurrency::Replace,
-                _ => return Err(format!("{value:?} is no concurrency")),
+                _ => return Err(format!("invalid concurrency policy {value:?}")),
             };
         }
-        _ => return Err(format!("{flag} is no flag")),
+        _ => return Err(format!("unknown flag {flag}")),
     }
     Ok(())
 }

@@ -132,7 +132,7 @@ impl Script {
             ["ps", "--all", name] => self.tasks(name, true),
             ["ps", name] => self.tasks(name, false),
             ["status", name] => self.status(name),
-            _ => Err(format!("{line:?} is no command")),
+            _ => Err(format!("unknown command {line:?}")),
         }
     }
 
@@ -168,7 +168,7 @@ impl Script {
             (least, most, starting) = (least.min(running), most.max(running), starting.max(new));
             self.world.pass(Duration::from_millis(100));
         }
-        Ok(format!("{name}: {least} to {most} ran, at most {starting} were on their way\n"))
+        Ok(format!("{name}: {least} to {most} running, at most {starting} starting\n"))
     }
 }
 
@@ -181,13 +181,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         "s" => Ok(Duration::from_secs(n)),
         "m" => Ok(Duration::from_secs(n * 60)),
         "h" => Ok(Duration::from_secs(n * 3600)),
-        unit => Err(format!("{unit:?} is no unit")),
+        unit => Err(format!("unknown unit {unit:?}")),
     }
 }
 
 /// Parses a number of any type.
 pub(crate) fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("{text:?} is no number"))
+    text.parse().map_err(|_| format!("invalid number {text:?}"))
 }
 
 /// Parses a time such as `2026-01-05T11:59:30Z`.
@@ -195,7 +195,7 @@ fn date(text: &str) -> Result<Timestamp, String> {
     let fields: Vec<i64> =
         text.split(['-', 'T', ':', 'Z']).filter(|f| !f.is_empty()).map(number).collect::<Result<_, _>>()?;
     let &[year, month, day, hour, minute, second] = fields.as_slice() else {
-        return Err(format!("{text:?} is no date"));
+        return Err(format!("invalid date {text:?}"));
     };
     // Days since 1970-01-01, with years that begin in March (the leap day comes last).
     let (y, m) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };

@@ -15,7 +15,7 @@ impl Script {
             let description = node.description.get_or_insert_default();
             description.hostname = name.to_owned();
             for property in &properties {
-                let (key, value) = property.split_once('=').expect("facts have one");
+                let (key, value) = property.split_once('=').expect("a property contains `=`");
                 match key {
                     "cpu" => description.resources.nano_cpus = cpus(value)?,
                     "memory" => description.resources.memory_bytes = bytes(value)?,
@@ -35,7 +35,7 @@ impl Script {
                 }
             }
             let Resources { nano_cpus, memory_bytes } = description.resources;
-            assert!(nano_cpus > 0 && memory_bytes > 0, "a node has something");
+            assert!(nano_cpus > 0 && memory_bytes > 0, "a node needs CPU and memory");
             self.world.change_node(&id, |n| {
                 let meta = n.meta.clone();
                 *n = node;
@@ -49,9 +49,9 @@ impl Script {
     pub(super) fn node(&mut self, verb: &str, words: &[&str]) -> Result<String, String> {
         match verb {
             "update" => {
-                let (name, flags) = words.split_last().ok_or("which node?")?;
+                let (name, flags) = words.split_last().ok_or("missing node name")?;
                 let id = self.node_id(name)?;
-                let mut spec = self.world.snapshot().node(&id).expect("it is known").spec.clone();
+                let mut spec = self.world.snapshot().node(&id).expect("the node exists").spec.clone();
                 for pair in flags.chunks(2) {
                     let &[flag, value] = pair else { return Err(format!("{} needs a value", pair[0])) };
                     change(&mut spec, flag, value)?;
@@ -62,7 +62,7 @@ impl Script {
             "stop" => self.each(words, |s, id| s.world.stop_daemon(id))?,
             "up" => self.each(words, |s, id| s.world.node_up(id))?,
             "rm" => self.each(words, |s, id| s.world.remove_node(id))?,
-            _ => return Err(format!("node {verb} is no command")),
+            _ => return Err(format!("unknown command node {verb}")),
         }
         Ok(String::new())
     }
@@ -83,7 +83,7 @@ fn change(spec: &mut NodeSpec, flag: &str, value: &str) -> Result<(), String> {
                 "active" => Availability::Active,
                 "pause" => Availability::Pause,
                 "drain" => Availability::Drain,
-                _ => return Err(format!("{value:?} is no availability")),
+                _ => return Err(format!("invalid availability {value:?}")),
             };
         }
         "--role" => spec.role = role(value)?,
@@ -92,7 +92,7 @@ fn change(spec: &mut NodeSpec, flag: &str, value: &str) -> Result<(), String> {
             spec.labels.insert(key.into(), value.into());
         }
         "--label-rm" => drop(spec.labels.remove(value)),
-        _ => return Err(format!("{flag} is no flag of node update")),
+        _ => return Err(format!("unknown flag {flag}")),
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ fn role(word: &str) -> Result<Role, String> {
     match word {
         "worker" => Ok(Role::Worker),
         "manager" => Ok(Role::Manager),
-        _ => Err(format!("{word:?} is no role")),
+        _ => Err(format!("invalid role {word:?}")),
     }
 }
 

@@ -25,7 +25,7 @@ impl Fixture {
         let index = self.index() + 1;
         let changes = changes.into_iter().collect();
         self.store.apply(index, &Transaction { changes, ..Transaction::new(model::Timestamp(index)) }).unwrap();
-        let Some(Event::Commit(commit)) = self.changes.try_next() else { panic!("a commit is told") };
+        let Some(Event::Commit(commit)) = self.changes.try_next() else { panic!("expected a commit event") };
         self.networks.commit(&commit, &self.store.snapshot()).into_iter().collect()
     }
 
@@ -75,7 +75,7 @@ fn task(n: u64, on: u64, state: TaskState) -> Task {
 
 fn endpoint(delta: &NetworkDelta, n: u64) -> EndpointRecord {
     let id = ObjectId::from(id::<TaskId>(n));
-    let (_, bytes) = delta.put.iter().find(|(other, _)| *other == id).expect("it is told");
+    let (_, bytes) = delta.put.iter().find(|(other, _)| *other == id).expect("the delta has the endpoint");
     model::persisted::decode(bytes).unwrap()
 }
 
@@ -97,7 +97,7 @@ fn change_is_encoded_once_and_sent_to_members() {
 
     let notified = fixture.commit([put(Task { desired: TaskState::Shutdown, ..task(7, 7, TaskState::Running) })]);
     assert_eq!(notified.len(), 200);
-    let delta = fixture.delta(&front, Some(&mut known)).expect("it is news");
+    let delta = fixture.delta(&front, Some(&mut known)).expect("there is a delta");
     assert_eq!((delta.complete, ids(&delta)), (false, vec![id::<TaskId>(7).as_str()]));
     let others = fixture.delta(&front, Some(&mut known.clone())).unwrap();
     assert_eq!(delta.put[0].1.as_ptr(), others.put[0].1.as_ptr(), "the same bytes for all");
@@ -388,7 +388,7 @@ fn encrypted_network_has_distinct_keys() {
     let first = fixture.delta(&id(91), None).unwrap();
     let (a, b) = (keys(&first).unwrap(), keys(&fixture.delta(&id(92), None).unwrap()).unwrap());
     assert_eq!((a[0].id, a.len(), keys(&fixture.delta(&network().id, None).unwrap())), (1, 1, None));
-    assert!(a[0].key != b[0].key && a[0].key != [1; 32], "what opens one opens nothing else");
+    assert!(a[0].key != b[0].key && a[0].key != [1; 32], "each network has a distinct derived key");
     // Members receive new keys, but no other change to the cluster.
     let mut known = fixture.known(&first);
     assert_eq!(fixture.commit([put(cluster(&[1, 2]))]), [id(1)]);

@@ -27,7 +27,7 @@ impl RelayProtocol for ExecCalls {
     const MAX_IN_FLIGHT: usize = 256;
     const TOO_MANY: RelayError = RelayError::TooManyCalls;
     const ACK_TIMEOUT: Duration = Duration::from_secs(5);
-    const TIMEOUT_TEXT: &'static str = "did not answer in time";
+    const TIMEOUT_TEXT: &'static str = "did not respond in time";
 
     fn open(call: Call) -> Call {
         call
@@ -129,7 +129,7 @@ impl Exec for Relay<ExecCalls> {
         let mut messages = request.into_inner();
         let first = first_message(&mut messages).await?;
         let Some(agent_message::Body::CallId(id)) = &first.body else {
-            return Err(Status::invalid_argument("an answer begins with the id of its call"));
+            return Err(Status::invalid_argument("the first response message must contain the call ID"));
         };
         let call = self.claim(id, &node)?;
         let relay = self.clone();
@@ -142,9 +142,9 @@ impl Exec for Relay<ExecCalls> {
     async fn relay(&self, request: Request<Streaming<ManagerMessage>>) -> Result<Response<Self::RelayStream>, Status> {
         let mut messages = request.into_inner();
         let Some(manager_message::Body::NodeId(node)) = first_message(&mut messages).await?.body else {
-            return Err(Status::invalid_argument("a relayed call begins with the id of its node"));
+            return Err(Status::invalid_argument("the first message of a relayed call must contain the node ID"));
         };
-        let node: NodeId = node.parse().map_err(|_| Status::invalid_argument("not a node id"))?;
+        let node: NodeId = node.parse().map_err(|_| Status::invalid_argument("invalid node ID"))?;
         if !self.state.lock().listeners.contains_key(&node) {
             return Err(RelayError::NodeUnavailable(node).into());
         }

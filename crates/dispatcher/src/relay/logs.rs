@@ -137,7 +137,7 @@ impl Logs for Relay<TaskLogs> {
 
     async fn relay(&self, request: Request<Subscription>) -> Result<Response<Self::RelayStream>, Status> {
         let subscription = request.into_inner();
-        let node: NodeId = subscription.node_id.parse().map_err(|_| Status::invalid_argument("not a node id"))?;
+        let node: NodeId = subscription.node_id.parse().map_err(|_| Status::invalid_argument("invalid node ID"))?;
         let batches = self.send_local(&node, subscription.id.clone(), subscription)?.output;
         let ended = |status: Status| LogBatch { error: status.message().to_owned(), end: true, ..Default::default() };
         Ok(Response::new(batches.map(move |batch| Ok(batch.unwrap_or_else(ended))).boxed()))

@@ -103,7 +103,7 @@ impl Manager {
         for n in 1..=3 {
             tx.create(node(n, NodeState::Unknown));
         }
-        store.propose(tx).await.expect("an empty store takes it");
+        store.propose(tx).await.expect("an empty store accepts it");
         let reports = LeaderReports::new(Arc::new(FixedClock), DispatcherBugs::default());
         let leader_client = Arc::new(TestLeaderClient {
             reports: reports.clone(),
@@ -182,7 +182,7 @@ pub fn heartbeat() -> SessionRequest {
 impl Session {
     pub async fn open(client: &mut Client) -> Result<Session, Status> {
         let (requests, receiver) = mpsc::channel(16);
-        requests.send(description("host")).await.expect("it has room");
+        requests.send(description("host")).await.expect("the channel has capacity");
         let mut messages = client.session(ReceiverStream::new(receiver)).await?.into_inner();
         let first = messages.message().await?.ok_or_else(|| Status::internal("ended"))?;
         Ok(Session { id: first.session_id.clone(), first, messages, requests })

@@ -119,16 +119,16 @@ fn reject_unsupported_options(container: &NewContainer, version: ClientVersion) 
     // The minimum API version of each option (moby daemon/server/router/container/container_routes.go).
     for (is_used, option, minor) in [
         (start_interval, "a health check's start interval", 44),
-        (any(|m| m.bind_read_only_non_recursive), "a bind mount that is read-only by itself only", 44),
-        (any(|m| m.bind_read_only_force_recursive), "a bind mount that is read-only with all below it", 44),
-        (any(|m| !m.volume_subpath.is_empty()), "a path inside a volume", 45),
+        (any(|m| m.bind_read_only_non_recursive), "a non-recursive read-only bind mount", 44),
+        (any(|m| m.bind_read_only_force_recursive), "a recursive read-only bind mount", 44),
+        (any(|m| !m.volume_subpath.is_empty()), "a volume subpath", 45),
         (any(|m| !m.tmpfs_options.is_empty()), "a tmpfs with options", 46),
-        (any(|m| m.kind == MountKind::Image), "a mount of an image", 48),
+        (any(|m| m.kind == MountKind::Image), "an image mount", 48),
     ] {
         let needed = ClientVersion { major_version: 1, minor_version: minor };
         if is_used && version < needed {
             return Err(EngineError::Rejected(format!(
-                "{option} needs an engine with API version {needed}; this one has {version}"
+                "{option} requires Docker Engine API version {needed}, but this engine has {version}"
             )));
         }
     }

@@ -122,7 +122,7 @@ mod tests {
         let ssds = [GenericResource::Discrete { kind: "SSD".into(), amount: 5 }];
         let generic = node_description(serde_json::from_str(json).unwrap(), Vec::new(), &ssds).generic;
         let kinds: Vec<&str> = generic.iter().map(GenericResource::kind).collect();
-        assert_eq!((kinds, &generic[1..]), (vec!["GPU", "SSD"], &ssds[..]), "our own settings count");
+        assert_eq!((kinds, &generic[1..]), (vec!["GPU", "SSD"], &ssds[..]), "configured resources take precedence");
     }
 
     #[test]
@@ -134,7 +134,11 @@ mod tests {
         };
         let remapped = r#""name=seccomp,profile=builtin","name=userns""#;
         assert_eq!(root("/var/lib/docker/100000.200000", remapped), (100_000, 200_000));
-        assert_eq!(root("/srv/100000.200000", r#""name=seccomp,profile=builtin""#), (0, 0), "only its name");
+        assert_eq!(
+            root("/srv/100000.200000", r#""name=seccomp,profile=builtin""#),
+            (0, 0),
+            "the directory name alone does not imply remapping"
+        );
         assert_eq!(root("/var/lib/docker", remapped), (0, 0));
     }
 

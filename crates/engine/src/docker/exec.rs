@@ -51,7 +51,7 @@ impl Execs for DockerEngine {
             working_dir: text(&exec.dir),
         };
         let call = client.create_exec(path_segment(container)?, config);
-        Ok(self.call_with_timeout("make a command ready", WRITE_TIMEOUT, call).await?.id)
+        Ok(self.call_with_timeout("create an exec instance", WRITE_TIMEOUT, call).await?.id)
     }
 
     async fn exec_start(&self, exec: &str, start: ExecStart) -> Result<Option<ExecIo>, EngineError> {
@@ -80,7 +80,9 @@ impl Execs for DockerEngine {
 
     async fn exec_inspect(&self, exec: &str) -> Result<Option<ExecState>, EngineError> {
         let client = self.client().await?;
-        match self.call_with_timeout("look at a command", READ_TIMEOUT, client.inspect_exec(path_segment(exec)?)).await
+        match self
+            .call_with_timeout("inspect an exec instance", READ_TIMEOUT, client.inspect_exec(path_segment(exec)?))
+            .await
         {
             Ok(response) => Ok(Some(state(response))),
             Err(EngineError::NotFound(_)) => Ok(None),
@@ -97,13 +99,13 @@ impl Execs for DockerEngine {
 }
 
 fn invalid_response() -> EngineError {
-    EngineError::Failed("cannot understand what the Docker Engine answered when asked about a command".into())
+    EngineError::Failed("invalid response from the Docker Engine to an exec request".into())
 }
 
 /// Checks that an ID is safe to use as a URL path segment. Container and exec IDs are hexadecimal.
 pub(super) fn path_segment(id: &str) -> Result<&str, EngineError> {
     let is_valid = !id.is_empty() && id.bytes().all(|b| b.is_ascii_alphanumeric());
-    if is_valid { Ok(id) } else { Err(EngineError::NotFound("no such id: it is not one of the engine's".into())) }
+    if is_valid { Ok(id) } else { Err(EngineError::NotFound("no such id: not a valid engine ID".into())) }
 }
 
 /// Streams the output of an upgraded connection, starting with the bytes that were read with the response.

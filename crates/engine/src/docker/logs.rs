@@ -118,7 +118,7 @@ impl LogDecoder {
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
         if kind > 3 || length > MAX_RECORD_BYTES {
             self.buffer.clear();
-            let message = "cannot understand what the Docker Engine sent of a container's output";
+            let message = "invalid log frame from the Docker Engine";
             return Some(Err(EngineError::Failed(message.into())));
         }
         if self.buffer.len() < 8 + length {
@@ -172,7 +172,7 @@ impl DockerEngine {
     pub(super) async fn read_log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError> {
         let version = self.client().await?.client_version();
         let path = format!("/v{version}/containers/{}/logs?stdout=1&stderr=1&tail=1&details=1", path_segment(id)?);
-        let call = "give a container's output";
+        let call = "read container logs";
         match self.raw_request(call, READ_TIMEOUT, Request::get(path), Vec::new(), MAX_RECORD_BYTES).await? {
             RawResponse::Complete(status, body) if status.is_success() => Ok(details(&body)),
             RawResponse::Complete(status, body) => Err(response_error(status, &body)),
@@ -236,7 +236,7 @@ mod tests {
             read.extend(std::iter::from_fn(|| decoder.next(true)));
             read
         });
-        assert!(all.iter().all(|read| *read == all[0]), "it depends on how it came");
+        assert!(all.iter().all(|read| *read == all[0]), "the result depends on the chunk size");
         let text = |c: LogChunk| (c.stderr, String::from_utf8_lossy(&c.data).into_owned());
         all[0].iter().cloned().map(|c| c.map(text).map_err(|e| e.to_string())).collect()
     }
@@ -259,7 +259,7 @@ mod tests {
             [Ok((false, "Error grabbing logs: of an application\n".into())), Err(error)]
         );
         let invalid = read(false, &frame(9, "x"));
-        assert!(invalid[0].as_ref().is_err_and(|e| e.starts_with("cannot understand")), "{invalid:?}");
+        assert!(invalid[0].as_ref().is_err_and(|e| e.starts_with("invalid log frame")), "{invalid:?}");
     }
 
     #[test]

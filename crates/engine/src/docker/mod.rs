@@ -92,7 +92,7 @@ enum Endpoint {
 
 /// The error for a malformed Docker host address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a Docker host: give unix:///path/to/docker.sock, an absolute path, or tcp://host:port")]
+#[error("invalid Docker host `{0}`: use unix:///path/to/docker.sock, an absolute path, or tcp://host:port")]
 pub struct InvalidDockerHost(pub String);
 
 // === impl DockerOptions ===
@@ -166,12 +166,12 @@ impl DockerEngine {
             Endpoint::Unix(path) => Docker::connect_with_unix(path, NO_TIMEOUT_SECS, API_DEFAULT_VERSION),
             Endpoint::Tcp(address) => Docker::connect_with_http(address, NO_TIMEOUT_SECS, API_DEFAULT_VERSION),
         }
-        .map_err(|e| self.error("answer", READ_TIMEOUT, e))?;
-        let client = self.call_with_timeout("say its version", READ_TIMEOUT, client.negotiate_version()).await?;
+        .map_err(|e| self.error("accept a connection", READ_TIMEOUT, e))?;
+        let client = self.call_with_timeout("report its version", READ_TIMEOUT, client.negotiate_version()).await?;
         let version = client.client_version();
         if version < MIN_API_VERSION {
             return Err(EngineError::Rejected(format!(
-                "the Docker Engine at {} speaks API version {version}; {MIN_API_VERSION} (Docker 20.10) or newer is needed",
+                "the Docker Engine at {} has API version {version}, but {MIN_API_VERSION} (Docker 20.10) or newer is required",
                 self.endpoint
             )));
         }
@@ -187,7 +187,7 @@ impl DockerEngine {
             return Ok(cached);
         }
         let client = self.client().await?;
-        let info = self.call_with_timeout("describe itself", READ_TIMEOUT, client.info()).await?;
+        let info = self.call_with_timeout("report system info", READ_TIMEOUT, client.info()).await?;
         Ok(self.cache_root(&info))
     }
 
@@ -266,9 +266,7 @@ impl DockerEngine {
             e @ (Bollard::HyperLegacyError { .. } | Bollard::HyperResponseError { .. } | Bollard::IOError { .. }) => {
                 self.unreachable(root_cause(&e))
             }
-            e => EngineError::Failed(format!(
-                "cannot understand what the Docker Engine answered when asked to {call}: {e}"
-            )),
+            e => EngineError::Failed(format!("invalid response from the Docker Engine to a request to {call}: {e}")),
         }
     }
 
@@ -331,13 +329,13 @@ impl Engine for DockerEngine {
     async fn is_in_swarm_mode(&self) -> Result<bool, EngineError> {
         use bollard::models::LocalNodeState::{EMPTY, INACTIVE};
         let client = self.client().await?;
-        let info = self.call_with_timeout("describe itself", READ_TIMEOUT, client.info()).await?;
+        let info = self.call_with_timeout("report system info", READ_TIMEOUT, client.info()).await?;
         Ok(!matches!(info.swarm.and_then(|swarm| swarm.local_node_state), None | Some(EMPTY | INACTIVE)))
     }
 
     async fn describe(&self) -> Result<NodeDescription, EngineError> {
         let client = self.client().await?;
-        let info = self.call_with_timeout("describe itself", READ_TIMEOUT, client.info()).await?;
+        let info = self.call_with_timeout("report system info", READ_TIMEOUT, client.info()).await?;
         self.cache_root(&info);
         *self.mapped_hosts_dir.lock() = networks::mapped_hosts_dir(&info);
         Ok(describe::node_description(info, self.enabled_plugins().await?, &self.generic))
@@ -362,7 +360,7 @@ impl Engine for DockerEngine {
             created => created?,
         };
         for warning in created.warnings {
-            tracing::warn!(container = container.name, "the engine warns: {warning}");
+            tracing::warn!(container = container.name, "engine warning: {warning}");
         }
         Ok(created.id)
     }
@@ -418,11 +416,10 @@ impl Engine for DockerEngine {
 
     async fn exited_on_its_own(&self, id: &str) -> Result<bool, EngineError> {
         let client = self.client().await?;
-        let info = self.call_with_timeout("say its time", READ_TIMEOUT, client.info()).await?;
+        let info = self.call_with_timeout("report its time", READ_TIMEOUT, client.info()).await?;
         let Some(now) = info.system_time.as_deref().and_then(observe::unix_seconds) else { return Ok(false) };
-        let ends = self
-            .call_with_timeout("tell its past events", READ_TIMEOUT, observe::exit_events(&client, id, &now))
-            .await?;
+        let ends =
+            self.call_with_timeout("list past events", READ_TIMEOUT, observe::exit_events(&client, id, &now)).await?;
         // After a crash, the restarted engine stops the remaining containers and records `stop` events for them.
         if ends.iter().any(|action| action == "stop") {
             return Ok(false);
@@ -455,7 +452,7 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         // bollard sends the request when the stream is first polled. Starting at the engine's current time avoids
         // missing events until then.
-        let info = self.call_with_timeout("say its time", READ_TIMEOUT, client.info()).await?;
+        let info = self.call_with_timeout("report its time", READ_TIMEOUT, client.info()).await?;
         self.cache_root(&info);
         let since = info.system_time.as_deref().and_then(observe::unix_seconds);
         let cached = Arc::clone(&self.client);

@@ -246,7 +246,7 @@ mod tests {
         };
         assert_eq!(health("running", "unhealthy", 3, 0), Health::Unhealthy);
         assert_eq!(health("running", "unhealthy", 1, 1), Health::Unhealthy);
-        assert_eq!(health("exited", "unhealthy", 5, 5), Health::Unhealthy, "that is why it was stopped");
+        assert_eq!(health("exited", "unhealthy", 5, 5), Health::Unhealthy, "stopped because it was unhealthy");
         assert_eq!(health("exited", "unhealthy", 0, 0), Health::Starting, "a job that has ended");
         assert_eq!(health("paused", "unhealthy", 0, 0), Health::Starting);
         assert_eq!(health("paused", "unhealthy", 3, 3), Health::Starting);

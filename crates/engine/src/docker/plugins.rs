@@ -81,7 +81,7 @@ impl DockerEngine {
         check_name(name)?;
         let version = self.client().await?.client_version();
         let request = Request::get(format!("/v{version}/plugins/{name}/json"));
-        match self.raw_request("look at a plugin", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {
+        match self.raw_request("inspect a plugin", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {
             RawResponse::Complete(status, body) if status.is_success() => {
                 match serde_json::from_slice::<Value>(&body) {
                     // The ID is required, because only it distinguishes the plugin from a manually installed one.
@@ -148,7 +148,7 @@ impl DockerEngine {
         match self.raw_progress(call, PULL_IDLE_TIMEOUT, PULL_TIMEOUT, request, body).await {
             Err(EngineError::Failed(message)) if message == "incorrect privileges" => {
                 Err(EngineError::Rejected(format!(
-                    "{message}: the plugin asks for others than it is granted (GET /plugins/privileges?remote={} says which)",
+                    "{message}: the privileges that the plugin requires differ from those granted (see GET /plugins/privileges?remote={})",
                     source.remote
                 )))
             }
@@ -169,7 +169,7 @@ impl DockerEngine {
 }
 
 fn invalid_response() -> EngineError {
-    EngineError::Failed("cannot understand what the Docker Engine answered when asked about a plugin".into())
+    EngineError::Failed("invalid response from the Docker Engine to a plugin request".into())
 }
 
 fn state(json: &Value) -> PluginState {
@@ -266,9 +266,9 @@ mod tests {
     #[test]
     fn changes_apply_settings_and_restore_defaults() {
         let changes = |env: &[&str]| changes(&plugin(), &env.iter().map(|e| (*e).to_owned()).collect::<Vec<_>>());
-        assert_eq!(changes(&[]), ["A=1"], "what was set before is as the plugin has it by itself");
+        assert_eq!(changes(&[]), ["A=1"], "an earlier setting returns to its default");
         assert_eq!(changes(&["A=9"]), Vec::<String>::new());
         assert_eq!(changes(&["A=2", "B=x"]), ["A=2", "B=x"]);
-        assert_eq!(changes(&["A=9", "C=4", "D=5"]), ["C=4", "D=5"], "for the engine to refuse");
+        assert_eq!(changes(&["A=9", "C=4", "D=5"]), ["C=4", "D=5"], "validation is left to the engine");
     }
 }

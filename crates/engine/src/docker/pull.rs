@@ -120,7 +120,7 @@ impl DockerEngine {
         match pulled {
             Ok(()) => Ok(()),
             Err(e) if present => {
-                tracing::warn!(image, "pulling failed, the image that is here is used: {e}");
+                tracing::warn!(image, "pull failed, using the local image: {e}");
                 Ok(())
             }
             Err(e) => Err(EngineError::NotFound(format!("No such image: {} (pull failed: {e})", reference.full))),
@@ -244,7 +244,7 @@ fn is_login_rejected(error: &EngineError) -> bool {
 
 pub(super) fn sensitive_header(auth: &str) -> Result<http::HeaderValue, EngineError> {
     let mut value = http::HeaderValue::from_str(auth).map_err(|_| {
-        EngineError::Rejected("the registry credentials contain characters that no header may have".into())
+        EngineError::Rejected("the registry credentials contain characters that are invalid in an HTTP header".into())
     })?;
     value.set_sensitive(true);
     Ok(value)

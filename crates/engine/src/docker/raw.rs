@@ -109,10 +109,10 @@ impl Endpoint {
             |reason: &dyn Display| EngineError::Unreachable { endpoint: self.to_string(), reason: reason.to_string() };
         let stream = self.dial().await.map_err(|e| lost(&e))?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| lost(&e))?;
-        let request = build_request("follow what it says", request, Vec::new())?;
+        let request = build_request("stream a response", request, Vec::new())?;
         let driver: ConnectionDriver = Box::pin(async move {
             if let Err(error) = connection.await {
-                tracing::debug!("a connection to the engine ended: {error}");
+                tracing::debug!("connection to the engine failed: {error}");
             }
         });
         let (response, driver) = match select(pin!(sender.send_request(request)), driver).await {
@@ -195,7 +195,7 @@ fn build_request(
         .header(header::HOST, "docker")
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(body)))
-        .map_err(|e| EngineError::Rejected(format!("cannot ask the engine to {call}: {e}")))
+        .map_err(|e| EngineError::Rejected(format!("failed to build the request to {call}: {e}")))
 }
 
 /// Converts an error response to an [`EngineError`].
@@ -281,7 +281,7 @@ async fn read_progress(stream: BoxStream, request: Request<Full<Bytes>>, stall: 
                 line.drain(..=end);
             }
             if line.len() > MAX_LINE_BYTES {
-                return ProgressOutcome::Disconnected("a line of its progress is too long".into());
+                return ProgressOutcome::Disconnected("a progress line is too long".into());
             }
         }
     });

@@ -45,13 +45,13 @@ impl BindMounts {
 
     /// Replaces each mount with a mount of the file that is now at the source path.
     pub(super) async fn remount(self) -> Result<(), EngineError> {
-        let context = format!("cannot mount {} again in the container", self.source.display());
+        let context = format!("failed to remount {} in the container", self.source.display());
         let (done, outcome) = oneshot::channel();
         // Use a dedicated thread, because a thread that has entered a container's mount namespace must not be reused.
         let thread = std::thread::Builder::new().name("swarmlite-mount".into());
         let spawned = thread.spawn(move || drop(done.send(self.remount_blocking())));
         let outcome = match spawned {
-            Ok(_) => outcome.await.unwrap_or_else(|_| Err(io::Error::other("a thread broke off"))),
+            Ok(_) => outcome.await.unwrap_or_else(|_| Err(io::Error::other("the mount thread exited unexpectedly"))),
             Err(error) => Err(error),
         };
         outcome.map_err(|error| EngineError::Failed(format!("{context}: {error}")))
@@ -70,7 +70,7 @@ impl BindMounts {
         let container = rustix::fs::open(format!("/proc/{}/ns/mnt", self.pid), flags, Mode::empty())?;
         let own = rustix::fs::stat("/proc/self/ns/mnt")?;
         if is_same_file(&rustix::fs::fstat(&container)?, &own) {
-            return Err(io::Error::other("its process has this machine's own mounts"));
+            return Err(io::Error::other("the container's process is in the host's mount namespace"));
         }
         #[allow(deprecated)]
         // the replacement is unsafe only because of file descriptor tables, which this does not unshare
@@ -92,7 +92,7 @@ impl MountTarget {
         // The container may have replaced the path. Unmounting something else could remove a mount that masks part of
         // the host.
         if FileType::from_raw_mode(target_stat.st_mode) != FileType::from_raw_mode(source_stat.st_mode) {
-            return Err(io::Error::other(format!("{path} is something else by now")));
+            return Err(io::Error::other(format!("the file type of {path} has changed")));
         }
         rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
         rustix::mount::move_mount(new, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;

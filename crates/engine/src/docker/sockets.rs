@@ -132,7 +132,7 @@ mod tests {
             (v6("::ffff:10.0.1.7"), true),
         ] {
             assert_eq!(has_open(&line(&address, TCP_LISTEN), TCP_LISTEN), expected, "{address}");
-            assert!(!has_open(&line(&address, "01"), TCP_LISTEN), "somebody is connected there");
+            assert!(!has_open(&line(&address, "01"), TCP_LISTEN), "an established socket is not listening");
         }
         assert!(!has_open("", TCP_LISTEN) && !has_open("x\n\n1:\n", TCP_LISTEN));
     }

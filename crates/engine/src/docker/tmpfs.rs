@@ -49,7 +49,7 @@ pub(super) struct RemoteEngineFiles {
 
 /// Returns a function that adds the operation and path to an I/O error.
 fn io_error<'a>(operation: &'a str, path: &'a Path) -> impl Fn(io::Error) -> EngineError + 'a {
-    move |e| EngineError::Failed(format!("cannot {operation} {}: {e}", path.display()))
+    move |e| EngineError::Failed(format!("failed to {operation} {}: {e}", path.display()))
 }
 
 // === impl TmpfsFiles ===
@@ -78,7 +78,7 @@ impl TmpfsFiles {
     ) -> Result<T, EngineError> {
         let this = self.clone();
         let done = tokio::task::spawn_blocking(move || work(&this)).await;
-        done.map_err(|e| EngineError::Failed(format!("the thread that writes files for containers ended: {e}")))?
+        done.map_err(|e| EngineError::Failed(format!("the thread that writes container files failed: {e}")))?
     }
 
     /// Ensures that the space's directory exists and is backed by memory.
@@ -87,19 +87,20 @@ impl TmpfsFiles {
         let _guard = MOUNT_LOCK.lock();
         ensure_dir(&self.base, 0o755).and_then(|()| ensure_dir(&dir, 0o700)).map_err(|error| {
             EngineError::Rejected(format!(
-                "there is no place for secrets and configs: {error}; run the daemon as root, or give it a --run-dir on a tmpfs"
+                "cannot store secrets and configs: {error}; run the daemon as root, or set --run-dir to a directory on a tmpfs"
             ))
         })?;
-        let device = |path: &Path| fs::metadata(path).map(|m| m.dev()).map_err(io_error("look at", path));
+        let device = |path: &Path| fs::metadata(path).map(|m| m.dev()).map_err(io_error("stat", path));
         if device(&dir)? != device(&self.base)? && is_in_memory(&dir)? {
             return Ok(());
         }
         match mount(&dir) {
-            Ok(()) => fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).map_err(io_error("protect", &dir)),
+            Ok(()) => {
+                fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).map_err(io_error("set the mode of", &dir))
+            }
             Err(_) if is_in_memory(&dir)? => Ok(()),
             Err(error) => Err(EngineError::Rejected(format!(
-                "secrets and configs are kept in memory only, and there is no place for them: {dir} is on a disk and a tmpfs \
-                 cannot be mounted there ({error}); run the daemon as root, or give it a --run-dir on a tmpfs",
+                "cannot store secrets and configs in memory: {dir} is on a disk, and mounting a tmpfs there failed ({error}); run the daemon as root, or set --run-dir to a directory on a tmpfs",
                 dir = dir.display()
             ))),
         }
@@ -143,7 +144,7 @@ fn mount(dir: &Path) -> io::Result<()> {
 }
 
 fn is_in_memory(path: &Path) -> Result<bool, EngineError> {
-    let found = rustix::fs::statfs(path).map_err(|e| io_error("look at", path)(e.into()))?;
+    let found = rustix::fs::statfs(path).map_err(|e| io_error("stat", path)(e.into()))?;
     #[allow(clippy::unnecessary_cast)] // the type differs between architectures
     Ok(MEMORY_FS_MAGIC.contains(&(found.f_type as i64)))
 }
@@ -152,18 +153,20 @@ fn is_in_memory(path: &Path) -> Result<bool, EngineError> {
 fn ensure_dir(path: &Path, mode: u32) -> Result<(), EngineError> {
     match fs::DirBuilder::new().recursive(false).mode(mode).create(path) {
         // Override the umask, which could remove permissions that containers need.
-        Ok(()) => fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(io_error("protect", path)),
+        Ok(()) => {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(io_error("set the mode of", path))
+        }
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => match fs::symlink_metadata(path) {
             Ok(found) if found.is_dir() => Ok(()),
-            Ok(_) => Err(EngineError::Rejected(format!("{} is in the way: it is no directory", path.display()))),
-            Err(e) => Err(io_error("look at", path)(e)),
+            Ok(_) => Err(EngineError::Rejected(format!("{} exists but is not a directory", path.display()))),
+            Err(e) => Err(io_error("stat", path)(e)),
         },
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            let parent = path.parent().ok_or_else(|| io_error("make", path)(e))?;
+            let parent = path.parent().ok_or_else(|| io_error("create", path)(e))?;
             ensure_dir(parent, 0o755)?;
-            fs::DirBuilder::new().mode(mode).create(path).map_err(io_error("make", path))
+            fs::DirBuilder::new().mode(mode).create(path).map_err(io_error("create", path))
         }
-        Err(e) => Err(io_error("make", path)(e)),
+        Err(e) => Err(io_error("create", path)(e)),
     }
 }
 
@@ -172,7 +175,8 @@ fn ensure_dir(path: &Path, mode: u32) -> Result<(), EngineError> {
 fn write(path: &Path, file: &HostFile, scratch: &Path) -> Result<(), EngineError> {
     let exists = fs::symlink_metadata(path).is_ok();
     let Some(data) = &file.data else {
-        let gone = || EngineError::Failed(format!("{} is gone, and so is what it was made from", path.display()));
+        let gone =
+            || EngineError::Failed(format!("{} is missing, and its data is no longer available", path.display()));
         return if exists { Ok(()) } else { Err(gone()) };
     };
     if exists && read(path).map_err(io_error("read", path))? == data.expose() {
@@ -190,12 +194,13 @@ fn write(path: &Path, file: &HostFile, scratch: &Path) -> Result<(), EngineError
 }
 
 fn set_owner_and_mode(path: &Path, file: &HostFile) -> Result<(), EngineError> {
-    let found = fs::symlink_metadata(path).map_err(io_error("look at", path))?;
+    let found = fs::symlink_metadata(path).map_err(io_error("stat", path))?;
     if (found.uid(), found.gid()) != (file.uid, file.gid) {
-        std::os::unix::fs::lchown(path, Some(file.uid), Some(file.gid)).map_err(io_error("give away", path))?;
+        std::os::unix::fs::lchown(path, Some(file.uid), Some(file.gid))
+            .map_err(io_error("change the owner of", path))?;
     }
     // Set the mode last, because changing the owner may clear mode bits.
-    fs::set_permissions(path, fs::Permissions::from_mode(file.mode)).map_err(io_error("protect", path))
+    fs::set_permissions(path, fs::Permissions::from_mode(file.mode)).map_err(io_error("set the mode of", path))
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
@@ -281,8 +286,7 @@ impl HostFiles for TmpfsFiles {
 impl HostFiles for RemoteEngineFiles {
     async fn put(&self, _id: &FileSetId, _files: &[HostFile]) -> Result<Vec<FileMount>, EngineError> {
         Err(EngineError::Rejected(format!(
-            "secrets and configs need an engine on this machine (a unix socket): they are put into its memory and mounted from \
-             there, and {} may be another machine",
+            "secrets and configs require a local engine (a Unix socket), because they are mounted from this host's memory, but {} may be on another host",
             self.endpoint
         )))
     }

@@ -119,7 +119,7 @@ impl EngineCall {
 
     pub(crate) fn verb(self) -> &'static str {
         match self {
-            EngineCall::Describe => "describe itself",
+            EngineCall::Describe => "report system info",
             EngineCall::Pull => "pull an image",
             EngineCall::Create => "create a container",
             EngineCall::Start => "start a container",
@@ -127,14 +127,14 @@ impl EngineCall {
             EngineCall::Remove => "remove a container",
             EngineCall::Inspect => "inspect a container",
             EngineCall::List => "list containers",
-            EngineCall::Events => "tell its events",
-            EngineCall::Logs => "give a container's output",
+            EngineCall::Events => "stream events",
+            EngineCall::Logs => "read container logs",
             EngineCall::Exec => "run a command in a container",
             EngineCall::NetworkList => "list networks",
             EngineCall::NetworkCreate => "create a network",
             EngineCall::NetworkRemove => "remove a network",
             EngineCall::NetworkConnect => "connect a container",
-            EngineCall::PluginInspect => "look at a plugin",
+            EngineCall::PluginInspect => "inspect a plugin",
             EngineCall::PluginPull => "install a plugin",
             EngineCall::PluginSet => "change a plugin's settings",
             EngineCall::PluginEnable => "enable a plugin",

@@ -41,7 +41,7 @@ impl PluginTable {
     fn disabled_mut(&mut self, name: &str) -> Result<&mut PluginRecord, EngineError> {
         let record = self.get_mut(name)?;
         if record.state.enabled {
-            return Err(EngineError::Failed(format!("plugin {name} is enabled: disable it before")));
+            return Err(EngineError::Failed(format!("plugin {name} is enabled: disable it first")));
         }
         Ok(record)
     }

@@ -32,8 +32,7 @@ pub(crate) fn host() -> String {
         named.into_iter().find(|host| !host.is_empty()).or_else(|| listening.map(|path| format!("unix://{path}")));
     found.unwrap_or_else(|| {
         panic!(
-            "this test needs a real Docker Engine, and none answers at {}: `cargo xtask docker up`, or set DOCKER_HOST \
-             (unix:///path or tcp://host:port)",
+            "this test needs a real Docker Engine, but none is listening at {}: run `cargo xtask docker up`, or set DOCKER_HOST (unix:///path or tcp://host:port)",
             default_sockets.join(" or ")
         )
     })

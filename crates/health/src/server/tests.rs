@@ -47,7 +47,7 @@ struct MemoryListener(Mutex<mpsc::UnboundedReceiver<(BoxStream, SocketAddr)>>);
 #[async_trait]
 impl Listener for MemoryListener {
     async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)> {
-        self.0.lock().await.recv().await.ok_or_else(|| io::Error::other("nobody comes any more"))
+        self.0.lock().await.recv().await.ok_or_else(|| io::Error::other("the listener is closed"))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -129,7 +129,7 @@ async fn hung_leader_fails_before_checkers_time_out() {
     let before = Instant::now();
     assert_eq!(server.request("GET /health/manager").await, ("503".to_owned(), "no-leader".to_owned()));
     assert_eq!(before.elapsed().as_millis(), LEADER_TIMEOUT.as_millis());
-    assert_eq!(server.request("GET /health").await.0, "200", "traffic does not wait for it");
+    assert_eq!(server.request("GET /health").await.0, "200", "the traffic check does not wait for the leader");
     server.tasks.stop();
 }
 

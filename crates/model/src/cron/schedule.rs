@@ -44,13 +44,13 @@ checked_text!(Schedule, text);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSchedule {
     /// The text is neither five fields nor an `@` alias.
-    #[error("a schedule has five fields (minute, hour, day of the month, month, day of the week), '{0}' has not")]
+    #[error("invalid schedule '{0}': expected five fields (minute, hour, day of the month, month, day of the week)")]
     FieldCount(String),
     /// An unknown `@` alias.
     #[error("unknown schedule '{0}': use five fields, or @hourly, @daily, @weekly, @monthly or @yearly")]
     UnknownAlias(String),
     /// An invalid field.
-    #[error("'{text}' is not valid as {field} of a schedule: use numbers from {min} to {max}, as in *, */5, 1-5, 1,15")]
+    #[error("invalid {field} '{text}' in schedule: use numbers from {min} to {max}, as in *, */5, 1-5, 1,15")]
     Field {
         /// The field name.
         field: &'static str,
@@ -62,10 +62,10 @@ pub enum InvalidSchedule {
         max: u32,
     },
     /// The schedule matches no date.
-    #[error("the schedule '{0}' never comes: no such month has such a day")]
+    #[error("the schedule '{0}' never runs: that day does not exist in that month")]
     NeverRuns(String),
     /// The text is too long.
-    #[error("a schedule has at most {BYTES_MAX} characters")]
+    #[error("a schedule can have at most {BYTES_MAX} characters")]
     TooLong,
 }
 

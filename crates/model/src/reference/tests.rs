@@ -102,7 +102,7 @@ fn attack_23_conflicting_targets_are_rejected() {
     assert_eq!(check(&[("a", "a")], &[("c", "/data/c")], &["/data", "/run/secretsx"]), Ok(()));
     let same = "secret references 'a' and 'b' have a conflicting target: 'x'";
     assert_eq!(check(&[("a", "x"), ("b", "x")], &[], &[]), Err(same.into()));
-    assert!(check(&[("a", "x"), ("b", "/run/secrets/x")], &[], &[]).is_err(), "the same in other words");
+    assert!(check(&[("a", "x"), ("b", "/run/secrets/x")], &[], &[]).is_err(), "the same path, spelled differently");
     assert!(check(&[], &[("a", "x"), ("b", "/x")], &[]).unwrap_err().starts_with("config references 'a' and 'b'"));
     let other =
         "the target '/run/secrets/x' of config c conflicts with secret a at '/run/secrets/x': give another target";
@@ -117,7 +117,7 @@ fn attack_23_conflicting_targets_are_rejected() {
     for below_root in ["proc/1/mem", "sys/kernel/x", "proc", "run/secrets", "run"] {
         let error = check(&[], &[("c", below_root)], &[]).expect_err(below_root);
         assert!(error.starts_with(&format!("invalid target '{below_root}' of config c: ")), "{error}");
-        assert_eq!(check(&[("a", below_root)], &[], &[]), Ok(()), "below /run/secrets it is a name like any other");
+        assert_eq!(check(&[("a", below_root)], &[], &[]), Ok(()), "the name is not reserved below /run/secrets");
     }
     let many: Vec<String> = (0..257).map(|n| format!("s{n}")).collect();
     let many: Vec<(&str, &str)> = many.iter().map(|n| (n.as_str(), n.as_str())).collect();

@@ -24,7 +24,7 @@ pub struct Namespace(PathBuf);
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
     /// The namespace does not exist yet, or no longer exists.
-    #[error("there is no network namespace at {0}")]
+    #[error("network namespace {0} does not exist")]
     NotFound(PathBuf),
     /// This process cannot enter the namespace.
     #[error("cannot enter the network namespace {path}: {source}")]
@@ -35,13 +35,13 @@ pub enum NamespaceError {
         source: io::Error,
     },
     /// `nft` is not installed.
-    #[error("the program `nft` is not on this node: install the package `nftables`, then restart the daemon")]
+    #[error("`nft` is not installed on this node: install the `nftables` package, then restart the daemon")]
     NftMissing,
     /// The kernel lacks nf_tables or cannot load the module.
-    #[error("this node's kernel has no nf_tables, without which services have no virtual addresses: {0}")]
+    #[error("this node's kernel lacks nf_tables, which service VIPs require: {0}")]
     NftablesUnsupported(String),
     /// `nft` rejected the rules, and nothing has changed.
-    #[error("`nft` refuses the rules for {path}: {reason}")]
+    #[error("`nft` rejected the rules for {path}: {reason}")]
     RulesRejected {
         /// The namespace's path.
         path: PathBuf,
@@ -131,7 +131,7 @@ impl Namespace {
     #[allow(clippy::disallowed_methods)] // a kernel file in this thread's namespace
     pub(crate) async fn accept_out_of_window(&self) -> Result<(), NamespaceError> {
         let written = self.inside(|| std::fs::write(TCP_BE_LIBERAL, "1")).await?;
-        written.map_err(|source| self.failed("have packets accepted that come out of turn", source))
+        written.map_err(|source| self.failed("enable nf_conntrack_tcp_be_liberal", source))
     }
 
     /// Deletes the flows that are not allowed, and returns their number.
@@ -140,7 +140,7 @@ impl Namespace {
         is_allowed: impl Fn(&Flow) -> bool + Send + 'static,
     ) -> Result<usize, NamespaceError> {
         let result = self.inside(move || conntrack::delete_matching(|flow| !is_allowed(flow))).await?;
-        result.map_err(|source| self.failed("end connections to containers that are gone", source))
+        result.map_err(|source| self.failed("delete connections to removed containers", source))
     }
 
     /// Runs `work` on a thread inside the namespace.
@@ -153,7 +153,7 @@ impl Namespace {
         });
         let done = timeout(OPERATION_TIMEOUT, on_thread)
             .await
-            .map_err(|_| NamespaceError::TimedOut("work in a network namespace"))?;
+            .map_err(|_| NamespaceError::TimedOut("an operation in a network namespace"))?;
         let done = done.map_err(|source| NamespaceError::Enter { path: self.0.clone(), source })?;
         done.ok_or_else(|| NamespaceError::NotFound(self.0.clone()))
     }

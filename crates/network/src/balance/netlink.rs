@@ -132,7 +132,7 @@ impl NetlinkSocket {
             let number = body.get(NFGENMSG_BYTES..).and_then(|attributes| find_attribute(attributes, 1)?.first_chunk());
             found = found.or(number.map(|number| u32::from_be_bytes(*number)));
         })?;
-        found.ok_or_else(|| io::Error::other("the kernel does not say"))
+        found.ok_or_else(|| io::Error::other("the kernel's response lacks the expected attribute"))
     }
 
     /// Sends a dump request and calls `each` for every message.

@@ -81,7 +81,7 @@ impl ContainerDns {
                 Some(Some(redirect))
             }
             Err(error) => {
-                tracing::debug!(%error, "a container does not find the swarm's names");
+                tracing::debug!(%error, "failed to start the DNS server in a container");
                 Some(None)
             }
         }
@@ -94,7 +94,7 @@ impl ContainerDns {
         client: DnsClient,
     ) -> Result<Option<RunningServer>, FabricError> {
         let Some((sockets, net)) = fabric.open_container_dns(sandbox).await? else { return Ok(None) };
-        let failed = |error: io::Error| FabricError::new(format!("answer to names in {sandbox}"), error);
+        let failed = |error: io::Error| FabricError::new(format!("start the DNS server in {sandbox}"), error);
         let udp = sockets.0.local_addr().map_err(failed)?.port();
         let tcp = sockets.1.local_addr().map_err(failed)?.port();
         let tasks = self.tasks.child();

@@ -200,10 +200,7 @@ async fn vip_rules_follow_network_membership() {
     fixture.fabric.sandboxes().insert(SANDBOX.into(), VipRules::default());
     let data_path = fixture.open().await;
     start_container(&data_path).await;
-    assert!(
-        applied() == desired() && applied() != Some(VipRules::default()),
-        "they are there with the engine's answer"
-    );
+    assert!(applied() == desired() && applied() != Some(VipRules::default()), "the rules exist when `Join` returns");
     let mut changed = DesiredNetworks::clone(fixture.desired.borrow().as_ref().unwrap());
     put_service(&mut changed, &id(1), 2, "db", "10.0.1.3");
     fixture.set_desired(changed);
@@ -279,10 +276,10 @@ async fn missing_address_means_nat_unless_it_was_local() {
     assert_eq!(with(Some("10.9.0.1")).await, Ok(()), "behind NAT");
     assert_eq!(with(None).await, Ok(()));
     let lost = with(Some("10.9.0.1")).await.unwrap_err();
-    assert!(lost.why.starts_with("no link of this machine has it any more"), "{lost}");
+    assert!(lost.why.starts_with("no interface of this host has it any more"), "{lost}");
     assert_eq!(with(None).await, Ok(()), "the VPN is up again");
     fixture.set_desired(front(SUBNET, []));
-    assert_eq!(with(Some("10.9.0.1")).await, Ok(()), "nobody sends to a node that is alone");
+    assert_eq!(with(Some("10.9.0.1")).await, Ok(()), "a single node needs no data path address");
 }
 
 /// A fabric whose changes hang while the flag is set.
@@ -353,7 +350,7 @@ async fn hanging_kernel_times_out_and_recovers() {
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     hanging.1.store(true, Ordering::Relaxed);
     let rejection = data_path.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap_err();
-    assert_eq!(rejection.to_string(), "cannot change network 4097: it takes too long");
+    assert_eq!(rejection.to_string(), "cannot change network 4097: timed out");
     // Stopping a container succeeds even if the kernel change fails.
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     hanging.1.store(false, Ordering::Relaxed);
@@ -388,7 +385,7 @@ async fn queued_joins_are_not_pruned() {
     let joins =
         endpoints.iter().map(|endpoint| data_path.handle(DriverRequest::Join(endpoint.clone(), SANDBOX.into())));
     for joined in join_all(joins).await {
-        assert_eq!(joined.unwrap_err().to_string(), "cannot change network 4097: it takes too long");
+        assert_eq!(joined.unwrap_err().to_string(), "cannot change network 4097: timed out");
     }
 }
 

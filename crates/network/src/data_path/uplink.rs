@@ -17,9 +17,8 @@ impl DataPath {
         let was_own = self.state.borrow().own_address == Some(data_path);
         if uplink.local != data_path && was_own && peer.is_some() {
             return Err(FabricError::new(
-                format!("use {data_path} as the data path's address"),
-                "no link of this machine has it any more: bring its link up, or restart the daemon if the machine has got \
-                 another one, or join again with an address that it has (`--data-path-addr`)",
+                format!("use {data_path} as the data path address"),
+                "no interface of this host has it any more: bring the interface up, restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`",
             ));
         }
         // Nodes that share a host use varying loopback addresses, which are never lost.
@@ -34,7 +33,7 @@ impl DataPath {
         let _guard = self.state_lock.lock().await;
         let state = DriverState { own_address: Some(address), ..DriverState::clone(&self.state.borrow()) };
         if let Err(error) = self.persist(state, false).await {
-            tracing::warn!(%error, "the data path's address is noted at the next look");
+            tracing::warn!(%error, "failed to save the data path address; retrying at the next check");
         }
     }
 
@@ -46,9 +45,7 @@ impl DataPath {
             && before != Some(local)
         {
             tracing::warn!(
-                "no link of this machine has {data_path}, where other nodes send packets of the swarm's networks: they \
-                 arrive only if a router passes them on to {local} (1:1 NAT). Has the machine got another address? \
-                 Restart the daemon"
+                "no interface of this host has the data path address {data_path}, so overlay traffic arrives only if a router forwards it to {local} (1:1 NAT); if the host's address has changed, restart the daemon"
             );
         }
     }

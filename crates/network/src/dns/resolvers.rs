@@ -66,8 +66,8 @@ impl Resolvers {
             match timeout(time_limit, exchange).await {
                 Ok(Ok(response)) if !is_failure(&response) => return Some(response),
                 Ok(Ok(response)) => failed = failed.or(Some(response)),
-                Ok(Err(error)) => tracing::debug!(%resolver, %error, "a resolver cannot be asked"),
-                Err(_) => tracing::debug!(%resolver, "a resolver does not answer"),
+                Ok(Err(error)) => tracing::debug!(%resolver, %error, "failed to query an upstream resolver"),
+                Err(_) => tracing::debug!(%resolver, "an upstream resolver timed out"),
             }
         }
         failed
@@ -89,7 +89,9 @@ impl Resolvers {
                     list.push(self.resolve_zone(address, zone).await);
                 }
             }
-            Err(error) => tracing::warn!(file = %self.file.display(), %error, "the node's resolvers cannot be read"),
+            Err(error) => {
+                tracing::warn!(file = %self.file.display(), %error, "failed to read the node's resolver configuration")
+            }
         }
         *self.cached.lock() = Some((Instant::now(), list.clone()));
         list
@@ -101,7 +103,9 @@ impl Resolvers {
         if let Some(zone) = zone.filter(|_| is_link_local) {
             match self.env.net.resolve(&format!("{address}%{zone}"), DNS_PORT).await.as_deref() {
                 Ok([found, ..]) => return *found,
-                found => tracing::debug!(%address, zone, ?found, "a resolver is on a link that is not there"),
+                found => {
+                    tracing::debug!(%address, zone, ?found, "the interface of a link-local resolver does not exist")
+                }
             }
         }
         SocketAddr::new(address, DNS_PORT)
@@ -131,7 +135,7 @@ impl Resolvers {
         if is_response_to(&response, query) {
             Ok(response)
         } else {
-            Err(io::Error::other("the answer is to another question"))
+            Err(io::Error::other("the response does not match the query"))
         }
     }
 }
@@ -182,7 +186,7 @@ pub(super) async fn read_message(stream: &mut BoxStream) -> io::Result<Vec<u8>> 
 
 /// Writes a length-prefixed message in a single write.
 pub(super) async fn write_message(stream: &mut BoxStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(|_| io::Error::other("a message of more than 65,535 bytes"))?;
+    let length = u16::try_from(message.len()).map_err(|_| io::Error::other("the DNS message exceeds 65,535 bytes"))?;
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }
 

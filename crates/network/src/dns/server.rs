@@ -69,8 +69,8 @@ impl DnsServer {
     }
 
     fn serve(self, (datagrams, connections): DnsSockets, tasks: &Tasks) {
-        tasks.spawn("names over UDP", self.clone().serve_udp(datagrams.into()));
-        tasks.spawn("names over TCP", self.serve_tcp(connections));
+        tasks.spawn("DNS over UDP", self.clone().serve_udp(datagrams.into()));
+        tasks.spawn("DNS over TCP", self.serve_tcp(connections));
     }
 
     async fn serve_udp(self, socket: Arc<dyn DatagramSocket>) {
@@ -81,7 +81,7 @@ impl DnsServer {
                 Ok(received) => received,
                 Err(error) => {
                     failures += 1;
-                    tracing::debug!(network = %self.network, %error, "no question could be received");
+                    tracing::debug!(network = %self.network, %error, "failed to receive a DNS query");
                     sleep(ERROR_BACKOFF.delay(failures)).await;
                     continue;
                 }
@@ -103,7 +103,7 @@ impl DnsServer {
                         }
                         continue;
                     };
-                    self.tasks.spawn("a name that takes time", async move {
+                    self.tasks.spawn("pending DNS query", async move {
                         if let Some(bytes) = server.resolve(from.ip(), Transport::Udp, &message).await {
                             drop(socket.send_to(&bytes, from).await);
                         }
@@ -124,14 +124,14 @@ impl DnsServer {
                     // A connection beyond the limit is closed, and the client retries.
                     let Some(slot) = slots.try_acquire(from.ip()) else { continue };
                     let server = self.clone();
-                    self.tasks.spawn("names over a connection", async move {
+                    self.tasks.spawn("DNS connection", async move {
                         server.serve_connection(stream, from).await;
                         drop(slot);
                     });
                 }
                 Err(error) => {
                     failures += 1;
-                    tracing::debug!(network = %self.network, %error, "no connection could be accepted");
+                    tracing::debug!(network = %self.network, %error, "failed to accept a DNS connection");
                     sleep(ERROR_BACKOFF.delay(failures)).await;
                 }
             }

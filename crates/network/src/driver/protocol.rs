@@ -109,16 +109,15 @@ pub enum InvalidRequest {
     #[error("Swarmlite's network driver has no method `{0}`")]
     UnknownMethod(String),
     /// The body is not valid for the method.
-    #[error("cannot read `{0}`: {1}")]
+    #[error("invalid `{0}` request: {1}")]
     Malformed(String, String),
     /// The swarm did not create the network.
     #[error(
-        "networks with the driver `swarmlite` are made by the swarm: `swarmlite network create -d overlay` on a manager makes one \
-         on every node that needs it"
+        "only the swarm can create networks with the `swarmlite` driver: run `swarmlite network create -d overlay` on a manager"
     )]
     NotSwarmNetwork,
     /// An option has an invalid value.
-    #[error("option `{0}` of the network cannot be `{1}`")]
+    #[error("network option `{0}` has the invalid value `{1}`")]
     Option(&'static str, String),
 }
 
@@ -323,7 +322,7 @@ impl EndpointBody {
                 .into_iter()
                 .find(|p| balance::protocol_number(*p) == number);
             let protocol =
-                known.ok_or_else(|| malformed(&format_args!("no ports are published over protocol {number}")))?;
+                known.ok_or_else(|| malformed(&format_args!("cannot publish ports for IP protocol {number}")))?;
             let host_ip = port.host_ip.filter(|ip| !ip.is_empty()).map(|ip| value(method, &ip)).transpose()?;
             Ok(HostPort { protocol, target: port.target, published: port.published, host_ip })
         };

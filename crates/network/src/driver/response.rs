@@ -31,32 +31,31 @@ pub enum Join {
 pub enum DriverError {
     /// The driver does not know the engine's network.
     #[error(
-        "the engine's network {0} is not known here: remove it with `docker network rm`, and the swarm makes it again when a task \
-         needs it"
+        "the network driver does not know network {0}: remove it with `docker network rm`; the swarm recreates it when a task needs it"
     )]
     UnknownNetwork(String),
     /// This host does not support overlay networks.
-    #[error("containers on this node cannot be on networks of the swarm: {0}")]
+    #[error("containers on this node cannot join swarm networks: {0}")]
     Unavailable(String),
     /// Another node on this host has already created the network.
-    #[error("this machine's engine has the network {0} already")]
+    #[error("another node on this host has already created network {0} in the engine")]
     DuplicateNetwork(NetworkId),
     /// The driver does not know the engine's endpoint.
-    #[error("the engine's endpoint {0} is not known here: start the container again")]
+    #[error("the network driver does not know endpoint {0}: restart the container")]
     UnknownEndpoint(String),
     /// Only managers allocate addresses.
-    #[error("the swarm gives the addresses on its networks, and this node is in none: say one with `--ip`")]
+    #[error("cannot allocate an address because this node is not part of a swarm: specify one with `--ip`")]
     NoAddress,
     /// The address allocation failed.
     #[error("{0}")]
     AllocationFailed(String),
     /// A custom MAC address cannot work, because other nodes derive it from the IP address.
-    #[error(
-        "a container with the address {0} has the MAC address {1} on networks of the swarm: leave out `--mac-address`"
-    )]
+    #[error("on swarm networks, a container with address {0} must have MAC address {1}: remove `--mac-address`")]
     MacMismatch(IpAddr, Mac),
     /// Another local container has the address.
-    #[error("Address already in use: another container on this node has {0}; leave out `--ip`, or say another one")]
+    #[error(
+        "Address already in use: another container on this node has {0}; remove `--ip`, or specify another address"
+    )]
     AddressInUse(IpAddr),
     /// The address is outside the subnet.
     #[error("{0} is not in {1}")]
@@ -66,8 +65,7 @@ pub enum DriverError {
     Fabric(#[from] FabricError),
     /// The driver cannot report a port that it chose back to the engine.
     #[error(
-        "port {0} of the container is to be published on this node by a number that the engine chooses, which it cannot beside ports \
-         that are published on every node: give it a number"
+        "container port {0} needs an explicit published port, because the engine cannot choose a host-mode port for a container that also publishes ingress ports"
     )]
     EphemeralPort(u16),
     /// Another process on the host uses the port. The message matches the engine's.

@@ -35,8 +35,7 @@ pub async fn serve(listener: UnixListener, backend: DriverBackend, tasks: Tasks)
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
-        let (stream, _) =
-            seams::accept_with_retry("a connection of the engine's for the network driver", || listener.accept()).await;
+        let (stream, _) = seams::accept_with_retry("a network driver connection", || listener.accept()).await;
         let (backend, group) = (backend.clone(), tasks.clone());
         tasks.spawn_graceful("network driver", async move {
             let service = service_fn(move |request| {
@@ -55,7 +54,7 @@ pub async fn serve(listener: UnixListener, backend: DriverBackend, tasks: Tasks)
                 }
             };
             if let Err(error) = served {
-                tracing::debug!(%error, "a connection of the engine's to the network driver broke");
+                tracing::debug!(%error, "network driver connection failed");
             }
             drop(permit);
         });
@@ -68,7 +67,12 @@ async fn respond(backend: &DriverBackend, request: http::Request<Incoming>) -> R
     let body = match tokio::time::timeout(REQUEST_TIMEOUT, body).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) => return json_response(StatusCode::BAD_REQUEST, &error_body(&path, &error)),
-        Err(_) => return json_response(StatusCode::REQUEST_TIMEOUT, &error_body(&path, &"its body did not come")),
+        Err(_) => {
+            return json_response(
+                StatusCode::REQUEST_TIMEOUT,
+                &error_body(&path, &"timed out reading the request body"),
+            );
+        }
     };
     match DriverRequest::parse(&path, &body) {
         // The engine treats a 404 as an optional method that is not implemented.
@@ -101,7 +105,7 @@ fn without_data_path(request: DriverRequest, reason: &str) -> DriverResponse {
 /// Builds an error body. Network drivers report errors in `Err`, and IPAM drivers in `Error`.
 fn error_body(path: &str, error: &dyn std::fmt::Display) -> serde_json::Value {
     let text = error.to_string();
-    tracing::warn!(method = path, error = text, "the engine was refused by the network driver");
+    tracing::warn!(method = path, error = text, "network driver rejected a request from the engine");
     json!({ "Err": text, "Error": text })
 }
 

@@ -40,7 +40,7 @@ fn creates_and_removes_everything() {
     let desired = sample();
     assert_eq!(plan_changes(&desired, &desired), []);
     let mut state = converged(&Ingress::default(), &desired);
-    assert_eq!(state.containers, BTreeMap::new(), "the engine asks for those");
+    assert_eq!(state.containers, BTreeMap::new(), "veth pairs are created only on request");
     state.containers = desired.containers.clone();
     assert_eq!(state, desired);
     assert_eq!(converged(&state, &Ingress::default()), Ingress::default());

@@ -93,7 +93,7 @@ impl DataPathLauncher {
         let connection = DataPathConnection { state: state.subscribe(), last_error: last_error.subscribe() };
         let client =
             DataPathClient { launcher: self, desired, is_synced, allocator, state, last_error, tasks: tasks.clone() };
-        tasks.spawn("data path followed", client.run(handshake));
+        tasks.spawn("data path client", client.run(handshake));
         Ok(connection)
     }
 
@@ -121,15 +121,15 @@ impl DataPathLauncher {
                 Ok(Ok((_, Welcome { unavailable: Some(reason), .. }))) => return Err(reason),
                 Ok(Ok(handshake)) => return Ok(handshake),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "it says nothing".to_owned(),
+                Err(_) => "timed out waiting for its welcome message".to_owned(),
             };
             if since.elapsed() >= START_TIMEOUT {
-                return Err(format!("its data path does not answer at {}: {reason}", self.socket.display()));
+                return Err(format!("the data path process does not respond at {}: {reason}", self.socket.display()));
             }
             // An exiting data path closes its connections before it removes its socket. Tunnels are down from then on.
             let is_gone = !is_supervised && !is_started && !self.socket.exists();
             if is_gone || Instant::now() >= start_at {
-                (self.start)().map_err(|error| format!("its data path cannot be started: {error}"))?;
+                (self.start)().map_err(|error| format!("failed to start the data path process: {error}"))?;
                 (start_at, is_started) = (Instant::now() + RESTART_DELAY, true);
             }
             sleep(POLL_INTERVAL).await;
@@ -141,7 +141,7 @@ async fn read_welcome(socket: &Path) -> io::Result<Handshake> {
     let mut stream = UnixStream::connect(socket).await?;
     match frames::read(&mut stream).await? {
         FromDataPath::Welcome(welcome) => Ok((stream, welcome)),
-        _ => Err(io::Error::other("it does not say who it is")),
+        _ => Err(io::Error::other("its first message is not a welcome message")),
     }
 }
 
@@ -183,9 +183,9 @@ impl DataPathClient {
             let (has_state, is_supervised) = (welcome.has_state, welcome.is_supervised);
             if let Err(error) = self.run_session(stream, has_state, replaces).await {
                 match replaces {
-                    true => tracing::info!("this node's networks go on with the daemon's program"),
+                    true => tracing::info!("replacing the data path process with the daemon's build"),
                     false => {
-                        tracing::warn!(%error, "the data path of this node's networks is gone; it is started again")
+                        tracing::warn!(%error, "lost the connection to the data path process; restarting it")
                     }
                 }
             }
@@ -195,8 +195,8 @@ impl DataPathClient {
                 match self.launcher.connect_or_start(is_supervised).await {
                     Ok(handshake) => break handshake,
                     Err(reason) => {
-                        tracing::warn!(reason, "this node's networks are not looked after");
-                        self.last_error.send_replace(Some(FabricError::new("look after this node's networks", reason)));
+                        tracing::warn!(reason, "the data path process is unavailable; retrying");
+                        self.last_error.send_replace(Some(FabricError::new("manage this node's networks", reason)));
                         sleep(RESTART_DELAY).await;
                     }
                 }
@@ -230,7 +230,7 @@ impl DataPathClient {
                 FromDataPath::LastError(last_error) => drop(self.last_error.send_replace(last_error)),
                 FromDataPath::AddressRequest(number, address_request) => {
                     let (allocator, reply_sender) = (Arc::clone(&self.allocator), reply_sender.clone());
-                    self.tasks.spawn("an address wished for", async move {
+                    self.tasks.spawn("address allocation", async move {
                         let result = allocator.allocate(address_request).await;
                         // The data path may have disconnected.
                         let _closed = reply_sender.send((number, result)).await;

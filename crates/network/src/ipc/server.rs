@@ -106,9 +106,9 @@ impl DaemonSessions {
         loop {
             let (stream, _) = seams::accept_with_retry("a daemon's connection", || listener.accept()).await;
             let (daemons, status) = (Arc::clone(&self), status.clone());
-            tasks.spawn("a daemon followed", async move {
+            tasks.spawn("daemon session", async move {
                 if let Err(error) = daemons.serve_session(stream, status).await {
-                    tracing::debug!(%error, "a daemon is gone");
+                    tracing::debug!(%error, "a daemon disconnected");
                 }
             });
         }

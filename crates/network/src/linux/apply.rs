@@ -70,17 +70,17 @@ fn describe(step: &OverlayStep) -> String {
     let network = step.network;
     match &step.change {
         OverlayChange::Remove => format!("remove network {network}"),
-        OverlayChange::ConfigureBridge(_) => format!("make the bridge of network {network}"),
+        OverlayChange::ConfigureBridge(_) => format!("create the bridge of network {network}"),
         OverlayChange::CreateTunnel(tunnel) => {
-            format!("make the tunnel of network {network} on UDP port {}", tunnel.port)
+            format!("create the tunnel of network {network} on UDP port {}", tunnel.port)
         }
         OverlayChange::SetKeys(_) => format!("change the keys of network {network}"),
-        OverlayChange::RemoveNeighbor(address) => format!("forget {address} on network {network}"),
-        OverlayChange::RemoveFdbEntry(mac) => format!("forget the way to {mac} on network {network}"),
-        OverlayChange::AddNeighbor(address, _) => format!("add {address} to network {network}"),
-        OverlayChange::AddFdbEntry(mac, node) => format!("add the way to {mac} through {node} to network {network}"),
-        OverlayChange::AddVeth(_) => format!("plug a container into network {network}"),
-        OverlayChange::RemoveVeth(_) => format!("unplug a container from network {network}"),
+        OverlayChange::RemoveNeighbor(address) => format!("remove neighbor {address} from network {network}"),
+        OverlayChange::RemoveFdbEntry(mac) => format!("remove the FDB entry for {mac} from network {network}"),
+        OverlayChange::AddNeighbor(address, _) => format!("add neighbor {address} to network {network}"),
+        OverlayChange::AddFdbEntry(mac, node) => format!("add the FDB entry for {mac} via {node} to network {network}"),
+        OverlayChange::AddVeth(_) => format!("attach a container to network {network}"),
+        OverlayChange::RemoveVeth(_) => format!("detach a container from network {network}"),
     }
 }
 
@@ -98,8 +98,7 @@ fn explain_vxlan_error(error: io::Error) -> io::Error {
         return error;
     }
     io::Error::other(
-        "the kernel does not find its module `vxlan`: reboot if the kernel was upgraded since the machine started; Ubuntu \
-         22.04 on a Raspberry Pi has it in the package `linux-modules-extra-raspi`",
+        "the kernel module `vxlan` was not found: reboot if the kernel was upgraded since boot; on Ubuntu 22.04 for Raspberry Pi, install `linux-modules-extra-raspi`",
     )
 }
 
@@ -112,7 +111,7 @@ pub(super) async fn add_tunnel(host: &Netlink, message: impl Fn() -> LinkMessage
         }
         if attempts == MAX_TUNNEL_ATTEMPTS {
             return Err(io::Error::other(
-                "this machine has another VXLAN device with that number and port: is it in a swarm of Docker's, too?",
+                "another VXLAN device on this host uses this VNI and port: check whether the host is also in a Docker swarm",
             ));
         }
         attempts += 1;
@@ -165,7 +164,7 @@ impl OpenNetwork<'_> {
     }
 
     async fn index(&self, name: &str) -> io::Result<u32> {
-        let missing = || io::Error::other(format!("its link {name} is gone"));
+        let missing = || io::Error::other(format!("its interface {name} does not exist"));
         Ok(self.netlink.link(name).await?.ok_or_else(missing)?.index)
     }
 
@@ -250,7 +249,7 @@ impl OpenNetwork<'_> {
     async fn add_veth(&self, tasks: &Tasks, veth: &Veth) -> io::Result<()> {
         self.remove_veth(&veth.name).await?;
         let host = Netlink::host(tasks)?;
-        let missing = || io::Error::other("its bridge is gone");
+        let missing = || io::Error::other("its bridge does not exist");
         let bridge = self.netlink.link(BRIDGE).await?.ok_or_else(missing)?;
         let (inner, outer) = (veth.name.bridge_end(), veth.name.container_end());
         let peer = LinkUnspec::new_with_name(&inner).mtu(bridge.mtu).setns_by_fd(self.namespace.as_raw_fd()).build();

@@ -65,7 +65,7 @@ async fn set_zone(desired: FirewallState) {
         _ => return,
     };
     if let Err(error) = run(FIREWALLD, &[ZONE, &format!("--{verb}-interface={CONTAINER_LINKS}+")], "").await {
-        tracing::warn!("firewalld may close published ports: {error}");
+        tracing::warn!("failed to update the firewalld zone, so it may block published ports: {error}");
     }
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn set(desired: FirewallState) -> io::Result<()> {
         Ok(Some(rules)) => rules,
         Ok(None) => return Ok(()),
         Err(error) => {
-            tracing::warn!("this machine's firewall may close published ports: {error}");
+            tracing::warn!("failed to read the host's firewall rules, which may block published ports: {error}");
             return Ok(());
         }
     };
@@ -205,7 +205,7 @@ mod tests {
         );
         let swapped = with_chain(ENGINE, "-N DOCKER-USER", OWN);
         assert_eq!(classify(&swapped), FirewallState::Incomplete);
-        assert!(self::script(&swapped, true).unwrap().contains("-D FORWARD -j SWARMLITE\n-A"), "it is moved");
+        assert!(self::script(&swapped, true).unwrap().contains("-D FORWARD -j SWARMLITE\n-A"), "the jump is moved");
         assert_eq!(classify(&open.replace(" -o slwm+", " -o slwm0")), FirewallState::Incomplete);
     }
 

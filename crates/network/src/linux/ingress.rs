@@ -93,22 +93,24 @@ pub(super) async fn apply(host: &Netlink, changes: &[IngressChange]) -> Result<(
 
 fn describe(change: &IngressChange) -> String {
     match change {
-        IngressChange::RemoveVeth(_) => "unplug a container from the ingress network".into(),
+        IngressChange::RemoveVeth(_) => "detach a container from the ingress network".into(),
         IngressChange::RemoveTunnel => "remove the ingress network's tunnel".into(),
-        IngressChange::CreateTunnel(tunnel) => format!("make the ingress network's tunnel on UDP port {}", tunnel.port),
-        IngressChange::RemovePeer(_, peer) => format!("forget the node {} on the ingress network", peer.node),
+        IngressChange::CreateTunnel(tunnel) => {
+            format!("create the ingress network's tunnel on UDP port {}", tunnel.port)
+        }
+        IngressChange::RemovePeer(_, peer) => format!("remove node {} from the ingress network", peer.node),
         IngressChange::AddPeer(_, peer) => format!("add the node {} to the ingress network", peer.node),
-        IngressChange::RemoveRoute(route) => format!("forget the way to {} on the ingress network", route.to),
+        IngressChange::RemoveRoute(route) => format!("remove the route to {} from the ingress network", route.to),
         IngressChange::AddRoute(route, through) => {
-            format!("add the way to {} through {through} to the ingress network", route.to)
+            format!("add the route to {} via {through} to the ingress network", route.to)
         }
         IngressChange::RemovePolicy(_) | IngressChange::AddPolicy(_) => {
-            "change who follows the ingress network's routes".into()
+            "change the ingress network's policy routing rules".into()
         }
-        IngressChange::SetFirewall(_) => "have the machine's firewall let published ports be".into(),
-        IngressChange::AddVeth(_, container) => format!("plug {} into the ingress network", container.address),
+        IngressChange::SetFirewall(_) => "update the host's firewall for published ports".into(),
+        IngressChange::AddVeth(_, container) => format!("attach {} to the ingress network", container.address),
         IngressChange::ConfigureContainer(_, container) => {
-            format!("make the way to {} on the ingress network", container.address)
+            format!("add the route to {} on the ingress network", container.address)
         }
     }
 }
@@ -152,7 +154,8 @@ async fn tunnel_index(host: &Netlink, known: &mut Option<u32>) -> io::Result<u32
     if let Some(index) = known {
         return Ok(*index);
     }
-    let link = host.link(MESH_LINK).await?.ok_or_else(|| io::Error::other(format!("the link {MESH_LINK} is gone")))?;
+    let link =
+        host.link(MESH_LINK).await?.ok_or_else(|| io::Error::other(format!("interface {MESH_LINK} does not exist")))?;
     Ok(*known.insert(link.index))
 }
 
@@ -189,7 +192,8 @@ async fn add_veth(host: &Netlink, name: &VethName, container: &IngressContainer)
 async fn configure_container(host: &Netlink, name: &VethName, container: &IngressContainer) -> io::Result<()> {
     let name = name.host_end();
     sysctl::set(&name).await?;
-    let link = host.link(&name).await?.ok_or_else(|| io::Error::other(format!("the link {name} is gone")))?.index;
+    let link =
+        host.link(&name).await?.ok_or_else(|| io::Error::other(format!("interface {name} does not exist")))?.index;
     host.set_link(LinkUnspec::new_with_index(link).up().build()).await?;
     host.add_address(address_message(link, IpNet::from(IpAddr::from(GATEWAY)))).await?;
     host.put_neighbor(neighbor_entry(link, container.address.into(), Some(container.mac))).await?;

@@ -132,8 +132,7 @@ impl LinuxFabric {
 
     /// Checks that this host supports overlay networks. The error names the missing feature.
     pub async fn check(&self) -> Result<(), FabricError> {
-        let (host, failed) =
-            (Namespace::at(HOST_NAMESPACE), |error| FabricError::new("make rules for connections", error));
+        let (host, failed) = (Namespace::at(HOST_NAMESPACE), |error| FabricError::new("create nftables rules", error));
         host.check().await.map_err(failed)?;
         // The anti-spoofing rules need the `bridge` family.
         host.nft(&AntiSpoofRules::default().full_script()).await.map_err(failed)
@@ -145,7 +144,7 @@ impl LinuxFabric {
     }
 
     async fn host_netlink(&self) -> Result<Netlink, FabricError> {
-        Netlink::host(&self.tasks).map_err(|error| FabricError::new("talk to the kernel about networks", error))
+        Netlink::host(&self.tasks).map_err(|error| FabricError::new("open a netlink socket", error))
     }
 }
 
@@ -153,7 +152,7 @@ impl LinuxFabric {
 impl Fabric for LinuxFabric {
     async fn uplink(&self, data_path: IpAddr, peer: Option<IpAddr>) -> Result<Uplink, FabricError> {
         let host = self.host_netlink().await?;
-        let failed = |reason: String| FabricError::new(format!("use {data_path} as the data path's address"), reason);
+        let failed = |reason: String| FabricError::new(format!("use {data_path} as the data path address"), reason);
         let addresses = host.addresses().await.map_err(|error| failed(error.to_string()))?;
         // The loopback interface has every address of its subnet.
         let is_match =
@@ -164,9 +163,8 @@ impl Fabric for LinuxFabric {
         // The mesh interface keeps the old address after the host's has changed.
         let Some(link) = addresses.iter().filter_map(with_it).find(|link| link.name != MESH_LINK) else {
             return uplink_from_route(&host, &links, data_path, peer).await.ok_or_else(|| {
-                let advice = "restart the daemon if it has got another one, or join again with an address that it has \
-                              (`--data-path-addr`)";
-                failed(format!("no link of this machine has it, and no way leads to other machines: {advice}"))
+                let advice = "restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`";
+                failed(format!("no interface of this host has it, and there is no route to other hosts: {advice}"))
             });
         };
         if !link.is_loopback || data_path.is_loopback() {
@@ -185,7 +183,7 @@ impl Fabric for LinuxFabric {
     async fn read_overlays(&self) -> Result<Overlays, FabricError> {
         let mut overlays = Overlays::new();
         for network in self.namespaces.list().await? {
-            let failed = |error| FabricError::new(format!("look at network {network}"), error);
+            let failed = |error| FabricError::new(format!("read the state of network {network}"), error);
             overlays.insert(
                 network,
                 observe::read_overlay(&self.namespaces, &self.tunnels, &self.tasks, network).await.map_err(failed)?,
@@ -199,7 +197,7 @@ impl Fabric for LinuxFabric {
     }
 
     async fn read_ingress(&self) -> Result<Ingress, FabricError> {
-        let failed = |error| FabricError::new("look at the ingress network", error);
+        let failed = |error| FabricError::new("read the state of the ingress network", error);
         // The sysctls have fixed values, so they are simply set again.
         sysctl::set_all().await;
         ingress::read_state(&self.host_netlink().await?).await.map_err(failed)
@@ -214,14 +212,14 @@ impl Fabric for LinuxFabric {
         self.ipv6_relay.lock().await.update(rules.0.ipv6_ports().collect()).await;
         self.published.lock().await.apply(rules).await.map_err(|error| failed(error.to_string()))?;
         if is_used && !sysctl::is_forwarding_enabled().await {
-            return Err(failed("this machine forwards no packets: set `sysctl -w net.ipv4.ip_forward=1`".into()));
+            return Err(failed("IP forwarding is disabled on this host: run `sysctl -w net.ipv4.ip_forward=1`".into()));
         }
         Ok(())
     }
 
     async fn find_taken_port(&self, ports: Vec<PortBinding>) -> Result<Option<u16>, FabricError> {
         let addresses = self.host_netlink().await?.addresses().await;
-        let addresses = addresses.map_err(|error| FabricError::new("look at this machine's addresses", error))?;
+        let addresses = addresses.map_err(|error| FabricError::new("list this host's addresses", error))?;
         let v4 = |(_, address): (u32, IpNet)| if let IpAddr::V4(v4) = address.addr() { Some(v4) } else { None };
         let v4: Vec<_> = addresses.into_iter().filter_map(v4).collect();
         let is_taken = move |(protocol, port, host_ip): &PortBinding| {
@@ -230,15 +228,15 @@ impl Fabric for LinuxFabric {
             host_ports::is_taken(*protocol, *port, v4.iter().copied().filter(is_covered))
         };
         let taken = on_thread(move || Ok(ports.into_iter().find(is_taken).map(|(_, port, _)| port))).await;
-        taken.map_err(|error| FabricError::new("look at this machine's ports", error))
+        taken.map_err(|error| FabricError::new("check this host's ports", error))
     }
 
     async fn wait_for_external_change(&self) {
-        let _settings = AbortOnDrop(self.tasks.spawn("links' settings kept", sysctl::maintain()));
+        let _settings = AbortOnDrop(self.tasks.spawn("interface sysctl watcher", sysctl::maintain()));
         let published = Arc::clone(&self.published);
         // Use a separate task. The caller stops polling this future while it updates the rules, and would deadlock on a
         // lock that the future holds or is queued for.
-        let mut watch = AbortOnDrop(self.tasks.spawn("rules watched", async move {
+        let mut watch = AbortOnDrop(self.tasks.spawn("host rule watcher", async move {
             let changes = ChangeListener::nftables();
             let mut check_at = Instant::now() + WATCH_INTERVAL;
             loop {
@@ -283,15 +281,15 @@ impl Fabric for LinuxFabric {
         }
         match result {
             Ok(_) | Err(NamespaceError::NotFound(_)) => Ok(()),
-            Err(error) => Err(FabricError::new(format!("keep the containers of network {network} apart"), error)),
+            Err(error) => Err(FabricError::new(format!("apply the anti-spoofing rules of network {network}"), error)),
         }
     }
 
     async fn open_dns_sockets(&self, network: Vni, gateway: IpAddr) -> Result<DnsSockets, FabricError> {
-        let failed = |error| FabricError::new(format!("answer to names on network {network} at {gateway}"), error);
+        let failed = |error| FabricError::new(format!("start the DNS server of network {network} at {gateway}"), error);
         let at = SocketAddr::new(gateway, DNS_PORT);
         let namespace = self.namespaces.open(network).await.map_err(failed)?;
-        let namespace = namespace.ok_or_else(|| failed(io::Error::other("its namespace is gone")))?;
+        let namespace = namespace.ok_or_else(|| failed(io::Error::other("its namespace does not exist")))?;
         let runtime = tokio::runtime::Handle::current();
         let open = async move { Ok((TokioNet.bind_udp(at).await?, TokioNet.listen(at).await?)) };
         inside(&namespace, move || runtime.block_on(open)).await.map_err(failed)
@@ -299,7 +297,7 @@ impl Fabric for LinuxFabric {
 
     async fn open_container_dns(&self, sandbox: &str) -> Result<Option<(DnsSockets, Arc<dyn Net>)>, FabricError> {
         let opened = container_dns::open_sockets(sandbox).await;
-        opened.map_err(|error| FabricError::new(format!("answer to names in {sandbox}"), error))
+        opened.map_err(|error| FabricError::new(format!("start the DNS server in {sandbox}"), error))
     }
 
     async fn sandbox_exists(&self, sandbox: &str) -> bool {
@@ -320,18 +318,18 @@ impl Fabric for LinuxFabric {
             && result.is_ok()
             && let Err(error) = Namespace::at(sandbox).accept_out_of_window().await
         {
-            tracing::warn!(%error, "a packet out of turn may end this container's connections to services");
+            tracing::warn!(%error, "failed to enable nf_conntrack_tcp_be_liberal; out-of-window packets may reset this container's connections to services");
         }
         if is_last || result.is_err() {
             self.vip_rules.lock().remove(sandbox);
         }
         match result {
             Ok(deleted) => {
-                tracing::debug!(sandbox, deleted, "a container has its services' virtual addresses");
+                tracing::debug!(sandbox, deleted, "updated a container's VIP rules");
                 Ok(true)
             }
             Err(NamespaceError::NotFound(_)) => Ok(false),
-            Err(error) => Err(FabricError::new("give a container its services' virtual addresses", error)),
+            Err(error) => Err(FabricError::new("apply a container's VIP rules", error)),
         }
     }
 }

@@ -49,7 +49,7 @@ impl Underlay for LinuxFabric {
     }
 
     async fn routes(&self) -> Result<Vec<IpNet>, FabricError> {
-        let failed = |error: io::Error| FabricError::new("look at this machine's routes", error);
+        let failed = |error: io::Error| FabricError::new("list this host's routes", error);
         let host = self.host_netlink().await?;
         let (routes, links) = (host.routes().await.map_err(failed)?, host.links().await.map_err(failed)?);
         let own: Vec<u32> = links.iter().filter(|link| link.name.starts_with("slw")).map(|link| link.index).collect();

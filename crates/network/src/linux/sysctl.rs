@@ -52,7 +52,7 @@ pub(super) async fn set_all() {
         Ok(())
     };
     if let Err(error) = on_thread(set).await {
-        tracing::warn!(%error, "links of published ports do not have their settings");
+        tracing::warn!(%error, "failed to set the sysctls of the ingress network's interfaces");
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn raise_neighbor_limits() {
     let both = ["ipv4", "ipv6"].map(|kind| PathBuf::from(format!("/proc/sys/net/{kind}/neigh/default")));
     let raised = on_thread(move || both.iter().try_for_each(|limits| raise(limits))).await;
     if let Err(error) = raised {
-        tracing::warn!(%error, "containers may know few neighbours");
+        tracing::warn!(%error, "failed to raise the neighbor table limits; containers with many peers may lose connectivity");
     }
 }
 

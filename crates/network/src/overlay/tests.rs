@@ -39,7 +39,7 @@ fn converged_state_needs_no_steps() {
 fn creates_and_removes_everything() {
     let desired = Overlays::from([(Vni(4096), sample())]);
     let mut state = converged(&Overlays::new(), &desired);
-    assert_eq!(state[&Vni(4096)].veths, BTreeSet::new(), "the engine asks for those");
+    assert_eq!(state[&Vni(4096)].veths, BTreeSet::new(), "veth pairs are created only on request");
     state.get_mut(&Vni(4096)).unwrap().veths = sample().veths;
     assert_eq!(state, desired);
     assert_eq!(

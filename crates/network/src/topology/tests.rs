@@ -33,7 +33,7 @@ fn remote_containers_get_fdb_entries() {
     let segments = desired_overlays(&desired, &DriverState::default(), UPLINK);
     let overlay = &segments[&vni()];
     let other = Mac::derive([ip("10.0.1.6")]).unwrap();
-    assert_eq!(overlay.neighbors, [(ip("10.0.1.6"), other)].into(), "this node's own are on the bridge");
+    assert_eq!(overlay.neighbors, [(ip("10.0.1.6"), other)].into(), "local containers need no entry");
     assert_eq!(overlay.fdb, [(other, Some(ip("192.0.2.2")))].into());
     let bridge = overlay.bridge.as_ref().unwrap();
     assert_eq!((bridge.mtu, bridge.addresses.len()), (1450, 1));

@@ -83,7 +83,8 @@ pub(super) enum DropReason {
 
 fn derive_session_key(session: &SessionId, key: &SharedKey) -> LessSafeKey {
     let secret = Salt::new(HKDF_SHA256, session).extract(&key.key);
-    let derived = secret.expand(&[b"swarmlite tunnel session"], &AES_256_GCM).expect("the length of a key is allowed");
+    let derived =
+        secret.expand(&[b"swarmlite tunnel session"], &AES_256_GCM).expect("HKDF supports the AES key length");
     LessSafeKey::new(UnboundKey::from(derived))
 }
 

@@ -58,7 +58,7 @@ impl TunnelSocket {
         }
         for datagram in datagrams.chunks(datagram_size) {
             if let Err(error) = self.send_blocking(|| self.socket.send_to(datagram, to)) {
-                tracing::trace!(%to, %error, "an encrypted datagram does not go");
+                tracing::trace!(%to, %error, "failed to send an encrypted datagram");
             }
         }
     }
@@ -94,21 +94,21 @@ impl TunnelSocket {
         let address = message.address.as_ref();
         let v4 = address.and_then(SockaddrStorage::as_sockaddr_in).map(|address| address.ip().into());
         let v6 = || address.and_then(SockaddrStorage::as_sockaddr_in6).map(|address| address.ip().into());
-        let from = v4.or_else(v6).ok_or_else(|| io::Error::other("a datagram comes from nowhere"))?;
+        let from = v4.or_else(v6).ok_or_else(|| io::Error::other("the datagram has no source address"))?;
         Ok(Some(ReceivedBatch { from, bytes: message.bytes, datagram_size: size.unwrap_or(message.bytes).max(1) }))
     }
 
     /// Waits up to a second for a datagram.
     pub(super) fn wait(&self) {
         if let Err(error) = wait_ready(&self.socket, PollFlags::IN) {
-            tracing::debug!(%error, "cannot wait for encrypted datagrams");
+            tracing::debug!(%error, "failed to poll for encrypted datagrams");
         }
     }
 }
 
 /// Waits up to a second for readiness. The timeout lets the caller check whether it should stop.
 pub(super) fn wait_ready(fd: &impl AsFd, events: PollFlags) -> io::Result<bool> {
-    let timeout = Timespec::try_from(Duration::from_secs(1)).expect("a second is no long time");
+    let timeout = Timespec::try_from(Duration::from_secs(1)).expect("one second fits in a timespec");
     match poll(&mut [PollFd::new(fd, events)], Some(&timeout)) {
         Ok(count) => Ok(count > 0),
         Err(rustix::io::Errno::INTR) => Ok(false),

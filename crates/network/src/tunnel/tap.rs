@@ -16,7 +16,7 @@ impl Tap {
         let device = DeviceBuilder::new().name(name).layer(Layer::L2).offload(true).inherit_enable_state();
         let device = device.build_sync().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => {
-                io::Error::other("this machine has no /dev/net/tun: load the kernel's module `tun`")
+                io::Error::other("/dev/net/tun does not exist on this host: load the kernel module `tun`")
             }
             _ => io::Error::new(error.kind(), format!("/dev/net/tun: {error}")),
         })?;
@@ -36,7 +36,7 @@ impl Tap {
     /// Passes a frame to the kernel. A rejected frame is dropped.
     pub(super) fn write(&self, frame: &[u8]) {
         if let Err(error) = rustix::io::write(&self.0, frame) {
-            tracing::trace!(%error, "the kernel does not take a frame");
+            tracing::trace!(%error, "failed to write a frame to the TAP device");
         }
     }
 }

@@ -114,7 +114,7 @@ impl Drop for Lab {
             let _ = ip(&format!("netns del {name}"));
         }
         // The kernel releases a namespace's mounts shortly after its last process exits.
-        until("the machines' files are gone", || match fs::remove_dir_all(&self.dir) {
+        until("the hosts' files are removed", || match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.to_string()),
             _ => Ok(()),
         });
@@ -133,11 +133,11 @@ impl Machine {
         command.arg(format!("--net=/run/netns/{namespace}")).args(["--", "unshare", "-m", "-u", "-i", "-p", "--fork"]);
         command.args(["--kill-child=SIGKILL", "--mount-proc", "--propagation", "private", "sh", "-c", script]);
         let init = command.stdin(Stdio::null()).spawn().unwrap();
-        let first = until("the machine's first process", || child_of(init.id()));
+        let first = until("the host's init process starts", || child_of(init.id()));
         let root = PathBuf::from(format!("/proc/{first}/root"));
         // Until the mounts exist, the path leads to the real host's directory, which may also have the plugins
         // directory.
-        until("the machine's directories", || fs::metadata(root.join("run/docker/own")).map_err(|e| e.to_string()));
+        until("the host's directories exist", || fs::metadata(root.join("run/docker/own")).map_err(|e| e.to_string()));
         let socket = UnixListener::bind(root.join("run/docker/plugins/swarmlite.sock")).unwrap();
         let cgroup = namespace.to_owned();
         Machine { address, dir, cgroup, init, first, engine: None, socket: socket.into(), driver: None }
@@ -173,7 +173,7 @@ impl Machine {
         command.args(["--host", &self.engine_address(), "--cgroup-parent", &format!("/{}", self.cgroup)]);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.engine = Some(command.spawn().unwrap());
-        until("the engine answers", || self.docker("version"));
+        until("the engine responds", || self.docker("version"));
     }
 
     pub(crate) fn end_engine(&mut self, signal: &str) {

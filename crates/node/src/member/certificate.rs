@@ -97,13 +97,7 @@ impl Member {
                 tracing::debug!(?trigger, reason, "no new certificate yet")
             }
             _ => {
-                tracing::warn!(
-                    ?trigger,
-                    reason,
-                    until,
-                    clock,
-                    "this node's certificate could not be renewed; trying again"
-                )
+                tracing::warn!(?trigger, reason, until, clock, "failed to renew this node's certificate; retrying")
             }
         }
     }
@@ -123,13 +117,15 @@ impl Member {
         match identity.with_trust(roots.clone()) {
             Ok(identity) => {
                 if let Err(reason) = self.adopt(identity, None, state).await {
-                    tracing::error!(reason, "the root certificates that the swarm trusts could not be saved");
+                    tracing::error!(reason, "failed to save the swarm's trusted root certificates");
                     return;
                 }
                 state.cluster_version = version;
                 tracing::info!("the root certificates that this node trusts have changed");
             }
-            Err(e) => tracing::debug!(error = %e, "the swarm's root certificates are taken with the next certificate"),
+            Err(e) => {
+                tracing::debug!(error = %e, "the swarm's root certificates will be applied with the next certificate")
+            }
         }
     }
 
@@ -171,7 +167,10 @@ impl Member {
                 if unlock_key.is_some()
                     && let Err(reason) = self.apply_lock(unlock_key).await
                 {
-                    tracing::warn!(reason, "this manager's disk is not locked as the swarm says yet");
+                    tracing::warn!(
+                        reason,
+                        "failed to apply the swarm's autolock setting to this manager's disk; retrying"
+                    );
                 }
                 state.manager_is_missing = !self.try_start_manager().await;
             }
@@ -195,7 +194,7 @@ impl Member {
     pub(super) async fn finish_demotion(&self) {
         let left = self.context.env.disk.list(&self.layout.raft()).await;
         if left.is_ok_and(|files| !files.is_empty()) {
-            tracing::info!("a demotion of this node was cut short; its Raft log is removed now");
+            tracing::info!("a demotion of this node was interrupted; removing its Raft log now");
             self.discard_raft_state().await;
         }
     }
@@ -203,7 +202,7 @@ impl Member {
     async fn try_start_manager(self: &Arc<Self>) -> bool {
         let started = self.start_manager().await;
         if let Err(e) = &started {
-            tracing::error!(error = %e, "this node cannot act as the manager that it should be; trying again");
+            tracing::error!(error = %e, "failed to start the manager on this node; retrying");
         }
         started.is_ok()
     }

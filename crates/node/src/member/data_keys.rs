@@ -32,7 +32,7 @@ impl Member {
             let wait = match self.check_data_keys().await {
                 Ok(next) => next,
                 Err(reason) => {
-                    tracing::warn!(reason, "the change of this node's data key has to wait");
+                    tracing::warn!(reason, "failed to complete the rotation of this node's data key; retrying");
                     RETRY_DELAY
                 }
             };
@@ -53,11 +53,11 @@ impl Member {
         // Only managers are locked, so this node was demoted.
         if !is_manager && !self.keys.matches_lock(None).await {
             self.keys.unlock_worker(now, &self.tasks).await.map_err(|e| e.to_string())?;
-            tracing::info!("this node is no manager any more: its data keys need no unlock key from now on");
+            tracing::info!("this node is no longer a manager, so its data keys no longer need an unlock key");
         }
         if now.saturating_sub(store.current_since().await) >= self.data_key_max_age {
             let key = store.rotate(now).await.map_err(|e| e.to_string())?;
-            tracing::info!(%key, "this node has a new data key, as the one before got old");
+            tracing::info!(%key, "rotated this node's data key because it reached its maximum age");
         }
         let manager = self.manager();
         let retired = self.keys.retire_older(is_manager, manager.as_ref().map(|m| &m.raft), &self.tasks).await;
@@ -85,7 +85,10 @@ impl Member {
             let wait = match applied {
                 Ok(()) => MAX_CHECK_INTERVAL,
                 Err(reason) => {
-                    tracing::warn!(reason, "this manager's disk is not locked as the swarm says yet");
+                    tracing::warn!(
+                        reason,
+                        "failed to apply the swarm's autolock setting to this manager's disk; retrying"
+                    );
                     RETRY_DELAY
                 }
             };
@@ -115,7 +118,7 @@ impl Member {
         let now = self.context.env.clock.unix_now();
         if self.keys.set_lock(desired.as_ref(), now).await.map_err(|e| e.to_string())? {
             let generation = desired.map(|k| k.generation);
-            tracing::info!(?generation, "this manager's data keys are locked as the swarm says");
+            tracing::info!(?generation, "applied the swarm's autolock setting to this manager's data keys");
         }
         Ok(())
     }

@@ -138,7 +138,7 @@ impl Member {
         let (gossip_members, members) = watch::channel(BTreeSet::new());
         // A worker learns from its first session whether it takes part.
         let gossip = start_gossip(&membership, &context, members, is_manager, tasks).await?;
-        let tls = derive(identity.subscribe(), tasks, "certificate told", |i| i.as_ref().map(|i| i.tls()));
+        let tls = derive(identity.subscribe(), tasks, "publish certificate", |i| i.as_ref().map(|i| i.tls()));
         let (interfaces, env) = (context.interfaces.clone(), context.env.clone());
         let prober = Prober {
             membership: membership.subscribe(),
@@ -184,16 +184,16 @@ impl Member {
             true => member.start_manager().await?,
             false => member.finish_demotion().await,
         }
-        tasks.spawn("session news", member.clone().follow_session());
+        tasks.spawn("session updates", member.clone().follow_session());
         tasks.spawn_graceful("data keys", member.clone().maintain_data_keys());
-        tasks.spawn("node facts", member.clone().publish_metadata());
+        tasks.spawn("publish node metadata", member.clone().publish_metadata());
         tasks.spawn(
-            "silent nodes told",
+            "forward unresponsive nodes",
             forward_unresponsive(member.gossip.unresponsive(), member.context.networks.clone()),
         );
-        tasks.spawn("gossip keys told", gossip_keys::publish(member.membership.subscribe(), member.gossip.clone()));
+        tasks.spawn("publish gossip keys", gossip_keys::publish(member.membership.subscribe(), member.gossip.clone()));
         let (mut lost, gossip) = (member.context.networks.engine_lost.subscribe(), member.gossip.clone());
-        tasks.spawn("lost engine told", async move {
+        tasks.spawn("mute gossip without engine", async move {
             loop {
                 gossip.set_muted(*lost.borrow_and_update());
                 if lost.changed().await.is_err() {
@@ -202,7 +202,7 @@ impl Member {
             }
         });
         let wanted = member.context.networks.desired.subscribe();
-        tasks.spawn("keys of networks told", tunnel_keys::publish(wanted, member.gossip.clone()));
+        tasks.spawn("publish network keys", tunnel_keys::publish(wanted, member.gossip.clone()));
         Ok(member)
     }
 
@@ -325,7 +325,7 @@ impl Member {
         *self.manager.write().unwrap_or_else(PoisonError::into_inner) = Some(manager.clone());
         manager.tasks().spawn_graceful("autolock", self.clone().follow_autolock(manager.clone()));
         let member = self.clone();
-        manager.tasks().spawn("into the Raft group", member.stay_in_group(manager.clone()));
+        manager.tasks().spawn("join Raft group", member.stay_in_group(manager.clone()));
         Ok(())
     }
 
@@ -338,7 +338,7 @@ impl Member {
 
     /// Initializes a new cluster with this node as its first manager.
     pub(crate) async fn init_cluster(&self, new_cluster: &NewCluster) -> Result<(), SwarmError> {
-        let manager = self.manager().ok_or_else(|| internal("the founder is no manager"))?;
+        let manager = self.manager().ok_or_else(|| internal("the manager is not running on this node"))?;
         let me = raft::Member {
             addr: new_cluster.membership.advertise_addr.to_string(),
             node_id: new_cluster.membership.node_id.to_string(),
@@ -351,7 +351,10 @@ impl Member {
         let created = network::initial_ingress(&new_cluster.cluster, id);
         let (cluster, ingress) = created.map_or_else(
             |reason| {
-                tracing::warn!(?reason, "there is no ingress network: no service can publish ports on every node");
+                tracing::warn!(
+                    ?reason,
+                    "failed to create the ingress network: services cannot publish ports on every node"
+                );
                 (new_cluster.cluster.clone(), None)
             },
             |(cluster, ingress)| (cluster, Some(ingress)),
@@ -403,7 +406,7 @@ impl Member {
             }
             for (key, value) in &metadata {
                 if let Err(e) = self.gossip.set_metadata(key, value) {
-                    tracing::warn!(error = %e, "a fact of this node is not spread");
+                    tracing::warn!(error = %e, "failed to publish this node's metadata through gossip");
                 }
             }
             tokio::time::sleep(METADATA_INTERVAL).await;
@@ -424,11 +427,11 @@ impl Member {
         if let Some(agent) = agent
             && !agent.stop(STOP_TIMEOUT).await
         {
-            tracing::warn!("the agent did not end in time");
+            tracing::warn!("the agent did not stop in time");
         }
         self.gossip.stop().await;
         if !self.tasks.shutdown(STOP_TIMEOUT).await {
-            tracing::warn!("some of the member's tasks did not end in time");
+            tracing::warn!("some of the node's background tasks did not stop in time");
         }
     }
 }

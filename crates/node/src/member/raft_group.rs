@@ -44,7 +44,7 @@ impl Member {
             let wait = match joined {
                 Ok(()) => CONFIRM_INTERVAL,
                 Err(reason) => {
-                    tracing::debug!(reason, "no leader says that this manager is in the Raft group");
+                    tracing::debug!(reason, "no leader has confirmed that this manager is in the Raft group");
                     RETRY_DELAY
                 }
             };
@@ -92,7 +92,7 @@ impl Member {
                 leader_addr: Some(n.leader_addr).filter(|addr| !addr.is_empty()),
             }),
             Some(Outcome::Refused(reason)) => Err(reason.into()),
-            None => Err("its answer could not be understood".to_owned().into()),
+            None => Err("invalid response".to_owned().into()),
         }
     }
 

@@ -64,11 +64,11 @@ impl Member {
         let saved = self.tasks.spawn_graceful("save membership", async move {
             if let Err(e) = membership.save(&layout, &*disk).await {
                 // The node continues with its in-memory state. After a restart it uses older addresses.
-                tracing::error!(error = %e, "what this node knows of its swarm could not be saved");
+                tracing::error!(error = %e, "failed to save this node's swarm membership");
             }
         });
         if let Err(e) = saved.await {
-            tracing::error!(error = %e, "saving what this node knows of its swarm ended badly");
+            tracing::error!(error = %e, "the task that saves this node's swarm membership failed");
         }
     }
 }

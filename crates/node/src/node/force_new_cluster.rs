@@ -57,10 +57,10 @@ impl Node {
         let text = match resumed {
             Ok(member) => {
                 self.set_state(State::Active(member));
-                format!("no new cluster could be made: {failed}; this manager is what it was")
+                format!("failed to create a new cluster: {failed}; this manager is unchanged")
             }
             Err(reason) => self.mark_broken(format!(
-                "no new cluster could be made: {failed}; and this manager could not be started again ({reason}): restart its daemon"
+                "failed to create a new cluster: {failed}; this manager also failed to restart ({reason}): restart its daemon"
             )),
         };
         Err(SwarmError::Internal(text))
@@ -75,7 +75,7 @@ impl Node {
                 wait_for_leadership(&member).await
             }
             Err(_) => Err(SwarmError::Internal(self.mark_broken(format!(
-                "the new cluster was begun, and could not be brought to its end: {failed}. Mend that, and restart this daemon: it goes on from there"
+                "the new cluster was only partly created: {failed}. Fix the cause and restart this daemon, which will complete it"
             )))),
         }
     }
@@ -117,7 +117,7 @@ fn left_disk_unchanged(error: &OpenError) -> bool {
 async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
     let Some(manager) = member.manager() else {
         return Err(SwarmError::Invalid(
-            "this node is not a manager, so it has no state to make a new cluster of: run this command on a manager that is left".into(),
+            "this node is not a manager, so it has no state to create a new cluster from: run this command on a surviving manager".into(),
         ));
     };
     if manager.raft.view().voters.len() < 2 {
@@ -125,14 +125,14 @@ async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
     }
     match tokio::time::timeout(QUORUM_CHECK_TIMEOUT, manager.client.current()).await {
         Ok(Ok(_)) => Err(SwarmError::Invalid(
-            "the swarm has a leader and a majority of its managers: a new cluster would be a second one with the same nodes. --force-new-cluster is for a lost majority; a manager that is gone is taken out with `node demote` and `node rm`".into(),
+            "the swarm has a leader and a majority of its managers, so a new cluster would be a second one with the same nodes. Use --force-new-cluster only after quorum is lost; to remove a lost manager, run `node demote` and `node rm`".into(),
         )),
         Ok(Err(_)) | Err(_) => Ok(()),
     }
 }
 
 async fn wait_for_leadership(member: &Member) -> Result<NodeId, SwarmError> {
-    let manager = member.manager().ok_or_else(|| internal("the manager's part did not start"))?;
+    let manager = member.manager().ok_or_else(|| internal("the manager did not start"))?;
     let leads = manager.raft.wait_view("to lead", ELECTION_TIMEOUT, |v| v.role == raft::Role::Leader);
     leads.await.map_err(internal)?;
     Ok(member.identity().node_id.clone())
@@ -176,10 +176,7 @@ mod tests {
 
         disk.failures.store(u32::MAX, Ordering::SeqCst);
         let message = node.init(force()).await.unwrap_err().to_string();
-        assert!(
-            message.contains("could not be brought to its end") && message.contains("restart this daemon"),
-            "{message}"
-        );
+        assert!(message.contains("was only partly created") && message.contains("restart this daemon"), "{message}");
         // No other swarm can be created or joined over the partial one, and the node's state reports the problem.
         assert_eq!(node.local().state, LocalState::Error(message.clone()));
         assert_eq!(node.init(InitOptions::default()).await, Err(SwarmError::AlreadyInSwarm));

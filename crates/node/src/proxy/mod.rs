@@ -56,7 +56,7 @@ pub struct ProxyConfig {
 /// Stops the proxy of a directory whose daemons are permanently gone.
 pub async fn retire_proxy(dir: &Path) {
     if let Err(error) = leave(&Layout::new(dir).proxy_socket()).await {
-        tracing::warn!(%error, "the proxy does not listen");
+        tracing::warn!(%error, "failed to ask the proxy to stop");
     }
 }
 
@@ -92,9 +92,9 @@ pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Ta
         payloads: networks.payloads.subscribe(),
         error: networks.proxy_error.clone(),
     };
-    tasks.spawn("proxy followed", supervisor.run());
+    tasks.spawn("proxy supervisor", supervisor.run());
     tasks.spawn(
-        "requests for routes counted",
+        "route request counts",
         poll_request_counts(networks.route_requests.clone(), socket, networks.routing.subscribe()),
     );
 }
@@ -200,7 +200,7 @@ impl ProxySupervisor {
                 Routing::Unknown => Ok(()),
             };
             if let Err(error) = done {
-                tracing::warn!(%error, "the proxy for services' routes is started again");
+                tracing::warn!(%error, "restarting the HTTP proxy");
                 // Limits the restart rate. A proxy that ran for a long time is restarted immediately.
                 sleep_until(since + RESTART_INTERVAL).await;
             } else if self.routing.changed().await.is_err() {
@@ -220,7 +220,7 @@ impl ProxySupervisor {
             tokio::select! {
                 biased;
                 // The proxy sends nothing more, so a completed read means that it has exited.
-                _ = stream.read_u8() => return Err(io::Error::other("the proxy has ended")),
+                _ = stream.read_u8() => return Err(io::Error::other("the proxy has exited")),
                 Ok(()) = self.routing.changed() => {}
                 Ok(()) = self.desired.changed() => {}
                 Ok(()) = self.payloads.changed() => {}
@@ -280,7 +280,7 @@ impl ProxySupervisor {
             }
         };
         let timed_out = |_| {
-            let unknown = || "the proxy was started and does not answer: its log says why".to_owned();
+            let unknown = || "the proxy was started but does not respond: see its log for the reason".to_owned();
             io::Error::new(io::ErrorKind::TimedOut, self.port_error().unwrap_or_else(unknown))
         };
         timeout(START_TIMEOUT, connecting).await.map_err(timed_out)?

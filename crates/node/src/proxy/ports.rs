@@ -74,7 +74,7 @@ pub(super) async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Res
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_PORTS))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !control.push(SendAncillaryMessage::ScmRights(&sockets)) {
-            return Err(io::Error::other("more ports than can be handed over"));
+            return Err(io::Error::other("too many ports to hand over"));
         }
         // File descriptors must accompany at least one byte of data.
         rustix::net::sendmsg(stream, &[IoSlice::new(&[1])], &mut control, SendFlags::empty()).map_err(io::Error::from)

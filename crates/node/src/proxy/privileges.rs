@@ -36,7 +36,7 @@ mod tests {
 
     // Promise: proxy-privileges
     #[test]
-    #[allow(clippy::disallowed_methods)] // privileges are a thread's own
+    #[allow(clippy::disallowed_methods)] // privileges are per thread
     fn only_cap_net_admin_is_kept() {
         if !geteuid().is_root() {
             // An unprivileged process has nothing to drop.

@@ -109,7 +109,7 @@ pub async fn open_proxy(options: &ProxyOptions) -> Result<Option<BoundProxy>, Da
     let failed = |source| DaemonError::Socket { path: socket.clone(), source };
     let (before, config, former) = match super::handshake(&socket).await {
         Ok((_, Welcome { name })) if name == options.name() => {
-            tracing::info!(socket = %socket.display(), "this program's proxy is there already");
+            tracing::info!(socket = %socket.display(), "a proxy of this build is already running");
             return Ok(None);
         }
         Ok((mut former, _)) => {
@@ -159,28 +159,28 @@ impl BoundProxy {
             let number = ports::number(port).map_err(failed)?;
             let (state, entry_point) =
                 (Arc::clone(&state), EntryPoint { listener: Box::new(port.clone()), port: number, with_tls });
-            entry_points.spawn("port of routes", async move { state.proxy.serve(entry_point).await });
+            entry_points.spawn("route port", async move { state.proxy.serve(entry_point).await });
         }
         let control = UnixListener::from_std(control).map_err(failed)?;
         daemons.spawn("daemons", Arc::clone(&state).listen(control, daemons.clone()));
         let former = former.map(UnixStream::from_std).transpose().map_err(failed)?;
         let forwarding =
-            former.map(|former| others.spawn("the proxy before told", Arc::clone(&state).update_former(former)));
-        tracing::info!(https_port, "requests for services' routes are answered");
+            former.map(|former| others.spawn("update previous proxy", Arc::clone(&state).update_former(former)));
+        tracing::info!(https_port, "the proxy is serving HTTP routes");
         let mut exit = state.exit.subscribe();
         let is_taken_over = tokio::select! {
             biased;
             () = stop => false,
             end = exit.wait_for(Option::is_some) => end.is_ok_and(|end| *end == Some(ProxyExit::TakenOver)),
         };
-        tracing::info!(is_taken_over, "this proxy ends");
+        tracing::info!(is_taken_over, "the proxy is stopping");
         // The control socket's file stays until the next proxy replaces it.
         entry_points.stop();
         daemons.shutdown(CONTROL_TIMEOUT).await;
         // From now on, new connections go to the next proxy or are refused immediately.
         state.ports.lock().clear();
         entry_points.shutdown(CONTROL_TIMEOUT).await;
-        others.spawn("the next proxy heard", Arc::clone(&state).follow_next(others.clone()));
+        others.spawn("follow next proxy", Arc::clone(&state).follow_next(others.clone()));
         let limit = if is_taken_over { TAKEOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
         // The previous proxy receives the next one's updates only through this one, so this one must stay even if it is
         // otherwise idle.
@@ -227,9 +227,9 @@ impl ProxyState {
             };
             let (state, stops) = (Arc::clone(&self), tasks.clone());
             // A message that is being written is always completed.
-            tasks.spawn_graceful("a daemon followed", async move {
+            tasks.spawn_graceful("daemon connection", async move {
                 if let Err(error) = state.handle_connection(stream, stops).await {
-                    tracing::debug!(%error, "a daemon is gone");
+                    tracing::debug!(%error, "a daemon disconnected");
                 }
             });
         }

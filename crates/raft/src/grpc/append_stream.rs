@@ -153,7 +153,7 @@ where
             }
         }
         self.in_flight_sizes.pop_front();
-        PeerEvent::Response(decode("a peer's answer", &response.body).map_err(|e| network_error(&e)))
+        PeerEvent::Response(decode("a peer's response", &response.body).map_err(|e| network_error(&e)))
     }
 
     /// Accepts openraft's next request, or records the end of its input.

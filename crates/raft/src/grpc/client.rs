@@ -165,7 +165,8 @@ fn generation_changed(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'sta
 impl GrpcPeer {
     fn client(&self) -> Result<RaftClient<Channel>, RpcError> {
         let unreachable = |text: String| RPCError::Unreachable(Unreachable::from_string(text));
-        let member = self.addresses.get(self.target).ok_or_else(|| unreachable("it is no member any more".into()))?;
+        let member =
+            self.addresses.get(self.target).ok_or_else(|| unreachable("the target is no longer a member".into()))?;
         let channel = self.channels.get(self.target, member, self.lane).map_err(unreachable)?;
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(crate::MESSAGE_BYTES_MAX)
@@ -191,7 +192,7 @@ impl GrpcPeer {
         body: impl FnOnce(R) -> Vec<u8>,
     ) -> Result<B, RpcError> {
         let response = C::timeout(limit, call).await.map_err(|_| timeout_error(limit))?.map_err(status_error)?;
-        decode("a peer's answer", &body(response.into_inner())).map_err(|e| network_error(&e))
+        decode("a peer's response", &body(response.into_inner())).map_err(|e| network_error(&e))
     }
 }
 
@@ -225,7 +226,7 @@ impl RaftNetworkV2<C> for GrpcPeer {
             Some(Ok(rejected)) => Ok(rejected.into()),
             Some(Err(e)) => Err(e),
             None => {
-                Err(RPCError::Unreachable(Unreachable::from_string("the peer closed the stream without an answer")))
+                Err(RPCError::Unreachable(Unreachable::from_string("the peer closed the stream without a response")))
             }
         }
     }
@@ -304,7 +305,7 @@ impl RaftNetworkV2<C> for GrpcPeer {
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            response = sent => Ok(decode("a peer's answer", &response?).map_err(|e| network_error(&e))?),
+            response = sent => Ok(decode("a peer's response", &response?).map_err(|e| network_error(&e))?),
         }
     }
 }

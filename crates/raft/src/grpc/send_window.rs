@@ -157,7 +157,7 @@ mod tests {
                 receipt_at = receipt_at.max(free_at + round(now - started));
                 receipts.push_back((receipt_at, window.sent));
             } else {
-                let (at, total) = receipts.pop_front().expect("nothing else could open it");
+                let (at, total) = receipts.pop_front().expect("a closed window has chunks in flight");
                 now = now.max(at);
                 seconds[(now - started).as_secs().min(19) as usize] += total - window.acked;
                 window.on_ack(total, now);

@@ -75,7 +75,7 @@ impl RaftService {
         let (mut header, mut total) = (None, 0);
         while let Some(chunk) = timeout(idle_timeout, chunks.message())
             .await
-            .map_err(|_| Status::deadline_exceeded(format!("no part of the snapshot for {idle_timeout:?}")))??
+            .map_err(|_| Status::deadline_exceeded(format!("no snapshot chunk received for {idle_timeout:?}")))??
         {
             if header.is_none() {
                 header = Some(chunk.header);
@@ -88,13 +88,16 @@ impl RaftService {
             }
             if chunk.offset != state.len() as u64 || chunk.offset + chunk.data.len() as u64 > total {
                 return Err(Status::invalid_argument(format!(
-                    "a part of the snapshot at {} after {} of {total} bytes",
+                    "unexpected snapshot chunk at offset {} after {} of {total} bytes",
                     chunk.offset,
                     state.len()
                 )));
             }
             if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-                return Err(Status::data_loss(format!("the snapshot was damaged on its way at {}", chunk.offset)));
+                return Err(Status::data_loss(format!(
+                    "checksum mismatch in the snapshot chunk at offset {}",
+                    chunk.offset
+                )));
             }
             state.extend_from_slice(&chunk.data);
             progress.send_replace(ReceiveProgress { bytes: state.len() as u64, requests: 1 });
@@ -210,7 +213,7 @@ async fn next_append(
     match decode("an append", &body) {
         Ok(append) => Some((append, (from, progress))),
         Err(e) => {
-            tracing::error!(error = %e, "a leader sent what is no append: it may run another release");
+            tracing::error!(error = %e, "failed to decode an append from the leader: it may run another release");
             None
         }
     }

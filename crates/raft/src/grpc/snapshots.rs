@@ -60,7 +60,7 @@ pub(super) async fn send(
                 }
                 Some(response) => return Ok(response.body),
                 None => {
-                    let text = "the peer closed the stream without an answer";
+                    let text = "the peer closed the stream without a response";
                     return Err(RPCError::Unreachable(Unreachable::from_string(text)));
                 }
             },

@@ -142,7 +142,7 @@ impl Drop for Db {
             drop(trees);
             Ok(())
         }) {
-            tracing::error!(%error, "the Raft log was not closed well; what was acknowledged is on the disk");
+            tracing::error!(%error, "failed to close the Raft log cleanly; all acknowledged data is on disk");
         }
     }
 }

@@ -67,7 +67,7 @@ impl Flusher {
         // Syncs lazy writes, which have no callback.
         match self.writer.sync() {
             Ok(()) => self.raise_fence(),
-            Err(e) => tracing::warn!(error = %e, "the Raft log could not be synced at its end"),
+            Err(e) => tracing::warn!(error = %e, "failed to sync the Raft log at shutdown"),
         }
     }
 
@@ -111,7 +111,7 @@ impl Flusher {
     }
 
     fn fail(&mut self, error: &io::Error) {
-        tracing::error!(%error, "the Raft log cannot be made durable; this manager stops taking part");
+        tracing::error!(%error, "failed to sync the Raft log; this manager is stopping");
         self.failed = Some(format!("the Raft log could not be made durable: {error}"));
         self.remove_up_to = None;
         self.durable = self.fence;
@@ -183,7 +183,7 @@ impl Flusher {
             return;
         }
         if let Err(e) = self.write_fence(self.durable) {
-            tracing::warn!(error = %e, "the fence of the Raft log could not be raised");
+            tracing::warn!(error = %e, "failed to update the fence file of the Raft log");
             // The next change retries the write.
             self.fence = self.durable;
         }

@@ -29,7 +29,7 @@
 //! therefore: **no segment is ever filled without an `fdatasync`**, whatever is written. Removing rows also counts as
 //! writing. [`writer::Writer`] estimates the cost of each row and syncs in time. It also syncs after the last removal,
 //! because no later write may follow.
-#![allow(clippy::disallowed_methods)] // this is a seam: the log's disk. The simulation has a `LogStore` of its own.
+#![allow(clippy::disallowed_methods)] // this implements the I/O trait; the simulation has its own `LogStore`
 
 mod db;
 mod fence;

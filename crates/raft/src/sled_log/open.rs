@@ -146,7 +146,7 @@ impl LogPaths {
             if index <= fence.floor {
                 return Err(self.damaged(RowError::Truncated(index)));
             }
-            tracing::info!(index, "removed an unacknowledged Raft log entry that a crash had cut off");
+            tracing::info!(index, "removed an unacknowledged Raft log entry that a crash left incomplete");
             writer.remove_from(index).and_then(|()| writer.sync()).map_err(|e| self.open_error(e))?;
         }
         Ok(verifier.bounds)
@@ -155,13 +155,16 @@ impl LogPaths {
     fn check_fence(&self, fence: Fence, votes: u64, bounds: Bounds, purged: Option<u64>) -> Result<(), OpenLogError> {
         let last = bounds.map(|(_, last)| last).max(purged).unwrap_or_default();
         if votes == 0 && bounds.is_none() && purged.is_none() {
-            return Err(self.damaged("it is empty, and was not"));
+            return Err(self.damaged("it is empty, but its FENCE file shows that it held data"));
         }
         if votes < fence.votes {
             return Err(self.damaged(format!("it has {votes} of the {} votes that were written", fence.votes)));
         }
         if last < fence.floor {
-            return Err(self.damaged(format!("it ends at entry {last}, and had reached {}", fence.floor)));
+            return Err(self.damaged(format!(
+                "it ends at entry {last}, but its FENCE file shows that it had reached {}",
+                fence.floor
+            )));
         }
         Ok(())
     }

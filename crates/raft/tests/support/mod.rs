@@ -1,5 +1,5 @@
 //! Test members, each with its own disk, port and runtime, so that it can be killed like a process.
-#![allow(dead_code, unreachable_pub, clippy::disallowed_methods, clippy::disallowed_types)] // the real world: sockets and files of the test itself
+#![allow(dead_code, unreachable_pub, clippy::disallowed_methods, clippy::disallowed_types)] // the test uses real sockets and files
 
 use bytes::Bytes;
 use parking_lot::Mutex;

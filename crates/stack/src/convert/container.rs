@@ -55,7 +55,7 @@ pub(super) fn container(scope: StackScope<'_>, service: &mut Section<'_>, defini
 fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
     let Some(field) = field else { return Vec::new() };
     let found = match field.scalar() {
-        Some(_) => field.parse(|text| words(text).ok_or("a quote is open at the end")).unwrap_or_default(),
+        Some(_) => field.parse(|text| words(text).ok_or("unterminated quote")).unwrap_or_default(),
         None => field.texts(),
     };
     if found.is_empty() {
@@ -124,7 +124,7 @@ fn health(field: &Field<'_>) -> HealthConfig {
         None => {
             let words = test.texts();
             if words.first().is_some_and(|first| !["CMD", "CMD-SHELL", "NONE"].contains(&first.as_str())) {
-                test.note("begins neither with CMD nor with CMD-SHELL: engines look at nothing then");
+                test.note("must start with CMD, CMD-SHELL or NONE; otherwise the engine runs no health check");
             }
             words
         }
@@ -175,7 +175,7 @@ fn ulimits(field: &Field<'_>) -> Vec<Ulimit> {
             }
         };
         let (Some(soft), Some(hard)) = (soft, hard) else {
-            field.error("a limit is one number, or `soft` and `hard`");
+            field.error("a ulimit must be a single number, or have both `soft` and `hard`");
             return None;
         };
         Some(Ulimit { name: name.to_owned(), hard, soft })
@@ -209,7 +209,7 @@ fn privileges(service: &mut Section<'_>) -> Privileges {
                 found.selinux_context = Some(SeLinuxContext { disable: true, ..SeLinuxContext::default() });
             }
             _ => option.error(format_args!(
-                "a swarm does not know `{text}`: it has `no-new-privileges:true`, `seccomp=unconfined`, `apparmor=unconfined` and `label=disable`"
+                "unsupported security option `{text}`: services support `no-new-privileges:true`, `seccomp=unconfined`, `apparmor=unconfined` and `label=disable`"
             )),
         }
     }

@@ -21,14 +21,14 @@ pub(super) fn mode(deploy: &mut Section<'_>, field: &Field<'_>, scale: Option<u6
             ServiceMode { replicated_job: Some(job), ..ServiceMode::default() }
         }
         "global" | "global-job" if replicas.is_some_and(|replicas| replicas > 1) => {
-            field.error("`replicas` belongs to the mode `replicated`: a global service has a task on each node");
+            field.error("`replicas` requires a replicated mode: a global service runs one task on each node");
             ServiceMode::default()
         }
         "global" => ServiceMode { global: Some(GlobalService {}), ..ServiceMode::default() },
         "global-job" => ServiceMode { global_job: Some(GlobalService {}), ..ServiceMode::default() },
         other => {
             field.error(format_args!(
-                "there is no mode `{other}`: it is `replicated`, `global`, `replicated-job` or `global-job`"
+                "unknown mode `{other}`: expected `replicated`, `global`, `replicated-job` or `global-job`"
             ));
             ServiceMode::default()
         }
@@ -57,7 +57,7 @@ pub(super) fn restart(policy: Option<Section<'_>>, restart: Option<Field<'_>>) -
         let found = field.parse(short_restart).flatten();
         if found.as_ref().is_some_and(|policy| policy.condition == "none") {
             field.note(
-                "no task follows one that has ended; with `docker stack` one does, unless `deploy.restart_policy.condition` is `none`",
+                "tasks are not restarted; `docker stack` would restart them unless `deploy.restart_policy.condition` is `none`",
             );
         }
         return found;
@@ -85,7 +85,7 @@ fn short_restart(text: &str) -> Result<Option<RestartPolicy>, String> {
         ("always" | "unless-stopped", None) => policy("any", None),
         ("on-failure", None) => policy("on-failure", None),
         ("on-failure", Some(Ok(times))) => policy("on-failure", Some(times)),
-        _ => Err(format!("`{text}` is none of `no`, `always`, `unless-stopped` and `on-failure:TIMES`")),
+        _ => Err(format!("invalid value `{text}`: expected `no`, `always`, `unless-stopped` or `on-failure:TIMES`")),
     }
 }
 
@@ -159,7 +159,7 @@ pub(super) fn pids(field: &Field<'_>) -> Option<i64> {
 /// Parses a CPU count such as `0.5` into nano-CPUs.
 pub(super) fn nano_cpus(text: &str) -> Result<i64, String> {
     let cpus: Option<f64> = text.trim().parse().ok().filter(|cpus: &f64| (0.0..1e9).contains(cpus));
-    let cpus = cpus.ok_or_else(|| format!("`{text}` is no number of CPUs; write one such as `0.5`"))?;
+    let cpus = cpus.ok_or_else(|| format!("invalid number of CPUs `{text}`; use a value such as `0.5`"))?;
     Ok((cpus * 1e9).round() as i64)
 }
 
@@ -192,10 +192,11 @@ fn gpu(field: &Field<'_>, is_implied: bool) -> Option<String> {
     let mut device = field.section();
     let capabilities = device.texts("capabilities");
     let (ids, count) = (device.texts("device_ids"), device.text("count"));
-    device.ignore(&[("driver", "it is the engine's"), ("options", "they are the driver's")]);
+    device
+        .ignore(&[("driver", "the engine chooses the driver"), ("options", "services do not support driver options")]);
     device.end();
     if !is_implied && !capabilities.iter().any(|capability| capability == "gpu") {
-        field.error("only GPUs can be reserved: write `capabilities: [gpu]`, or name a device under `devices`");
+        field.error("only GPUs can be reserved: set `capabilities: [gpu]`, or list other devices under `devices`");
         return None;
     }
     match (ids.is_empty(), count.is_empty() || count == "-1") {

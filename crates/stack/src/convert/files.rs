@@ -29,7 +29,7 @@ pub(super) fn objects(
             field.defines(kind, &name);
             let driver = object.take("driver").and_then(|driver| driver.text());
             let driver = driver.map(|name| Driver { name, options: object.labels("driver_opts") });
-            object.ignore(&[("driver_opts", "there is no `driver`")]);
+            object.ignore(&[("driver_opts", "no `driver` is set")]);
             let spec = SecretOrConfigSpec {
                 name: name.clone(),
                 labels: scope.label(object.labels("labels")),
@@ -71,13 +71,13 @@ fn data(
         (Some(file), None, None) => file.parse(|path| variables.file_source.read(&scope.directory.absolute(path))),
         (None, Some(content), None) => content.text().map(String::into_bytes),
         (None, None, Some(variable)) => variable.parse(|name| {
-            let unset = || format!("the variable {name}, which holds the {kind}, is not set");
+            let unset = || format!("the variable {name}, which provides the {kind}, is not set");
             variables.get(name).map(String::into_bytes).ok_or_else(unset)
         }),
         (None, None, None) if has_driver => None,
         _ => {
             field.error(format_args!(
-                "a {kind} needs one of `file`, `content` and `environment`, or `external: true` where it is there already"
+                "a {kind} requires exactly one of `file`, `content` and `environment`, or `external: true` if it already exists"
             ));
             None
         }
@@ -108,7 +108,7 @@ fn file_references(kind: &str, known: &BTreeMap<String, String>, field: Option<F
         };
         let name = known.get(&source);
         if name.is_none() {
-            field.error(format_args!("there is no {kind} `{source}` under the key `{kind}s` at the top: add it there"));
+            field.error(format_args!("undefined {kind} `{source}`: add it to the top-level `{kind}s` section"));
         }
         Some((name.filter(|name| field.spend(|| name.len()))?.clone(), file))
     };

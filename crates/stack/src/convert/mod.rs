@@ -125,7 +125,7 @@ pub fn convert(
             stack.services = sort_by_dependencies(all, |cycle| services.error(cycle));
             label_dependencies(&mut stack.services);
         }
-        _ => report.root(tree).error("there are no services in it: they belong under the key `services`"),
+        _ => report.root(tree).error("no services are defined: add them under the top-level `services` key"),
     }
     networks::add_used(definitions.networks, &mut stack);
     top.ignore(&[("models", service::NO_MODELS)]);
@@ -144,10 +144,10 @@ fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
         for (name, condition) in depends_on {
             match jobs.get(name) {
                 None => field.error(format_args!(
-                    "{own} depends on {name}, which is not among them: check its name and its profile, or write `required: false`"
+                    "{own} depends on undefined service {name}: check its name and profile, or set `required: false`"
                 )),
                 Some(false) if *condition == DependencyCondition::Completed => field.error(format_args!(
-                    "{own} waits until {name} is done, and a service never is: write `deploy: {{mode: replicated-job}}` there"
+                    "{own} waits for {name} to complete, but only jobs complete: set `deploy: {{mode: replicated-job}}` on that service"
                 )),
                 Some(_) => {}
             }
@@ -176,7 +176,7 @@ fn check_ports(all: &[StackService], field: &Field<'_>) {
             conflict = conflict.or(holder.filter(|holder| !std::ptr::eq(*holder, own)).map(|name| (name, key.0)));
         }
         if let Some((name, port)) = conflict {
-            field.error(format_args!("{name} and {} both publish port {port}: give one of them another", spec.name));
+            field.error(format_args!("{name} and {} both publish port {port}: change one of them", spec.name));
         }
     }
 }
@@ -208,7 +208,7 @@ fn sort_by_dependencies(all: Vec<StackService>, report_cycle: impl FnOnce(String
     let names: Vec<&str> = left.iter().flatten().take(MAX_LISTED).map(|service| service.spec.name.as_str()).collect();
     if !names.is_empty() {
         let more = if left.len() - ordered.len() > MAX_LISTED { ", …" } else { "" };
-        report_cycle(format!("these wait for each other, by `depends_on`: {}{more}", names.join(", ")));
+        report_cycle(format!("circular `depends_on` among these services: {}{more}", names.join(", ")));
     }
     ordered
 }

@@ -75,7 +75,7 @@ fn mount(scope: StackScope<'_>, definitions: &Definitions, field: &Field<'_>) ->
         ("volume", false) => {
             let Some(volume) = definitions.volumes.get(&mount.source) else {
                 field.error(format_args!(
-                    "there is no volume `{0}` under the key `volumes` at the top: add it there, or write `./{0}` for a directory",
+                    "undefined volume `{0}`: add it to the top-level `volumes` section, or use `./{0}` for a directory",
                     mount.source
                 ));
                 return None;
@@ -91,7 +91,7 @@ fn mount(scope: StackScope<'_>, definitions: &Definitions, field: &Field<'_>) ->
             }
         }
         ("bind", true) => {
-            field.error("a bind mount needs a `source`: a path on the nodes");
+            field.error("a bind mount requires a `source` path on the nodes");
             return None;
         }
         ("bind", false) => mount.source = scope.directory.absolute(&mount.source),
@@ -107,12 +107,14 @@ fn parse_short(text: &str, field: &Field<'_>) -> Option<Mount> {
         [source, target] => (source, target, ""),
         [source, target, options] => (source, target, options),
         _ => {
-            field.error(format_args!("`{text}` has too many colons: a mount is `SOURCE:TARGET[:ro]`"));
+            field.error(format_args!("too many colons in `{text}`: expected `SOURCE:TARGET[:ro]`"));
             return None;
         }
     };
     if !target.starts_with('/') {
-        field.error(format_args!("the mount's target `{target}` has to be a path in the container, such as `/data`"));
+        field.error(format_args!(
+            "invalid mount target `{target}`: must be an absolute path in the container, such as `/data`"
+        ));
         return None;
     }
     let is_path = source.starts_with(['/', '.', '~']);
@@ -132,9 +134,8 @@ fn parse_short(text: &str, field: &Field<'_>) -> Option<Mount> {
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 option.clone_into(&mut mount.bind_options.get_or_insert_default().propagation);
             }
-            _ => {
-                field.error(format_args!("a mount has no option `{option}`; those are `ro`, `rw`, `nocopy` and others"))
-            }
+            _ => field
+                .error(format_args!("unknown mount option `{option}`; valid options include `ro`, `rw` and `nocopy`")),
         }
     }
     Some(mount)
@@ -160,7 +161,7 @@ fn parse_long(field: &Field<'_>) -> Option<Mount> {
     };
     mount.end();
     if read.target.is_empty() {
-        field.error("a mount needs a `target`: a path in the container");
+        field.error("a mount requires a `target` path in the container");
         return None;
     }
     Some(read)
@@ -168,7 +169,7 @@ fn parse_long(field: &Field<'_>) -> Option<Mount> {
 
 fn bind(mut bind: Section<'_>) -> BindOptions {
     let recursive = bind.one_of("recursive", &["enabled", "disabled", "writable", "readonly"]);
-    bind.ignore(&[("selinux", "nodes may have others")]);
+    bind.ignore(&[("selinux", "a swarm does not relabel files for SELinux")]);
     let options = BindOptions {
         propagation: bind.text("propagation"),
         create_mountpoint: bind.flag("create_host_path"),
@@ -211,11 +212,11 @@ fn tmpfs_mount(field: &Field<'_>) -> Option<Mount> {
             Some(("size", size)) => match docker_api::ram_in_bytes(size).ok().and_then(|size| i64::try_from(size).ok())
             {
                 Some(bytes) => options.size_bytes = bytes,
-                None => field.error(format_args!("`{size}` is no size; write one such as `64m`")),
+                None => field.error(format_args!("invalid size `{size}`; use a value such as `64m`")),
             },
             Some(("mode", mode)) => match u32::from_str_radix(mode, 8) {
                 Ok(bits) => options.mode = bits,
-                Err(_) => field.error(format_args!("`{mode}` are no permission bits; write some such as `1777`")),
+                Err(_) => field.error(format_args!("invalid mode `{mode}`; use octal permissions such as `1777`")),
             },
             _ => match word {
                 "ro" => read_only = true,
@@ -225,7 +226,7 @@ fn tmpfs_mount(field: &Field<'_>) -> Option<Mount> {
                 "noexec" => options.options.clear(),
                 "rw" | "nosuid" | "nodev" => {}
                 _ => field.note(format_args!(
-                    "`{word}` is passed over: services have `size`, `mode`, `ro`, `exec` and `noexec` there"
+                    "`{word}` is ignored: services support only `size`, `mode`, `ro`, `exec` and `noexec`"
                 )),
             },
         }

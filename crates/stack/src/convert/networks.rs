@@ -48,7 +48,9 @@ fn definition(scope: StackScope<'_>, key: &str, field: &Field<'_>) -> NetworkDef
     let mut create = new_network(scope, &name);
     if let Some(driver) = network.take("driver") {
         match driver.text().as_deref() {
-            Some("bridge") => driver.note("an overlay network is made: a bridge ends at its machine"),
+            Some("bridge") => {
+                driver.note("an overlay network is created instead, because a bridge network cannot span hosts")
+            }
             Some(other) => other.clone_into(&mut create.driver),
             None => {}
         }
@@ -115,7 +117,7 @@ pub(super) fn attachments(
     let check = |field: &Field<'_>, name: &str| {
         let is_known = known.contains_key(name);
         if !is_known {
-            field.error(format_args!("there is no network `{name}` under the key `networks` at the top: add it there"));
+            field.error(format_args!("undefined network `{name}`: add it to the top-level `networks` section"));
         }
         is_known
     };
@@ -130,9 +132,10 @@ pub(super) fn attachments(
             for (name, field) in map.entries() {
                 let mut options = field.section();
                 let (aliases, driver_opts) = (options.texts("aliases"), options.labels("driver_opts"));
-                let reason = "the swarm gives each task its addresses";
+                let reason = "the swarm assigns each task's addresses";
                 options.ignore(&[("ipv4_address", reason), ("ipv6_address", reason), ("link_local_ips", reason)]);
-                options.ignore(&[("priority", "the first network by name is the first"), ("mac_address", reason)]);
+                options
+                    .ignore(&[("priority", "networks are attached in order of their names"), ("mac_address", reason)]);
                 options.ignore(&[
                     ("gw_priority", "the swarm chooses a task's default gateway"),
                     ("interface_name", "the engine names a task's interfaces"),

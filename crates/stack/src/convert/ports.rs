@@ -70,10 +70,10 @@ fn parse_long(field: &Field<'_>) -> Vec<PortConfig> {
         host_ips: port.take("host_ip").and_then(|address| address.parse(host_ips)).unwrap_or_default(),
         ..PortConfig::default()
     };
-    port.ignore(&[("app_protocol", "the swarm passes on every protocol")]);
+    port.ignore(&[("app_protocol", "the routing mesh forwards any application protocol")]);
     port.end();
     if one.target_port == 0 {
-        field.error("a port needs a `target`: the port in the container");
+        field.error("a port requires a `target` port in the container");
     }
     if !field.spend(|| published.clone().count() * (one.name.len() + one.protocol.len() + one.publish_mode.len())) {
         return Vec::new();
@@ -91,7 +91,7 @@ fn parse_short(text: &str) -> Result<(Vec<PortConfig>, Option<String>), String> 
     let (ports, protocol) = text.trim().split_once('/').unwrap_or((text.trim(), "tcp"));
     let protocol = protocol.to_ascii_lowercase();
     if !["tcp", "udp", "sctp"].contains(&protocol.as_str()) {
-        return Err(format!("`{protocol}` is no protocol of a port: it is tcp, udp or sctp"));
+        return Err(format!("invalid protocol `{protocol}`: expected tcp, udp or sctp"));
     }
     let (before, target) = ports.rsplit_once(':').map_or((None, ports), |(before, target)| (Some(before), target));
     let (address, published) = match before.map(|before| before.rsplit_once(':').ok_or(before)) {
@@ -103,7 +103,9 @@ fn parse_short(text: &str) -> Result<(Vec<PortConfig>, Option<String>), String> 
     let published = if published.is_empty() { None } else { Some(range(published)?) };
     let (published_count, target_count) = (published.clone().map_or(0, Iterator::count), targets.clone().count());
     if published.is_some() && published_count != target_count && target_count != 1 {
-        return Err(format!("`{text}` has not as many ports outside as inside: write each on a line of its own"));
+        return Err(format!(
+            "the published and target ranges in `{text}` differ in length: make them equal, or list each port separately"
+        ));
     }
     let port = |(published_port, target_port)| PortConfig {
         protocol: protocol.clone(),
@@ -126,6 +128,6 @@ fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (port(first), port(last)) {
         (Some(first), Some(last)) if first <= last => Ok(first..=last),
-        _ => Err(format!("`{text}` is no port: ports are numbers up to 65535, or two with a `-` between")),
+        _ => Err(format!("invalid port `{text}`: expected a number up to 65535, or a range such as `8080-8085`")),
     }
 }

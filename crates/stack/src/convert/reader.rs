@@ -117,7 +117,7 @@ impl<'a> Field<'a> {
             Value::Map(_) => "a map".to_owned(),
             _ => format!("`{}`", self.scalar().unwrap_or_default()),
         };
-        self.error(format_args!("here stands {found}, where {expected_type} belongs"));
+        self.error(format_args!("expected {expected_type}, found {found}"));
         None
     }
 
@@ -166,18 +166,18 @@ impl<'a> Field<'a> {
             Value::Text(text) => u32::from_str_radix(text.trim().trim_start_matches("0o"), 8).ok(),
             _ => None,
         };
-        mode.or_else(|| self.expected("permission bits, such as `0440`,"))
+        mode.or_else(|| self.expected("a file mode such as `0440`"))
     }
 
     pub(super) fn duration(&self) -> Option<GoDuration> {
         let duration = self.scalar().and_then(|text| text.trim().parse().ok());
-        duration.or_else(|| self.expected("a time, such as `30s` or `1m30s`,"))
+        duration.or_else(|| self.expected("a duration such as `30s` or `1m30s`"))
     }
 
     pub(super) fn bytes(&self) -> Option<i64> {
         let bytes = self.scalar().and_then(|text| docker_api::ram_in_bytes(text.trim()).ok());
         let bytes = bytes.and_then(|bytes| i64::try_from(bytes).ok());
-        bytes.or_else(|| self.expected("a size, such as `512m` or `2g`,"))
+        bytes.or_else(|| self.expected("a size such as `512m` or `2g`"))
     }
 
     /// Returns the items of a list. Null is an empty list.
@@ -275,7 +275,7 @@ impl<'a> Section<'a> {
         let Some(field) = self.take(key) else { return String::new() };
         let text = field.text().unwrap_or_default();
         if !text.is_empty() && !choices.contains(&text.as_str()) {
-            field.error(format_args!("`{text}` is not known here: it is {}", choices.join(" or ")));
+            field.error(format_args!("invalid value `{text}`: expected {}", choices.join(" or ")));
         }
         text
     }
@@ -304,7 +304,7 @@ impl<'a> Section<'a> {
     pub(super) fn ignore(&mut self, keys: &[(&'static str, &str)]) {
         for (key, reason) in keys {
             if let Some(field) = self.take(key) {
-                field.note(format_args!("is passed over: {reason}"));
+                field.note(format_args!("is ignored: {reason}"));
             }
         }
     }
@@ -322,8 +322,8 @@ impl<'a> Section<'a> {
         for (key, node) in self.remaining.into_iter().filter(|(key, _)| !key.starts_with("x-")) {
             let field = Field { report: self.own.report, path: self.own.child_path(key), node };
             match nearest(key, &self.known) {
-                Some(other) => field.error(format_args!("nobody knows this key; is it `{other}`?")),
-                None => field.error("nobody knows this key; take it out, or begin its name with `x-`"),
+                Some(other) => field.error(format_args!("unknown key; did you mean `{other}`?")),
+                None => field.error("unknown key; remove it, or prefix it with `x-`"),
             }
         }
     }

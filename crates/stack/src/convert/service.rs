@@ -11,43 +11,43 @@ pub(super) const NO_MODELS: &str = "a swarm has no model runner; run the model a
 
 /// The keys that a swarm ignores, each with the reason or an alternative.
 const IGNORED_KEYS: &[(&str, &str)] = &[
-    ("annotations", "write them under `labels`"),
-    ("attach", "`swarmlite service logs` shows what services print"),
-    ("blkio_config", "a swarm limits CPU, memory and processes, under `deploy.resources`"),
-    ("build", "build the image, push it to a registry, and name it under `image`"),
-    ("cgroup", "nodes have one way for all containers"),
-    ("cgroup_parent", "nodes have one way for all containers"),
-    ("cgroupns_mode", "nodes have one way for all containers"),
-    ("cpu_count", "write `cpus`"),
-    ("cpu_percent", "write `cpus`"),
-    ("cpu_period", "write `cpus`"),
-    ("cpu_quota", "write `cpus`"),
-    ("cpu_rt_period", "write `cpus`"),
-    ("cpu_rt_runtime", "write `cpus`"),
-    ("cpu_shares", "write `cpus`, or reserve some under `deploy.resources`"),
-    ("cpuset", "write `cpus`: nodes may have others"),
-    ("develop", "it is for one machine"),
-    ("device_cgroup_rules", "name the devices under `devices`"),
-    ("domainname", "write it into `hostname`"),
-    ("expose", "services of one network reach each other on every port"),
-    ("external_links", "services of one network find each other by name"),
-    ("ipc", "a container has its own; `shm_size` makes room in it"),
-    ("label_file", "write them under `labels`"),
-    ("links", "services of one network find each other by name"),
-    ("mac_address", "the swarm gives each task its addresses"),
+    ("annotations", "use `labels`"),
+    ("attach", "use `swarmlite service logs` to see a service's output"),
+    ("blkio_config", "a swarm limits only CPU, memory and processes, under `deploy.resources`"),
+    ("build", "build the image, push it to a registry, and reference it in `image`"),
+    ("cgroup", "each engine's cgroup settings apply"),
+    ("cgroup_parent", "each engine's cgroup settings apply"),
+    ("cgroupns_mode", "each engine's cgroup settings apply"),
+    ("cpu_count", "use `cpus`"),
+    ("cpu_percent", "use `cpus`"),
+    ("cpu_period", "use `cpus`"),
+    ("cpu_quota", "use `cpus`"),
+    ("cpu_rt_period", "use `cpus`"),
+    ("cpu_rt_runtime", "use `cpus`"),
+    ("cpu_shares", "use `cpus`, or reserve CPUs under `deploy.resources`"),
+    ("cpuset", "use `cpus`, because CPU numbers differ between nodes"),
+    ("develop", "it applies only to `docker compose` on a single host"),
+    ("device_cgroup_rules", "list the devices under `devices`"),
+    ("domainname", "include the domain in `hostname`"),
+    ("expose", "services on the same network can reach each other on all ports"),
+    ("external_links", "services on the same network resolve each other by name"),
+    ("ipc", "services cannot share this namespace; use `shm_size` for more shared memory"),
+    ("label_file", "use `labels`"),
+    ("links", "services on the same network resolve each other by name"),
+    ("mac_address", "the swarm assigns each task's addresses"),
     ("models", NO_MODELS),
-    ("oom_kill_disable", "write `oom_score_adj`"),
-    ("pid", "a container has its own"),
-    ("post_start", "have the image do it"),
+    ("oom_kill_disable", "use `oom_score_adj`"),
+    ("pid", "services cannot share this namespace"),
+    ("post_start", "run the command from the image's entrypoint"),
     ("pre_start", "run the step as a job, and wait for it with `depends_on`"),
-    ("pre_stop", "have the program do it after its stop signal"),
-    ("pull_policy", "a node pulls an image that it does not have"),
+    ("pre_stop", "handle the stop signal in the application"),
+    ("pull_policy", "a node pulls the image if it does not have it"),
     ("pull_refresh_after", "each deployment resolves the image's tag; see `--resolve-image`"),
-    ("runtime", "it is set on each engine"),
-    ("storage_opt", "it is set on each engine"),
+    ("runtime", "configure it on each engine"),
+    ("storage_opt", "configure it on each engine"),
     ("use_api_socket", "mount `/var/run/docker.sock` under `volumes`"),
-    ("userns_mode", "it is set on each engine"),
-    ("uts", "a container has its own"),
+    ("userns_mode", "configure it on each engine"),
+    ("uts", "services cannot share this namespace"),
 ];
 
 pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, definitions: &Definitions) -> StackService {
@@ -73,17 +73,17 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
     let mut deploy = service.section("deploy").unwrap_or_else(|| field.empty_section());
     service.ignore(IGNORED_KEYS);
     if let Some(others) = service.take("volumes_from").filter(|others| !others.one_or_many().is_empty()) {
-        others.error("to share a volume, name it under `volumes`, here and at the top");
+        others.error("not supported; to share a volume, define it in the top-level `volumes` section and mount it in each service");
     }
     let provider = service.take("provider");
     service.end();
     if let Some(provider) = provider {
         provider.error("a swarm cannot run Compose provider plugins: use an `image`, or put the service into a profile that you do not deploy");
     } else if container.image.is_empty() {
-        field.error("a service needs an `image`: a swarm builds none");
+        field.error("a service requires an `image`, because a swarm does not build images");
     } else if !is_reference(&container.image) {
         field.error(format_args!(
-            "`{}` is no image: it is NAME, NAME:TAG or HOST/NAME:TAG, in small letters; is a variable empty?",
+            "invalid image reference `{}`: expected NAME, NAME:TAG or HOST/NAME:TAG in lowercase; check for an empty variable",
             container.image
         ));
     }
@@ -99,9 +99,7 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
     let mut labels = scope.label(deploy.labels("labels"));
     let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with("swarmlite.");
     if let Some(label) = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own))) {
-        field.note(format_args!(
-            "the label `{label}` counts below `deploy`: here it is the container's, and does nothing"
-        ));
+        field.note(format_args!("the label `{label}` has no effect on the container: move it to `deploy.labels`"));
     }
     labels.extend(gpus.or(all_gpus).map(|gpus| ("swarmlite.gpus".to_owned(), gpus)));
     labels.extend(access_labels);
@@ -150,12 +148,12 @@ fn dependencies(
             "" | "service_started" | "service_healthy" => DependencyCondition::Running,
             condition => {
                 field.error(format_args!(
-                    "there is no condition `{condition}`: it is `service_started`, `service_healthy` or `service_completed_successfully`"
+                    "unknown condition `{condition}`: expected `service_started`, `service_healthy` or `service_completed_successfully`"
                 ));
                 DependencyCondition::Running
             }
         };
-        other.ignore(&[("restart", "a service goes on when another one is replaced")]);
+        other.ignore(&[("restart", "a service is not restarted when its dependency is updated")]);
         if other.take("required").and_then(|required| required.flag()) == Some(false) {
             optional.insert(scope.name(name));
         }
@@ -193,7 +191,7 @@ fn device(field: &Field<'_>) -> Option<String> {
     let parts = ["source", "target", "permissions"].map(|key| device.text(key));
     device.end();
     if parts[0].is_empty() {
-        field.error("a device needs a `source`: its path on the nodes");
+        field.error("a device requires a `source` path on the nodes");
         return None;
     }
     let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
@@ -241,7 +239,7 @@ fn attachments(
         }
         Some((mode, field)) if mode != "default" => {
             field.error(format_args!(
-                "a swarm has no network mode `{mode}`: it has `host`, `none` and `bridge`; or name networks"
+                "unsupported network mode `{mode}`: use `host`, `none` or `bridge`, or list `networks`"
             ));
             Vec::new()
         }

@@ -102,7 +102,7 @@ fn mounts_resolve_volumes_and_paths() {
             mount("tmpfs", "", "/g", false),
         ]
     );
-    assert!(errors_of(&web("volumes: ['site:/a']"))[0].contains("there is no volume `site` under the key `volumes`"));
+    assert!(errors_of(&web("volumes: ['site:/a']"))[0].contains("undefined volume `site`"));
 }
 
 // Like moby, the API accepts no options other than `exec` and `noexec`.
@@ -115,7 +115,7 @@ fn unsupported_tmpfs_options_get_a_note() {
     let messages: Vec<_> = mounts.iter().map(|mount| (mount.read_only, options(mount).options)).collect();
     assert_eq!(messages, [(false, vec![]), (true, vec![vec!["exec".to_owned()]])]);
     assert_eq!(options(&mounts[0]).size_bytes, 64 << 20);
-    let reason = "is passed over: services have `size`, `mode`, `ro`, `exec` and `noexec` there";
+    let reason = "is ignored: services support only `size`, `mode`, `ro`, `exec` and `noexec`";
     let note = |word: &str| format!("shop.yml:6: services.web.tmpfs[1]: `{word}` {reason}");
     assert_eq!(notes, [note("uid=5"), note("noatime")]);
 }
@@ -154,9 +154,9 @@ services:
     assert_eq!(stack.services[2].depends_on, after);
     assert_eq!(stack.services[2].spec.labels["swarmlite.depends-on"], "shop_db,shop_job:complete");
     let never = text.replace("mode: replicated-job", "replicas: 1");
-    assert!(errors_of(&never)[0].contains("shop_web waits until shop_job is done, and a service never is"));
+    assert!(errors_of(&never)[0].contains("shop_web waits for shop_job to complete, but only jobs complete"));
     let cycle = "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}";
-    assert!(errors_of(cycle)[0].contains("these wait for each other"), "{:?}", errors_of(cycle));
+    assert!(errors_of(cycle)[0].contains("circular `depends_on`"), "{:?}", errors_of(cycle));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn keys_docker_drops_are_applied_or_noted() {
     assert_eq!(
         notes,
         [
-            "shop.yml:4: services.web.build: is passed over: build the image, push it to a registry, and name it under `image`"
+            "shop.yml:4: services.web.build: is ignored: build the image, push it to a registry, and reference it in `image`"
         ]
     );
 }
@@ -193,10 +193,7 @@ fn service_level_restart_is_applied() {
     for no in ["'no'", "no", "false"] {
         let (condition, notes) = restart(&format!("restart: {no}"));
         assert_eq!((condition.as_str(), notes.len()), ("none", 1), "{no}");
-        assert!(
-            notes[0].starts_with("shop.yml:4: services.web.restart: no task follows one that has ended"),
-            "{notes:?}"
-        );
+        assert!(notes[0].starts_with("shop.yml:4: services.web.restart: tasks are not restarted"), "{notes:?}");
     }
     for (lines, expected) in [
         ("restart: ''", ""),
@@ -212,27 +209,28 @@ fn service_level_restart_is_applied() {
 #[test]
 fn errors_give_location_and_advice() {
     for (lines, expected) in [
-        ("comand: x", "shop.yml:4: services.web.comand: nobody knows this key; is it `command`?"),
-        (
-            "deploy: {replicas: many}",
-            "shop.yml:4: services.web.deploy.replicas: here stands `many`, where a number belongs",
-        ),
-        ("tty: 5", "shop.yml:4: services.web.tty: here stands `5`, where `true` or `false` belongs"),
-        ("command: it's", "shop.yml:4: services.web.command: a quote is open at the end"),
+        ("comand: x", "shop.yml:4: services.web.comand: unknown key; did you mean `command`?"),
+        ("deploy: {replicas: many}", "shop.yml:4: services.web.deploy.replicas: expected a number, found `many`"),
+        ("tty: 5", "shop.yml:4: services.web.tty: expected `true` or `false`, found `5`"),
+        ("command: it's", "shop.yml:4: services.web.command: unterminated quote"),
         (
             "volumes_from: [db]",
-            "shop.yml:4: services.web.volumes_from: to share a volume, name it under `volumes`, here and at the top",
+            "shop.yml:4: services.web.volumes_from: not supported; to share a volume, define it in the top-level `volumes` section and mount it in each service",
         ),
         (
             "stop_grace_period: soon",
-            "shop.yml:4: services.web.stop_grace_period: here stands `soon`, where a time, such as `30s` or `1m30s`, belongs",
+            "shop.yml:4: services.web.stop_grace_period: expected a duration such as `30s` or `1m30s`, found `soon`",
         ),
     ] {
         assert_eq!(errors_of(&web(lines)), [expected]);
     }
     assert_eq!(errors_of("services: {web: {tty: true}}").len(), 1, "no image");
-    assert_eq!(convert_text(&web("volumes_from: []")).map(|(_, notes)| notes), Ok(Vec::new()), "it asks for nothing");
-    assert!(errors_of("version: '3'")[0].contains("there are no services in it"));
+    assert_eq!(
+        convert_text(&web("volumes_from: []")).map(|(_, notes)| notes),
+        Ok(Vec::new()),
+        "an empty list is allowed"
+    );
+    assert!(errors_of("version: '3'")[0].contains("no services are defined"));
 }
 
 #[test]
@@ -241,7 +239,7 @@ fn image_with_empty_variable_is_an_error() {
     for (image, left) in [("nginx:${TAG}", "nginx:"), ("${REGISTRY}/nginx", "/nginx")] {
         let messages = errors_of(&file(image));
         assert_eq!(messages.len(), 1, "{messages:?}");
-        assert!(messages[0].contains(&format!("services.web: `{left}` is no image")), "{messages:?}");
+        assert!(messages[0].contains(&format!("services.web: invalid image reference `{left}`")), "{messages:?}");
     }
     assert!(convert_text(&file("nginx:${TOKEN}")).is_ok());
 }
@@ -255,7 +253,7 @@ fn invalid_choice_lists_valid_values() {
     ] {
         let messages = errors_of(&web(&format!("deploy: {{{section}: {{{key}: always}}}}")));
         let location = format!("shop.yml:4: services.web.deploy.{section}.{key}");
-        assert_eq!(messages, [format!("{location}: `always` is not known here: it is {known}")]);
+        assert_eq!(messages, [format!("{location}: invalid value `always`: expected {known}")]);
     }
 }
 
@@ -266,7 +264,7 @@ fn route_labels_on_container_get_a_note() {
         let misplaced = format!("labels: {{{label}: a}}");
         let messages = notes(&misplaced);
         assert_eq!(messages.len(), 1, "{messages:?}");
-        assert!(messages[0].contains(&format!("the label `{label}` counts below `deploy`")), "{messages:?}");
+        assert!(messages[0].contains(&format!("the label `{label}` has no effect on the container")), "{messages:?}");
         assert!(notes(&format!("{misplaced}\ndeploy: {{{misplaced}}}")).is_empty(), "{label}");
     }
     assert!(notes("labels: {team: a}").is_empty());

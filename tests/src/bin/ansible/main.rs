@@ -17,12 +17,12 @@ const PLAYBOOK: &str = include_str!("play.yml");
 
 /// Each step's description, its `ansible-playbook` arguments, and whether it should change anything.
 const STEPS: [(&str, &[&str], bool); 6] = [
-    ("a playbook", &["--tags", "up"], true),
-    ("the same again", &["--tags", "up"], false),
-    ("another image", &["--tags", "up", "-e", "version=2"], true),
-    ("the same again", &["--tags", "up", "-e", "version=2"], false),
-    ("all of it goes", &["--tags", "down"], true),
-    ("what is gone is gone", &["--tags", "down"], false),
+    ("deploy", &["--tags", "up"], true),
+    ("deploy again", &["--tags", "up"], false),
+    ("update the image", &["--tags", "up", "-e", "version=2"], true),
+    ("update the image again", &["--tags", "up", "-e", "version=2"], false),
+    ("remove everything", &["--tags", "down"], true),
+    ("remove everything again", &["--tags", "down"], false),
 ];
 
 // Promise: client-ansible
@@ -51,7 +51,7 @@ fn run_steps(cluster: &Cluster, packages: &Path) -> Outcome<()> {
         let stdout = run_playbook(packages, dir.path(), &[&["-e", &socket], args].concat())?;
         if stdout.contains(" changed=0 ") == changes {
             let not = if changes { "" } else { "not " };
-            return Err(format!("{description}: it should {not}change something:\n{stdout}"));
+            return Err(format!("{description}: expected the playbook {not}to make changes:\n{stdout}"));
         }
     }
     Ok(())
@@ -62,7 +62,8 @@ fn run_playbook(packages: &Path, dir: &Path, args: &[&str]) -> Outcome<String> {
     ansible.arg(packages.join("bin/ansible-playbook")).arg("play.yml").args(args).current_dir(dir);
     ansible.env("PYTHONPATH", packages).env("ANSIBLE_HOME", dir).env("ANSIBLE_LOCALHOST_WARNING", "false");
     ansible.env("ANSIBLE_INVENTORY_UNPARSED_WARNING", "false").env("ANSIBLE_PYTHON_INTERPRETER", "auto_silent");
-    let output = ansible.env_remove("DOCKER_HOST").output().map_err(|error| format!("cannot run python3: {error}"))?;
+    let output =
+        ansible.env_remove("DOCKER_HOST").output().map_err(|error| format!("failed to run python3: {error}"))?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
         Ok(stdout)

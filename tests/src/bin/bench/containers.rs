@@ -51,7 +51,7 @@ async fn worker_with_replicas<H: BenchCluster>(hosts: &H) -> Outcome<usize> {
         hosts::scale(hosts, SERVICE, 0).await?;
         hosts::scale(hosts, SERVICE, REPLICAS).await?;
     }
-    Err("no worker gets a replica".into())
+    Err("no replica was scheduled on a worker".into())
 }
 
 /// Counts the healthy tasks that are restarted when the leader is alternately killed and stopped.
@@ -112,8 +112,8 @@ pub(crate) async fn docker_run(engines: &[String], containers: usize) -> Outcome
         runs.spawn(async move { tokio::time::timeout(TIMEOUT, docker.output()).await });
     }
     while let Some(run) = runs.join_next().await {
-        let output = run.map_err(|error| error.to_string())?.map_err(|_| "`docker run` hangs")?;
-        let output = output.map_err(|error| format!("cannot run docker: {error}"))?;
+        let output = run.map_err(|error| error.to_string())?.map_err(|_| "`docker run` timed out")?;
+        let output = output.map_err(|error| format!("failed to run docker: {error}"))?;
         if !output.status.success() {
             return Err(format!("docker run: {}", String::from_utf8_lossy(&output.stderr).trim()));
         }
@@ -147,9 +147,9 @@ async fn remove_labeled(engines: &[String]) -> Outcome<()> {
         let removals =
             containers.chunks(containers.len().div_ceil(CONCURRENT_REMOVALS).max(1)).map(|batch| engine.remove(batch));
         futures::future::try_join_all(removals).await?;
-        wait::until("no container is left", TIMEOUT, || async {
+        wait::until("all containers are removed", TIMEOUT, || async {
             let left = engine.containers(LABEL).await?.len();
-            if left == 0 { Ok(()) } else { Err(format!("{left} are")) }
+            if left == 0 { Ok(()) } else { Err(format!("{left} remain")) }
         })
         .await?;
     }

@@ -47,7 +47,8 @@ pub(crate) async fn measure(rounds: &Rounds, table: &mut ResultTable) {
 
 async fn compare(rounds: &Rounds) -> Outcome<(BuildSamples, BuildSamples)> {
     let binary = std::env::var_os(ENV_UNSEALED).map(PathBuf::from);
-    let binary = binary.ok_or("there is no build without sealing to compare with: `cargo xtask bench` makes one")?;
+    let binary = binary
+        .ok_or("there is no build without encryption to compare with: run `cargo xtask bench`, which builds one")?;
     let (mut encrypted, mut unencrypted) = (BuildSamples::default(), BuildSamples::default());
     for round in 1..=ROUNDS {
         eprintln!("swarmlite: row {ROW}, turn {round} of {ROUNDS} …");

@@ -35,7 +35,7 @@ pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
             table.mark_missing(Product::Lite, 14, &reason);
         }
         if plan.swarm {
-            table.mark_missing(Product::Swarm, 14, "nobody simulates a fleet around it");
+            table.mark_missing(Product::Swarm, 14, "the fleet simulation does not support Docker Swarm");
         }
     }
     if !plan.selected(&[10]).is_empty() {
@@ -45,7 +45,7 @@ pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
             if enabled {
                 match path.and_then(|path| std::fs::metadata(path).ok()) {
                     Some(file) => table.put(column, "binary", Measurement::new(file.len() as f64 / 1e6)),
-                    None => table.mark_missing(column, 10, "there is no such binary"),
+                    None => table.mark_missing(column, 10, "binary not found"),
                 }
             }
         }
@@ -56,7 +56,8 @@ fn record_fleet(table: &mut ResultTable) -> Outcome<()> {
     let printed = std::env::var(ENV_FLEET)
         .map_err(|_| "only `cargo xtask bench` measures it (swarmlite-sim fleet)".to_string())?;
     let results: Value = serde_json::from_str(&printed).map_err(|error| format!("swarmlite-sim fleet: {error}"))?;
-    let number = |key: &str| results[key].as_f64().ok_or_else(|| format!("swarmlite-sim fleet does not say {key}"));
+    let number =
+        |key: &str| results[key].as_f64().ok_or_else(|| format!("the output of swarmlite-sim fleet has no {key}"));
     let (lost, detected) = (number("lost_tasks")?, number("detected_ms")? / 1e3);
     let detail = format!("{lost:.0} tasks, detected after {detected:.1} s");
     table.put(Product::Lite, "fleet-lost", Measurement::with_detail(number("replanned_ms")? / 1e3, detail));
@@ -65,7 +66,7 @@ fn record_fleet(table: &mut ResultTable) -> Outcome<()> {
     table.put(
         Product::Lite,
         "fleet-memory",
-        Measurement::with_detail(most / 1e6, format!("{:.1} kB for each task", per_task / 1e3)),
+        Measurement::with_detail(most / 1e6, format!("{:.1} kB per task", per_task / 1e3)),
     );
     Ok(())
 }
@@ -74,8 +75,8 @@ fn record_fleet(table: &mut ResultTable) -> Outcome<()> {
 fn parse_time(printed: &str, tasks: u32) -> Outcome<f64> {
     let row = printed.lines().find_map(|line| line.strip_prefix(&format!("place {tasks} tasks on 1000 nodes")));
     match row.unwrap_or_default().split_whitespace().collect::<Vec<_>>()[..] {
-        [time, "ms", ..] => time.parse::<f64>().map(|ms| ms / 1e3).map_err(|_| format!("`{time}` is no time")),
-        _ => Err(format!("the scheduler's benchmark prints nothing about {tasks} tasks")),
+        [time, "ms", ..] => time.parse::<f64>().map(|ms| ms / 1e3).map_err(|_| format!("invalid time `{time}`")),
+        _ => Err(format!("the scheduler benchmark has no result for {tasks} tasks")),
     }
 }
 
@@ -95,7 +96,7 @@ mod tests {
     fn parses_scheduler_benchmark_output() {
         let printed = "what  time  tasks/s\nplace 10000 tasks on 1000 nodes      3.40 ms   2941176\n";
         assert_eq!(parse_time(printed, 10_000), Ok(0.0034));
-        let error = parse_time(printed, 100_000).expect_err("it is not there");
-        assert_eq!(error, "the scheduler's benchmark prints nothing about 100000 tasks");
+        let error = parse_time(printed, 100_000).expect_err("the row is missing");
+        assert_eq!(error, "the scheduler benchmark has no result for 100000 tasks");
     }
 }

@@ -75,7 +75,7 @@ async fn measure_pause<H: BenchCluster>(hosts: &mut H, loss: LeaderLoss) -> Outc
                 biased;
                 at = &mut gone, if gone_at.is_none() => gone_at = Some(at?),
                 ack = reports.recv() => {
-                    let (sent, acknowledged) = ack.ok_or("the writers are gone")?;
+                    let (sent, acknowledged) = ack.ok_or("all writers have stopped")?;
                     acks.push(acknowledged);
                     if gone_at.is_some_and(|gone| sent > gone) {
                         return Outcome::Ok(acks);
@@ -84,7 +84,7 @@ async fn measure_pause<H: BenchCluster>(hosts: &mut H, loss: LeaderLoss) -> Outc
             }
         }
     });
-    let mut acks = observed.await.map_err(|_| "no write was acknowledged any more".to_string())??;
+    let mut acks = observed.await.map_err(|_| "writes did not resume".to_string())??;
     writers.shutdown().await;
     acks.sort_unstable();
     let pause = acks.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
@@ -122,7 +122,7 @@ async fn demote<H: BenchCluster>(hosts: &H, leader: usize, api: &ApiClient) -> O
     set_role(api, &hosts.node_id(leader), "worker").await?;
     wait::until("another manager leads", TIMEOUT, || async {
         let now = hosts::leader_seen_by(hosts, api).await?;
-        if now == leader { Err("it still leads".to_string()) } else { Ok(()) }
+        if now == leader { Err("the old leader still leads".to_string()) } else { Ok(()) }
     })
     .await
 }

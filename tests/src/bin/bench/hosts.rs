@@ -47,13 +47,15 @@ pub(crate) trait BenchCluster {
 pub(crate) async fn leader_seen_by<H: BenchCluster>(hosts: &H, api: &ApiClient) -> Outcome<usize> {
     let nodes = api.get("/nodes").await?;
     let leader = nodes.as_array().into_iter().flatten().find(|node| node["ManagerStatus"]["Leader"] == true);
-    let id = leader.and_then(|node| node["ID"].as_str()).ok_or("no manager leads")?;
-    (0..MANAGERS).find(|host| hosts.node_id(*host) == id).ok_or_else(|| "an unknown manager leads".to_string())
+    let id = leader.and_then(|node| node["ID"].as_str()).ok_or("there is no leader")?;
+    (0..MANAGERS)
+        .find(|host| hosts.node_id(*host) == id)
+        .ok_or_else(|| "the leader is not one of the known managers".to_string())
 }
 
 /// Waits until there is a leader, and returns it.
 pub(crate) async fn leader<H: BenchCluster>(hosts: &H) -> Outcome<usize> {
-    wait::until("a leader", TIMEOUT, || async { leader_seen_by(hosts, &hosts.api(0)).await }).await
+    wait::until("a leader is elected", TIMEOUT, || async { leader_seen_by(hosts, &hosts.api(0)).await }).await
 }
 
 /// Returns a service's tasks whose desired and current states are both running.
@@ -77,7 +79,7 @@ pub(crate) async fn wait_running<H: BenchCluster>(
             return Ok(());
         }
         if tokio::time::Instant::now() >= deadline {
-            return Err(format!("{running} of {replicas} replicas run after {} s", TIMEOUT.as_secs()));
+            return Err(format!("only {running} of {replicas} replicas are running after {} s", TIMEOUT.as_secs()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -106,10 +108,10 @@ pub(crate) async fn remove_all<H: BenchCluster>(hosts: &H) -> Outcome<()> {
             _ => {}
         }
     }
-    wait::until("no task is left", TIMEOUT, || async {
+    wait::until("all tasks are removed", TIMEOUT, || async {
         let tasks = api.get("/tasks").await?;
         let left = tasks.as_array().map_or(0, Vec::len);
-        if left == 0 { Ok(()) } else { Err(format!("{left} are")) }
+        if left == 0 { Ok(()) } else { Err(format!("{left} remain")) }
     })
     .await
 }

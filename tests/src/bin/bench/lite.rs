@@ -95,7 +95,7 @@ impl BenchCluster for SwarmliteCluster {
     }
 
     fn pid(&self, host: usize) -> Outcome<u32> {
-        self.cluster.nodes[host].pid().ok_or_else(|| "it does not run".into())
+        self.cluster.nodes[host].pid().ok_or_else(|| "the daemon is not running".into())
     }
 
     fn engines(&self) -> Vec<String> {
@@ -121,8 +121,8 @@ impl BenchCluster for SwarmliteCluster {
     }
 
     async fn wait_stopped(&mut self, host: usize) -> Outcome<()> {
-        wait::until_sync("the old process is gone", STOP_TIMEOUT, || {
-            if self.cluster.nodes[host].is_running() { Err("it is still there".into()) } else { Ok(()) }
+        wait::until_sync("the old process exits", STOP_TIMEOUT, || {
+            if self.cluster.nodes[host].is_running() { Err("it is still running".into()) } else { Ok(()) }
         })
         .await
     }

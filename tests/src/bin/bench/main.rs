@@ -70,7 +70,7 @@ async fn run_until_interrupted(plan: BenchPlan) -> ExitCode {
     let mut table = ResultTable::new();
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
-        eprintln!("cannot wait for signals");
+        eprintln!("failed to install signal handlers");
         return ExitCode::FAILURE;
     };
     let finished = tokio::select! {
@@ -86,7 +86,7 @@ async fn run_until_interrupted(plan: BenchPlan) -> ExitCode {
     if finished {
         ExitCode::SUCCESS
     } else {
-        eprintln!("interrupted: the rest is not measured");
+        eprintln!("interrupted: the remaining rows were not measured");
         ExitCode::FAILURE
     }
 }
@@ -147,7 +147,7 @@ async fn measure_rows<H: BenchCluster>(
         };
         eprintln!("{column}: row {number} (load average {:.1}) …", table::load_average());
         let measured = tokio::time::timeout(ROW_TIMEOUT, measure_row(*number, &mut hosts, column, rounds, table)).await;
-        match measured.unwrap_or_else(|_| Err(format!("not within {} s", ROW_TIMEOUT.as_secs()))) {
+        match measured.unwrap_or_else(|_| Err(format!("timed out after {} s", ROW_TIMEOUT.as_secs()))) {
             Ok(()) => cluster = Some(hosts),
             Err(reason) => {
                 table.mark_missing(column, *number, &reason);
@@ -162,7 +162,7 @@ async fn measure_rows<H: BenchCluster>(
 
 async fn tear_down<H: BenchCluster>(hosts: H) {
     if let Err(error) = hosts.tear_down().await {
-        eprintln!("  cannot clean up: {error}");
+        eprintln!("  cleanup failed: {error}");
     }
 }
 
@@ -229,7 +229,7 @@ async fn measure_row<H: BenchCluster>(
             table.put(
                 column,
                 "update-missing",
-                Measurement::with_detail(missing as f64, format!("at {samples} looks")),
+                Measurement::with_detail(missing as f64, format!("in {samples} samples")),
             );
         }
         13 => {
@@ -245,7 +245,7 @@ async fn measure_row<H: BenchCluster>(
             table.put(column, "run-50", run);
             table.put(column, "scale-ratio", Measurement::new(ratio));
         }
-        run_time => return Err(format!("row {run_time} needs no cluster")),
+        run_time => return Err(format!("row {run_time} does not use a cluster")),
     }
     Ok(())
 }
@@ -269,8 +269,8 @@ async fn measure_creation<H: BenchCluster>(
     table.put(column, "create-100", Measurement::new(hundred));
     let bare = containers::api_run(&engines, 100).await?.as_secs_f64();
     let run = containers::docker_run(&engines, 100).await?.as_secs_f64();
-    table.put(column, "run-100", Measurement::with_detail(run, format!("as bare API calls {bare:.1} s")));
-    let detail = format!("{:.2} × the bare API calls", hundred / bare);
+    table.put(column, "run-100", Measurement::with_detail(run, format!("{bare:.1} s with direct API calls")));
+    let detail = format!("{:.2} × the direct API calls", hundred / bare);
     table.put(column, "create-ratio", Measurement::with_detail(hundred / run, detail));
     Ok(())
 }

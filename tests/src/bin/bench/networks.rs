@@ -253,7 +253,7 @@ async fn deploy_pair(manager: &ApiClient, network: &str, options: &Value) -> Out
         (without_prefix(&attachment["Addresses"][0]), address.and_then(|at| without_prefix(&at["Addr"])));
     Ok(ServerAddresses {
         task: task.ok_or("the task has no address")?,
-        service: service.ok_or("the service has none")?,
+        service: service.ok_or("the service has no VIP")?,
     })
 }
 
@@ -267,12 +267,12 @@ async fn create(manager: &ApiClient, name: &str, role: &str, network: &str, port
 
 /// Waits until the service has a running task, and returns it.
 async fn wait_running(manager: &ApiClient, service: &str) -> Outcome<Value> {
-    wait::until("a task runs", TIMEOUT, || async {
+    wait::until("a task is running", TIMEOUT, || async {
         let tasks = manager.get("/tasks").await?;
         let id = manager.get(&format!("/services/{service}")).await?["ID"].clone();
         let is_running = |task: &&Value| task["ServiceID"] == id && task["Status"]["State"] == "running";
         let found = tasks.as_array().into_iter().flatten().find(is_running).cloned();
-        found.ok_or_else(|| format!("{service}: none yet"))
+        found.ok_or_else(|| format!("{service} has no running task"))
     })
     .await
 }
@@ -286,12 +286,12 @@ async fn find_container(engine: &str, service: &str) -> Outcome<String> {
 
 pub(crate) async fn docker(engine: &str, args: &[&str]) -> Outcome<String> {
     let done = Cli::docker().run_at(engine, args, "").await?;
-    if done.code == 0 { Ok(done.stdout) } else { Err(done.report("it should succeed")) }
+    if done.code == 0 { Ok(done.stdout) } else { Err(done.report("expected success")) }
 }
 
 fn parse_numbers(text: &str) -> Outcome<Vec<f64>> {
     let numbers: Option<Vec<f64>> = text.split_whitespace().map(|word| word.parse().ok()).collect();
-    numbers.filter(|numbers| !numbers.is_empty()).ok_or_else(|| format!("no numbers: {text:?}"))
+    numbers.filter(|numbers| !numbers.is_empty()).ok_or_else(|| format!("expected numbers, got {text:?}"))
 }
 
 /// Cuts the worker's power, and measures how long the manager keeps sending connections to the worker's task.
@@ -304,7 +304,7 @@ async fn measure_host_failure<M: HostPair>(column: Product, hosts: &mut M, table
     let address: SocketAddr =
         format!("{}:{WEB_PORT}", hosts.network().address(MANAGER)).parse().map_err(|_| "no address")?;
     let from = hosts.network().namespace_path(EXTERNAL_CLIENT);
-    wait::until("both tasks answer", MESH_TIMEOUT, || async {
+    wait::until("both tasks respond", MESH_TIMEOUT, || async {
         let mut responses = BTreeSet::new();
         for _ in 0..8 {
             responses.insert(external_client::fetch(from.clone(), address, "/").await?);

@@ -112,7 +112,7 @@ fn parse_rows(list: &str) -> Outcome<BTreeSet<u8>> {
     list.split(',')
         .map(|word| match word.trim().parse() {
             Ok(row @ 1..=17) => Ok(row),
-            _ => Err(format!("--rows takes numbers from 1 to 17 with commas between, not `{list}`")),
+            _ => Err(format!("--rows takes comma-separated numbers from 1 to 17, not `{list}`")),
         })
         .collect()
 }
@@ -127,17 +127,17 @@ mod tests {
 
     #[test]
     fn parses_valid_arguments() {
-        let plan = parse("--rows 6,1 --format=json --quick --no-swarm").expect("they are good");
+        let plan = parse("--rows 6,1 --format=json --quick --no-swarm").expect("valid arguments");
         assert_eq!(plan.selected(&[9, 6, 7, 1]), [6, 1]);
         assert_eq!((plan.format, plan.quick, plan.swarm, plan.lite), (Format::Json, true, false, true));
-        assert_eq!(parse("").expect("nothing is good").rows.len(), 17);
+        assert_eq!(parse("").expect("an empty command line is valid").rows.len(), 17);
     }
 
     #[test]
     fn rejects_invalid_arguments() {
         for (line, expected) in [
-            ("--rows 0", "--rows takes numbers from 1 to 17 with commas between, not `0`"),
-            ("--rows", "--rows takes numbers from 1 to 17 with commas between, not ``"),
+            ("--rows 0", "--rows takes comma-separated numbers from 1 to 17, not `0`"),
+            ("--rows", "--rows takes comma-separated numbers from 1 to 17, not ``"),
             ("--format xml", "--format takes `table` or `json`, not `xml`"),
             ("--fast", "unknown argument `--fast`"),
         ] {

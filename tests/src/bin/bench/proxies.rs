@@ -181,7 +181,7 @@ async fn send_request(stream: &mut TlsStream<TcpStream>) -> Outcome<()> {
     let (mut response, mut read) = ([0; 4096], 0);
     loop {
         read += match stream.read(&mut response[read..]).await.map_err(to_message)? {
-            0 => return Err("the connection ended before the answer did".into()),
+            0 => return Err("the connection closed before the response was complete".into()),
             more => more,
         };
         let head = response[..read].windows(4).position(|at| at == b"\r\n\r\n");
@@ -260,7 +260,7 @@ fn create_certificate(dir: &Path, host: &str) -> Outcome<String> {
     let mut openssl = Command::new("openssl");
     openssl.args(args.split(' ')).args(["-subj", &format!("/CN={host}")]).current_dir(dir);
     openssl.args(["-addext", &format!("subjectAltName=DNS:{host}"), "-addext", "basicConstraints=critical,CA:FALSE"]);
-    let output = openssl.output().map_err(|error| format!("cannot run openssl: {error}"))?;
+    let output = openssl.output().map_err(|error| format!("failed to run openssl: {error}"))?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into_owned());
     }
@@ -418,7 +418,7 @@ async fn memory_with_many_routes(dir: &Path, tls: &TlsConnector) -> Outcome<f64>
     let others: Outcome<Vec<String>> = (1..ROUTES).map(|number| create_certificate(dir, &hostname(number))).collect();
     let running = start_swarmlite(dir)?;
     send_config(dir, &config([vec![first], others?].concat())).await?;
-    wait::until("it answers", START_TIMEOUT, || async {
+    wait::until("the proxy responds", START_TIMEOUT, || async {
         send_request(&mut connect(tls).await?).await.map_err(to_message)
     })
     .await?;

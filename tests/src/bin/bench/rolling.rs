@@ -44,7 +44,7 @@ pub(crate) async fn update<H: BenchCluster>(hosts: &H) -> Outcome<UpdateResult> 
         missing = missing.max(REPLICAS.saturating_sub(running));
         samples += 1;
         if started.elapsed() > TIMEOUT {
-            return Err(format!("the update is not completed after {} s", TIMEOUT.as_secs()));
+            return Err(format!("the update did not complete within {} s", TIMEOUT.as_secs()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -59,7 +59,7 @@ async fn deploy<M: HostPair>(hosts: &M) -> Outcome<(Duration, Duration)> {
     let address = manager.address();
     let started = Instant::now();
     docker(&address, &command).await?;
-    wait::until("all services run", TIMEOUT, || async {
+    wait::until("all services are running", TIMEOUT, || async {
         let tasks = manager.get("/tasks").await?;
         let running =
             tasks.as_array().into_iter().flatten().filter(|task| task["Status"]["State"] == "running").count();
@@ -71,10 +71,10 @@ async fn deploy<M: HostPair>(hosts: &M) -> Outcome<(Duration, Duration)> {
     docker(&address, &command).await?;
     let again = started.elapsed();
     docker(&address, &["stack", "rm", STACK]).await?;
-    wait::until("nothing of it is left", TIMEOUT, || async {
+    wait::until("the stack is removed", TIMEOUT, || async {
         let tasks = manager.get("/tasks").await?.as_array().map_or(0, Vec::len);
         let network = manager.get(&format!("/networks/{STACK}_default")).await.is_ok();
-        if tasks == 0 && !network { Ok(()) } else { Err(format!("{tasks} tasks are")) }
+        if tasks == 0 && !network { Ok(()) } else { Err(format!("{tasks} tasks remain")) }
     })
     .await?;
     Ok((deployed, again))

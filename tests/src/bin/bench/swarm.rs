@@ -23,7 +23,7 @@ impl DockerSwarm {
     /// Starts a swarm.
     pub(crate) async fn start(managers: usize, workers: usize) -> Outcome<Self> {
         if !rustix::process::geteuid().is_root() {
-            return Err("needs root, for engines in network namespaces".into());
+            return Err("running engines in network namespaces requires root".into());
         }
         let dir = tempfile::Builder::new().prefix("ds-").tempdir().map_err(|error| error.to_string())?;
         // The extra address is for an external client.
@@ -50,10 +50,10 @@ impl DockerSwarm {
         }
         for engine in &self.engines {
             let api = engine.api();
-            let id = wait::until("a member", TIMEOUT, || async {
+            let id = wait::until("the node has joined", TIMEOUT, || async {
                 let info = api.get("/info").await?;
                 let id = info["Swarm"]["NodeID"].as_str().filter(|id| !id.is_empty());
-                id.map(String::from).ok_or_else(|| "none yet".to_string())
+                id.map(String::from).ok_or_else(|| "it has no node ID yet".to_string())
             });
             self.ids.push(id.await?);
         }
@@ -135,7 +135,7 @@ impl BenchCluster for DockerSwarm {
                 node["Status"]["State"] == "ready" && reachable
             };
             let ready = nodes.as_array().into_iter().flatten().filter(is_ready).count();
-            if ready == self.engines.len() { Ok(()) } else { Err(format!("{ready} are")) }
+            if ready == self.engines.len() { Ok(()) } else { Err(format!("{ready} are ready")) }
         })
         .await
     }

@@ -147,7 +147,7 @@ impl ResultTable {
             ));
         }
         text.push_str(&format!(
-            "\n× is how many times as good as Docker Swarm in the same run. {} cores; load average {:.1} at the start, {:.1} at the end.\n",
+            "\n× is how many times as good Swarmlite is as Docker Swarm in the same run. {} cores; load average {:.1} at the start, {:.1} at the end.\n",
             cores(),
             self.initial_load,
             load_average()
@@ -217,7 +217,7 @@ fn cores() -> usize {
 }
 
 fn find_benchmark(id: &str) -> &'static Benchmark {
-    BENCHMARKS.iter().find(|line| line.id == id).expect("a figure belongs to a line of the table")
+    BENCHMARKS.iter().find(|line| line.id == id).expect("unknown benchmark ID")
 }
 
 #[cfg(test)]

@@ -193,19 +193,19 @@ pub(crate) fn rules(text: &str) -> Outcome<Vec<Rule>> {
         }
         if let Some(name) = line.strip_prefix("rule ") {
             if rules.iter().any(|rule| rule.name == name) {
-                return Err(at(&format!("there is a rule {name} already")));
+                return Err(at(&format!("duplicate rule {name}")));
             }
             let anything = || "*".to_string();
             let (locations, because) = (Vec::new(), String::new());
             rules.push(Rule { name: name.into(), locations, docker: anything(), lite: anything(), because });
             continue;
         }
-        let rule = rules.last_mut().ok_or_else(|| at("it is in no rule"))?;
+        let rule = rules.last_mut().ok_or_else(|| at("expected `rule NAME`"))?;
         if line.starts_with(' ') {
             rule.because.extend([" ", line.trim()]);
             continue;
         }
-        let (key, value) = line.split_once(": ").ok_or_else(|| at("a line has a key and a value"))?;
+        let (key, value) = line.split_once(": ").ok_or_else(|| at("expected `KEY: VALUE`"))?;
         match key {
             "where" => {
                 rule.locations.push(parse_location(value).ok_or_else(|| at("`where` takes SECTION / COMMAND / PART"))?)
@@ -213,11 +213,11 @@ pub(crate) fn rules(text: &str) -> Outcome<Vec<Rule>> {
             "docker" => rule.docker = value.replace("\\n", "\n"),
             "swarmlite" => rule.lite = value.replace("\\n", "\n"),
             "because" => rule.because = value.trim().into(),
-            _ => return Err(at("its key is none of where, docker, swarmlite, because")),
+            _ => return Err(at("unknown key; expected where, docker, swarmlite or because")),
         }
     }
     match rules.iter().find(|rule| rule.locations.is_empty() || rule.because.is_empty()) {
-        Some(rule) => Err(format!("rule {} says not where, or not why", rule.name)),
+        Some(rule) => Err(format!("rule {} needs both `where` and `because`", rule.name)),
         None => Ok(rules),
     }
 }
@@ -310,7 +310,7 @@ mod tests {
     fn rules_match_only_their_locations() {
         let text = "# known\nrule vip\nwhere: * / docker service inspect* / *VirtualIPs*\nwhere: x / * / stdout\n\
                     swarmlite: absent\nbecause: There is no\n  network.\n";
-        let rules = rules(text).expect("they are good");
+        let rules = rules(text).expect("valid rules");
         let [rule] = rules.as_slice() else { panic!("{rules:?}") };
         assert_eq!((rule.name.as_str(), rule.because.as_str()), ("vip", "There is no network."));
         for (section, command, at, lite, expected) in [
@@ -323,11 +323,11 @@ mod tests {
             assert_eq!(rule.explains(section, command, &difference), expected, "{section} {command} {at}");
         }
         for (text, expected) in [
-            ("where: a / b / c", "line 1: it is in no rule"),
+            ("where: a / b / c", "line 1: expected `rule NAME`"),
             ("rule a\nwhere: a / b", "line 2: `where` takes SECTION / COMMAND / PART"),
-            ("rule a\nwho: me", "line 2: its key is none of where, docker, swarmlite, because"),
-            ("rule a\nwhere: a / b / c", "rule a says not where, or not why"),
-            ("rule a\nrule a", "line 2: there is a rule a already"),
+            ("rule a\nwho: me", "line 2: unknown key; expected where, docker, swarmlite or because"),
+            ("rule a\nwhere: a / b / c", "rule a needs both `where` and `because`"),
+            ("rule a\nrule a", "line 2: duplicate rule a"),
         ] {
             assert_eq!(super::rules(text), Err(expected.into()));
         }

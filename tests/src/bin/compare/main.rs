@@ -290,14 +290,14 @@ mod tests {
         let rules = judge::rules(DIFFERENCES).expect("the differences are good");
         let list: String = rules.iter().map(|rule| format!("- {}\n", rule.because)).collect();
         let (_, section) = include_str!("../../../../docs/reference/compatibility.md")
-            .split_once("\n## Differences to the letter\n")
+            .split_once("\n## Differences in API and CLI output\n")
             .expect("docs/reference/compatibility.md has a section for them");
         let section = section.split("\n## ").next().unwrap_or_default();
         let listed: String =
             section.lines().filter(|line| line.starts_with("- ")).map(|line| format!("{line}\n")).collect();
         assert!(
             listed == list,
-            "the list in docs/reference/compatibility.md, \"Differences to the letter\", must be:\n\n{list}"
+            "the list in docs/reference/compatibility.md, \"Differences in API and CLI output\", must be:\n\n{list}"
         );
     }
 

@@ -20,7 +20,7 @@ pub(crate) fn markdown(sides: &Sides, played: &[Played]) -> String {
          explained, and when something that is explained does not differ any more; `cargo xtask compare --write` writes this\n\
          file. The commands are in [commands.txt](../../../compare/commands.txt). The last column names the entry of\n\
          [differences.txt](../../../compare/differences.txt) that explains a difference; the reasons are listed in\n\
-         [compat.md](../../../../docs/reference/compatibility.md#differences-to-the-letter), too.\n\n\
+         [compat.md](../../../../docs/reference/compatibility.md#differences-in-api-and-cli-output), too.\n\n\
          Each side has one node, on engines of the same build. Ids, times, addresses and versions are masked (`ID`, `TIME`,\n\
          `WHILE`, `HOST`, `ADDRESS`), progress displays are left out. Both are asked in API 1.41, the newest that this Docker\n\
          speaks: what came after it has tests of its own.\n\n\

@@ -52,14 +52,14 @@ pub(crate) fn parse(text: &str) -> Outcome<Vec<Section>> {
         let at = |error: String| format!("line {number}: {error}");
         if let Some(head) = line.strip_prefix("section ") {
             let (name, about) =
-                head.split_once(": ").ok_or_else(|| at("a section has a name and a sentence".into()))?;
+                head.split_once(": ").ok_or_else(|| at("expected `section NAME: DESCRIPTION`".into()))?;
             if sections.iter().any(|section| section.name == name) {
-                return Err(at(format!("there is a section {name} already")));
+                return Err(at(format!("duplicate section {name}")));
             }
             sections.push(Section { name: name.into(), about: about.into(), alone: false, steps: Vec::new() });
             continue;
         }
-        let section = sections.last_mut().ok_or_else(|| at("it is in no section".into()))?;
+        let section = sections.last_mut().ok_or_else(|| at("command outside a section".into()))?;
         if line == "alone" {
             section.alone = true;
         } else {
@@ -95,8 +95,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
 fn parse_step(line: &str) -> Outcome<ScriptStep> {
     let (until, command) = match line.strip_prefix("until ") {
         Some(rest) => {
-            let (text, command) =
-                rest.split_once(": docker ").ok_or("after `until` come a text, a colon and a docker command")?;
+            let (text, command) = rest.split_once(": docker ").ok_or("expected `until TEXT: docker ...`")?;
             (Some(text.to_string()), format!("docker {command}"))
         }
         None => (None, line.to_string()),
@@ -107,7 +106,7 @@ fn parse_step(line: &str) -> Outcome<ScriptStep> {
     };
     let (input, command) = match command.strip_prefix("printf ") {
         Some(rest) => {
-            let (text, command) = rest.split_once(" | ").ok_or("after `printf TEXT` comes a pipe")?;
+            let (text, command) = rest.split_once(" | ").ok_or("expected a pipe after `printf TEXT`")?;
             (split_words(text)?.join(" "), command.to_string())
         }
         None => (String::new(), command),
@@ -117,7 +116,7 @@ fn parse_step(line: &str) -> Outcome<ScriptStep> {
             let line = line.strip_prefix("sorted ").unwrap_or(line).into();
             Ok(ScriptStep { line, words: rest.to_vec(), input, sorted, until })
         }
-        _ => Err(format!("`{line}` is no docker command")),
+        _ => Err(format!("`{line}` is not a docker command")),
     }
 }
 
@@ -158,7 +157,7 @@ mod tests {
     fn parses_sections_and_commands() {
         let text = "# why\n\nsection one: It shows one.\nalone\ndocker service create --name a \\\n  IMAGE \"two words\" ''\n\
                     until 1/1: docker service ls --format '{{.Replicas}} x'\nprintf 'a b' | docker secret create s -\nsorted docker ps\n";
-        let sections = parse(text).expect("it is good");
+        let sections = parse(text).expect("valid script");
         let [one] = sections.as_slice() else { panic!("{sections:?}") };
         assert!(one.alone && one.name == "one" && one.about == "It shows one.");
         let words: Vec<Vec<&str>> =
@@ -179,12 +178,12 @@ mod tests {
     #[test]
     fn errors_include_the_line_number() {
         for (text, expected) in [
-            ("docker ps", "line 1: it is in no section"),
-            ("section a", "line 1: a section has a name and a sentence"),
-            ("section a: A.\nls", "line 2: `ls` is no docker command"),
+            ("docker ps", "line 1: command outside a section"),
+            ("section a", "line 1: expected `section NAME: DESCRIPTION`"),
+            ("section a: A.\nls", "line 2: `ls` is not a docker command"),
             ("section a: A.\ndocker 'x", "line 2: ' is not closed in `docker 'x`"),
-            ("section a: A.\nuntil x", "line 2: after `until` come a text, a colon and a docker command"),
-            ("section a: A.\ndocker ps\nsection a: A.", "line 3: there is a section a already"),
+            ("section a: A.\nuntil x", "line 2: expected `until TEXT: docker ...`"),
+            ("section a: A.\ndocker ps\nsection a: A.", "line 3: duplicate section a"),
             ("section a: A.", "section a has no commands"),
             ("# nothing", "there are no sections"),
         ] {

@@ -65,7 +65,7 @@ pub(crate) struct Side {
 impl Sides {
     pub(crate) async fn start() -> Outcome<Self> {
         if !rustix::process::geteuid().is_root() {
-            return Err("this needs root, for engines in namespaces of their own".into());
+            return Err("running engines in separate namespaces requires root".into());
         }
         let dir = tempfile::Builder::new().prefix("cmp-").tempdir().map_err(|error| error.to_string())?;
         let network = Network::new(NetworkKind::Namespaces, 2)?;
@@ -149,7 +149,7 @@ impl Side {
             }
             if Instant::now() >= deadline {
                 let line = &step.line;
-                return Err(format!("{line}: not within {} s: it prints `{printed}`", limit.as_secs()));
+                return Err(format!("{line}: timed out after {} s; the last output was `{printed}`", limit.as_secs()));
             }
             tokio::time::sleep((started.elapsed() * POLL_DELAY_FACTOR).clamp(POLL_DELAY_RANGE.0, POLL_DELAY_RANGE.1))
                 .await;

@@ -15,7 +15,7 @@ use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
 use tokio::time::Instant;
 use usage::ResourceUsage;
 
-const USAGE: &str = "cargo xtask soak [--minutes N]   how long, 120 unless told otherwise";
+const USAGE: &str = "cargo xtask soak [--minutes N]   duration of the test (default: 120)";
 const DEFAULT_MINUTES: u64 = 120;
 /// After this many rounds, the task histories are full and every fault target has been hit.
 const WARM_UP_ROUNDS: usize = 4;
@@ -42,7 +42,7 @@ fn parse_minutes(args: &[String]) -> Outcome<u64> {
     match args {
         [] => Ok(DEFAULT_MINUTES),
         [flag, minutes] if flag == "--minutes" => {
-            minutes.parse().map_err(|_| format!("{minutes} is no number\n{USAGE}"))
+            minutes.parse().map_err(|_| format!("`{minutes}` is not a number\n{USAGE}"))
         }
         _ => Err(USAGE.into()),
     }
@@ -67,7 +67,7 @@ async fn run_rounds(cluster: &mut Cluster, time: Duration) -> Outcome<()> {
     loop {
         number += 1;
         errors.extend(round(cluster, number).await?);
-        let cleared = wait::until("nobody holds more than at the beginning", CLEANUP_TIMEOUT, || async {
+        let cleared = wait::until("resource usage returns to the baseline", CLEANUP_TIMEOUT, || async {
             ResourceUsage::measure(cluster).await?.check_growth(&baseline)
         });
         let growth = cleared.await.err();

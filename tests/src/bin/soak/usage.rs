@@ -43,15 +43,16 @@ impl ResourceUsage {
             let output = host.command(Path::new("sh"))?.args(["-c", COUNT_SCRIPT]).output();
             let output = output.map_err(|error| format!("{name}: {error}"))?;
             for line in String::from_utf8_lossy(&output.stdout).lines() {
-                let (resource, count) = line.rsplit_once(' ').ok_or_else(|| format!("{name} says {line:?}"))?;
+                let (resource, count) =
+                    line.rsplit_once(' ').ok_or_else(|| format!("unexpected output from {name}: {line:?}"))?;
                 // Sum the processes that have the same name.
                 *counts.entry(format!("{name} {resource}")).or_default() += count.parse::<u64>().unwrap_or_default();
             }
-            counts.insert(format!("{name} engine's networks"), length(&host.api().get("/networks").await?));
+            counts.insert(format!("{name} engine networks"), length(&host.api().get("/networks").await?));
             // Count containers across all hosts, because the cron job's tasks run on varying nodes.
             let containers = length(&host.api().get("/containers/json?all=1").await?);
             *counts.entry("all containers".into()).or_default() += containers;
-            counts.insert(format!("{name} files of data"), count_files(&node.data_dir()));
+            counts.insert(format!("{name} data files"), count_files(&node.data_dir()));
         }
         for path in ["services", "tasks", "networks", "secrets", "configs", "nodes"] {
             counts.insert(format!("swarm {path}"), length(&cluster.nodes[0].api().get(&format!("/{path}")).await?));
@@ -92,7 +93,7 @@ impl ResourceUsage {
             format!("{resource:<40} {:>9} {now:>9}", baseline.0.get(resource).copied().unwrap_or_default())
         };
         let rows: Vec<String> = self.0.iter().map(row).collect();
-        format!("{:<40} {:>9} {:>9}\n{}", "", "at first", "at last", rows.join("\n"))
+        format!("{:<40} {:>9} {:>9}\n{}", "", "baseline", "final", rows.join("\n"))
     }
 }
 

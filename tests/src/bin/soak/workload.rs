@@ -73,20 +73,20 @@ pub(crate) async fn run_round(cluster: &mut Cluster, number: usize) -> Vec<Strin
         }
     };
     let started_client = start_client(cluster);
-    record("a stack", deploy_stack(cluster).await);
-    record("an update", update(cluster, number).await);
-    record("a job", run_job(cluster).await);
-    record("output and events", abandon_streams(cluster).await);
-    record("a drained node", drain(cluster, target).await);
-    record("a daemon killed", restart(cluster, target).await);
+    record("stack deployment", deploy_stack(cluster).await);
+    record("rolling update", update(cluster, number).await);
+    record("job", run_job(cluster).await);
+    record("log and event streams", abandon_streams(cluster).await);
+    record("node drain", drain(cluster, target).await);
+    record("daemon crash", restart(cluster, target).await);
     let planned = match started_client {
-        Ok(client) => client.stop().await.and_then(|stats| stats.check_no_failures("requests from outside")),
+        Ok(client) => client.stop().await.and_then(|stats| stats.check_no_failures("external requests")),
         Err(error) => Err(error),
     };
-    record("what is planned", planned);
-    record("a cable pulled", partition(cluster, target).await);
-    record("a machine without power", power_cycle(cluster, target).await);
-    record("a node that leaves and joins", leave_and_rejoin(cluster).await);
+    record("planned operations", planned);
+    record("network partition", partition(cluster, target).await);
+    record("power cut", power_cycle(cluster, target).await);
+    record("leave and rejoin", leave_and_rejoin(cluster).await);
     errors
 }
 
@@ -108,7 +108,7 @@ async fn deploy_stack(cluster: &Cluster) -> Outcome<()> {
     for text in [text.clone(), text.replace("replicas: 4", "replicas: 9").replace("a page", "another page")] {
         let done = cli.run_with(node, &deploy, &text).await?;
         if done.code != 0 {
-            return Err(done.report("it should be deployed"));
+            return Err(done.report("expected the deployment to succeed"));
         }
     }
     cli.ok(node, &["stack", "rm", "--detach=false", "shop"]).await.map(drop)
@@ -134,7 +134,7 @@ async fn abandon_streams(cluster: &Cluster) -> Outcome<()> {
     for node in cluster.managers() {
         let all = commands.iter().map(|command| tokio::time::timeout(STREAM_DURATION, cli.run(node, command)));
         if let Some(ended) = futures::future::join_all(all).await.into_iter().flatten().next() {
-            return Err(ended?.report("it should go on"));
+            return Err(ended?.report("expected the stream to stay open"));
         }
     }
     Ok(())
@@ -144,8 +144,13 @@ async fn drain(cluster: &Cluster, node: usize) -> Outcome<()> {
     let (cli, id) = (Cli::swarmlite(), &cluster.nodes[node].id);
     cli.ok(&cluster.nodes[0], &["node", "update", "--availability", "drain", id]).await?;
     let no_container = |output: &str| !output.contains("Running");
-    cli.until(&cluster.nodes[0], &["node", "ps", "--filter", "desired-state=running", id], "it is empty", no_container)
-        .await?;
+    cli.until(
+        &cluster.nodes[0],
+        &["node", "ps", "--filter", "desired-state=running", id],
+        "the node has no running tasks",
+        no_container,
+    )
+    .await?;
     cli.ok(&cluster.nodes[0], &["node", "update", "--availability", "active", id]).await?;
     wait_converged(cluster).await
 }

@@ -30,7 +30,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[tokio::main]
 async fn main() -> ExitCode {
     let Some(earlier) = std::env::args_os().nth(1).map(PathBuf::from) else {
-        eprintln!("the earlier release's program is missing: use `cargo xtask upgrade`");
+        eprintln!("the path of the earlier release's binary is missing: run `cargo xtask upgrade`");
         return ExitCode::FAILURE;
     };
     let has_networks = std::env::args().any(|arg| arg == "--networks");
@@ -72,7 +72,7 @@ async fn populate(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<B
     for args in [["secret", "create", "vault", "-"], ["config", "create", "site", "-"]] {
         let done = earlier.run_with(node, &args, SECRET).await?;
         if done.code != 0 {
-            return Err(done.report("it should be made"));
+            return Err(done.report("expected the object to be created"));
         }
     }
     let port = format!("mode=host,published={PORT},target=80");
@@ -116,13 +116,13 @@ async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
         cluster.nodes[node].terminate().await?;
         cluster.restart(node).await?;
         cluster.wait_all_ready().await?;
-        log_step(&format!("{} has this release", cluster.nodes[node].name()));
+        log_step(&format!("{} is upgraded", cluster.nodes[node].name()));
         let manager = if cluster.nodes[node].manager { node } else { leader };
         run_old_cli(earlier, &cluster.nodes[manager]).await?;
     }
     let stats = client.stop().await?;
-    log_step(&format!("{} requests from outside, {} failed", stats.succeeded() + stats.failed, stats.failed));
-    stats.check_no_failures("while all nodes were upgraded")?;
+    log_step(&format!("{} external requests, {} failed", stats.succeeded() + stats.failed, stats.failed));
+    stats.check_no_failures("during the upgrade")?;
     let history = writers.stop().await?;
     for manager in cluster.managers() {
         history.check(&manager.api()).await?;
@@ -131,7 +131,10 @@ async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     if before != after {
         return Err(format!("tasks were restarted:\nbefore {before:#?}\nafter {after:#?}"));
     }
-    log_step(&format!("{} writes are all there, and the same tasks run", history.acknowledged()));
+    log_step(&format!(
+        "none of the {} acknowledged writes was lost, and no task was restarted",
+        history.acknowledged()
+    ));
     Ok(())
 }
 
@@ -161,22 +164,24 @@ async fn check_new_features(cluster: &Cluster) -> Outcome<()> {
             .get(&format!("/tasks?filters={}", http::percent_encode(&json!({ "service": ["tick"] }).to_string())))
             .await?;
         let done = tasks.as_array().into_iter().flatten().filter(|task| task["Status"]["State"] == "complete");
-        done.filter_map(|task| task["CreatedAt"].as_str().map(String::from)).max().ok_or("none is done".to_string())
+        done.filter_map(|task| task["CreatedAt"].as_str().map(String::from))
+            .max()
+            .ok_or("no run has completed".to_string())
     };
-    let last = wait::until("the schedule has begun a run", MINUTE + TIMEOUT, runs).await?;
-    wait::until("it begins the next", MINUTE + TIMEOUT, || async {
+    let last = wait::until("the cron job completes a run", MINUTE + TIMEOUT, runs).await?;
+    wait::until("the cron job completes another run", MINUTE + TIMEOUT, || async {
         let newest = runs().await?;
-        if newest > last { Ok(()) } else { Err(format!("the last began at {newest}")) }
+        if newest > last { Ok(()) } else { Err(format!("the latest run started at {newest}")) }
     })
     .await?;
-    log_step("the schedule goes on; networks and the mesh, which the first release did not have");
+    log_step("the cron job still runs; testing networks and the routing mesh, which the first release lacked");
     cli.ok(node, &["network", "create", "--driver", "overlay", "inner"]).await?;
     let port = format!("{MESH_PORT}:80");
     let create = ["service", "create", "--no-resolve-image", "--name", "new", "--network", "inner", "--publish", &port];
     cli.ok(node, &[&create[..], &[image::WEB_1]].concat()).await?;
     for node in &cluster.nodes {
         let address = node.socket_addr(MESH_PORT);
-        wait::until("every node answers", TIMEOUT, || cluster.fetch(address, "/")).await?;
+        wait::until("every node responds", TIMEOUT, || cluster.fetch(address, "/")).await?;
     }
     Ok(())
 }
@@ -222,7 +227,7 @@ async fn remove_containers(engine: &str) -> Outcome<()> {
     let left = docker.run_at(engine, &list, "").await?;
     let remove: Vec<&str> = ["rm", "--force"].into_iter().chain(left.stdout.lines()).collect();
     let removed = docker.run_at(engine, &remove, "").await?;
-    if removed.code == 0 { Ok(()) } else { Err(removed.report("they should be removed")) }
+    if removed.code == 0 { Ok(()) } else { Err(removed.report("expected the containers to be removed")) }
 }
 
 /// Waits until a service has `count` running tasks.

@@ -90,7 +90,7 @@ async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
     let (home, _) = db.into_values().next().ok_or("db has no task")?;
     let info = cli.run(node, &["info"]).await?;
     if !info.stdout.contains("volume-on-node-loss") && !info.stderr.contains("volume-on-node-loss") {
-        return Err(info.report("it should warn that tasks fail over without their volumes"));
+        return Err(info.report("expected a warning that tasks fail over without their volumes"));
     }
     cli.ok(node, &["swarm", "update", "--policy", "volume-on-node-loss=wait"]).await?;
     cli.ok(node, &["node", "update", "--availability", "drain", &home]).await?;

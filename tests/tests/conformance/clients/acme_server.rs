@@ -43,7 +43,7 @@ impl AcmeSetup<'_> {
         port: u16,
         validity: Duration,
     ) -> Outcome<[BackgroundProcess; 2]> {
-        log_step("a certificate authority of the test's own");
+        log_step("start a local ACME server");
         let AcmeSetup { namespace, address, host_address, ports } = self;
         let put = |name: &str, text: &str| std::fs::write(dir.join(name), text).map_err(|error| error.to_string());
         let settings = serde_json::json!({"pebble": {
@@ -59,7 +59,7 @@ impl AcmeSetup<'_> {
             "x509 -req -in pebble.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 2 -extfile san -out pebble.pem",
         ] {
             let result = Command::new("openssl").args(args.split(' ')).current_dir(dir).output();
-            let result = result.map_err(|error| format!("cannot run openssl: {error}"))?;
+            let result = result.map_err(|error| format!("failed to run openssl: {error}"))?;
             if !result.status.success() {
                 return Err(format!("openssl {args}: {}", String::from_utf8_lossy(&result.stderr)));
             }
@@ -81,7 +81,7 @@ impl AcmeSetup<'_> {
         pebble.args(["-config", "pebble.json", "-strict=false", "-dnsserver", DNS_ADDR]);
         pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
         let pebble = BackgroundProcess::start("pebble", dir, &mut pebble)?;
-        let root = wait::until("the authority answers", TIMEOUT, || async {
+        let root = wait::until("the ACME server responds", TIMEOUT, || async {
             curl(namespace, dir, &["--insecure", &format!("https://{address}:15000/roots/0")])
         });
         put("root.pem", &root.await.map_err(|error| format!("{error}\n{}", pebble.log_tail()))?)?;

@@ -68,12 +68,12 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
         deploy(&cli, &cluster.nodes[0], dir.path(), files, stack).await?;
     }
 
-    log_step("every machine answers, with a certificate");
+    log_step("every node serves HTTPS with a valid certificate");
     for node in 0..cluster.nodes.len() {
         wait_trusted_page(cluster, &outside, dir.path(), node).await?;
     }
 
-    log_step("Traefik's machine dies");
+    log_step("cut the power of Traefik's host");
     let running = ["service", "ps", "--filter", "desired-state=running", "--format", "{{.Node}}", "proxy_traefik"];
     let traefik_node = cli.ok(&cluster.nodes[0], &running).await?;
     let dead = cluster.nodes.iter().position(|node| node.name() == traefik_node.trim()).ok_or(traefik_node)?;
@@ -82,8 +82,8 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
         wait_trusted_page(cluster, &outside, dir.path(), node).await?;
     }
 
-    log_step("a Traefik on each manager instead, with ports of the machine");
-    let manager = (0..3).find(|node| *node != dead).ok_or("a manager is left")?;
+    log_step("run Traefik on every manager instead, with host-mode ports");
+    let manager = (0..3).find(|node| *node != dead).ok_or("no manager is left")?;
     cli.ok(&cluster.nodes[manager], &["service", "rm", "proxy_traefik"]).await?;
     let files = ["traefik.yml", "trust.yml", "everywhere.yml"];
     deploy(&cli, &cluster.nodes[manager], dir.path(), &files, "proxies").await?;
@@ -108,8 +108,8 @@ async fn wait_trusted_page(cluster: &Cluster, outside: &Path, dir: &Path, node: 
 
 async fn wait_page(cluster: &Cluster, outside: &Path, dir: &Path, node: usize, trust: &[&str]) -> Outcome<()> {
     let resolve = format!("{HOST}:443:{}", cluster.network().address(node));
-    let (condition, address) = (format!("a page by node {}", node + 1), format!("https://{HOST}/"));
+    let (condition, address) = (format!("node {} serves the page", node + 1), format!("https://{HOST}/"));
     let args = [trust, &["--resolve", &resolve, &address]].concat();
     let page = wait::until(&condition, TIMEOUT, || async { curl(outside, dir, &args) }).await?;
-    if page.starts_with("web 1") { Ok(()) } else { Err(format!("it answers {page}")) }
+    if page.starts_with("web 1") { Ok(()) } else { Err(format!("unexpected response: {page}")) }
 }

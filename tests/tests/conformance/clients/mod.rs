@@ -49,7 +49,7 @@ async fn tag_test_image(engine: &ApiClient, name: &str) -> Outcome<()> {
 /// Waits until all services of a stack are running.
 async fn wait_stack_running(cluster: &Cluster, stack: &str) -> Outcome<()> {
     let services = ["stack", "services", "--format", "{{.Name}} {{.Replicas}}", stack];
-    wait::until(&format!("{stack} runs"), TIMEOUT, || async {
+    wait::until(&format!("{stack} is running"), TIMEOUT, || async {
         let listed = Cli::docker().ok(&cluster.nodes[0], &services).await?;
         let is_converged = |line: &str| {
             let counts = line.split_whitespace().nth(1).and_then(|counts| counts.split_once('/'));
@@ -71,7 +71,7 @@ fn command_in(namespace: &Path, program: &Path) -> Command {
 fn curl(namespace: &Path, dir: &Path, args: &[&str]) -> Outcome<String> {
     let mut curl = command_in(namespace, Path::new("curl"));
     curl.args(["--silent", "--show-error", "--fail", "--max-time", "5"]).args(args).current_dir(dir);
-    let output = curl.output().map_err(|error| format!("cannot run curl: {error}"))?;
+    let output = curl.output().map_err(|error| format!("failed to run curl: {error}"))?;
     let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(to_text(&output.stdout)) } else { Err(to_text(&output.stderr)) }
 }

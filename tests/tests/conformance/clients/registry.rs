@@ -36,7 +36,7 @@ async fn scenario(cluster: &Cluster, program: &Path) -> Outcome<()> {
     };
     let _registries = (registry(0)?, registry(1)?);
     let docker = Cli::docker().with_env("DOCKER_CONFIG", &dir.path().join("docker").to_string_lossy());
-    wait::until("the registry takes the password", TIMEOUT, || async {
+    wait::until("the registry accepts the password", TIMEOUT, || async {
         docker.ok(manager, &["login", "--username", "u", "--password", "pw", "127.0.0.1:5000"]).await
     })
     .await?;
@@ -48,7 +48,7 @@ async fn scenario(cluster: &Cluster, program: &Path) -> Outcome<()> {
     };
     push(image::WEB_1).await?;
 
-    log_step("both nodes get the image, with the password");
+    log_step("both nodes pull the image with the credentials");
     let redeploy = async |resolve: &str| {
         deploy(&docker, manager, dir.path(), "app", &["--detach=false", "--resolve-image", resolve]).await?;
         wait_stack_running(cluster, "app").await?;
@@ -59,12 +59,12 @@ async fn scenario(cluster: &Cluster, program: &Path) -> Outcome<()> {
     let pinned = docker.ok(manager, &image).await?;
     check_contains(&pinned, "web:1@sha256:")?;
 
-    log_step("the image changes under its name: tasks do when somebody asks for that");
+    log_step("the tag moves to a new image; tasks follow only with --resolve-image always");
     check_equal(&before, &redeploy("always").await?)?;
     push(image::WEB_2).await?;
     check_equal(&before, &redeploy("changed").await?)?;
     if redeploy("always").await? == before || docker.ok(manager, &image).await? == pinned {
-        return Err("the new image should run".into());
+        return Err("expected the new image to run".into());
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ async fn scenario(cluster: &mut Cluster, pebble: &Path) -> Outcome<()> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let (outside, acme_address) = (cluster.network().namespace_path(cluster.nodes.len()), cluster.external_address());
     let leader = cluster.leader().await?;
-    let other = (0..MANAGERS).find(|manager| *manager != leader).ok_or("there are three")?;
+    let other = (0..MANAGERS).find(|manager| *manager != leader).ok_or("no follower found")?;
     let hosts = cluster.network().address(other);
     let acme_setup = AcmeSetup { namespace: &outside, address: &acme_address, host_address: &hosts, ports: [80, 443] };
     let acme_server = acme_setup.start(dir.path(), pebble).await?;
@@ -41,7 +41,7 @@ async fn scenario(cluster: &mut Cluster, pebble: &Path) -> Outcome<()> {
         cli.ok(node, &["service", "create", "--detach", "--name", name, "--route", host, image::WEB_1]).await?;
     }
 
-    log_step("the leader dies while it orders certificates");
+    log_step("kill the leader while it orders certificates");
     cluster.nodes[leader].kill()?;
     for manager in (0..MANAGERS).filter(|manager| *manager != leader) {
         for host in HOSTS {
@@ -56,7 +56,7 @@ async fn scenario(cluster: &mut Cluster, pebble: &Path) -> Outcome<()> {
     cluster.wait_all_ready().await?;
     wait_page(cluster, dir.path(), leader, HOSTS[0]).await?;
 
-    log_step("a stack file that was written for Traefik, and no Traefik");
+    log_step("deploy a stack file written for Traefik, without Traefik");
     let docker = Cli::docker().with_env("DOMAIN", "example.org");
     for host_engine in &cluster.private_engines {
         tag_test_image(&host_engine.api(), "marcoippel/web:0.1").await?;
@@ -69,20 +69,20 @@ async fn scenario(cluster: &mut Cluster, pebble: &Path) -> Outcome<()> {
     wait_page(cluster, dir.path(), leader, "test.example.org").await?;
     let why = cli.ok(node, &["service", "why", "web_web"]).await?;
     if why.contains("label") || why.contains("certificate") {
-        return Err(format!("something is wrong with its labels: {why}"));
+        return Err(format!("the service has a label or certificate problem: {why}"));
     }
 
-    log_step("who comes without TLS is sent to the same page with it");
+    log_step("HTTP requests are redirected to HTTPS");
     let address = cluster.network().address(leader);
     let resolved = format!("{}:80:{address}", HOSTS[0]);
     let page = format!("http://{}/a?b=c", HOSTS[0]);
     let args = ["--resolve", &resolved, "--write-out", "%{redirect_url}", "--output", "x", &page];
     let redirect = curl(&outside, dir.path(), &args)?;
     if redirect != format!("https://{}/a?b=c", HOSTS[0]) {
-        return Err(format!("it is sent to {redirect:?}"));
+        return Err(format!("unexpected redirect to {redirect:?}"));
     }
 
-    log_step("another authority, whose certificates end soon: each is renewed before it does");
+    log_step("switch to an ACME server with short-lived certificates; each is renewed before it expires");
     drop(acme_server);
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let _acme_server = acme_setup.start_with(dir.path(), pebble, 14001, SHORT_VALIDITY).await?;
@@ -101,7 +101,7 @@ async fn scenario(cluster: &mut Cluster, pebble: &Path) -> Outcome<()> {
     }
     match count_issued(dir.path())? {
         enough if enough >= HOSTS.len() * 2 => Ok(()),
-        few => Err(format!("{few} certificates were issued")),
+        few => Err(format!("only {few} certificates were issued")),
     }
 }
 
@@ -113,9 +113,9 @@ fn count_issued(dir: &Path) -> Outcome<usize> {
 
 /// Waits until a manager serves a host with a valid certificate.
 async fn wait_page(cluster: &Cluster, dir: &Path, manager: usize, host: &str) -> Outcome<()> {
-    let condition = format!("{host} by manager {}", manager + 1);
+    let condition = format!("{host} through manager {}", manager + 1);
     let page = wait::until(&condition, TIMEOUT, || async { fetch_page(cluster, dir, manager, host) }).await?;
-    if page.starts_with("web 1") { Ok(()) } else { Err(format!("{condition} answers {page}")) }
+    if page.starts_with("web 1") { Ok(()) } else { Err(format!("{condition}: unexpected response: {page}")) }
 }
 
 fn fetch_page(cluster: &Cluster, dir: &Path, manager: usize, host: &str) -> Outcome<String> {

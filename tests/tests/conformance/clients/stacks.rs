@@ -45,7 +45,7 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     }
     check_contains(&docker.ok(manager, &["stack", "ls", "--format", "{{.Name}} {{.Services}}"]).await?, "portainer 2")?;
 
-    log_step("one of everything; the same file again restarts nothing");
+    log_step("deploy a stack with all features; deploying it again restarts nothing");
     docker.run_with(manager, &["secret", "create", "shared", "-"], "theirs").await?;
     put("app", APP)?;
     put("key", "old")?;
@@ -59,7 +59,7 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
         check_equal(&before, &tasks(&docker, manager, "app").await?)?;
     }
 
-    log_step("a config and a secret with other data: in place, where Docker wants another name");
+    log_step("update a config and a secret in place, for which Docker requires new names");
     put("key", "new")?;
     put("site.conf", "new")?;
     deploy(&docker, manager, dir.path(), "app", &waiting).await?;
@@ -71,9 +71,9 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     let backend = |tasks: &str| tasks.lines().filter(is_backend).collect::<Vec<_>>().join("\n");
     check_equal(&backend(&before), &backend(&after))?;
 
-    log_step("what the file names no more goes");
-    let (head, rest) = APP.split_once("  backend:").ok_or("there is a backend")?;
-    let (_, tail) = rest.split_once("\nnetworks:").ok_or("networks follow")?;
+    log_step("--prune removes services that are no longer in the file");
+    let (head, rest) = APP.split_once("  backend:").ok_or("app.yml has no backend service")?;
+    let (_, tail) = rest.split_once("\nnetworks:").ok_or("app.yml has no networks after the backend")?;
     put("app", &format!("{head}\nnetworks:{tail}"))?;
     let output = deploy(&docker, manager, dir.path(), "app", &waiting).await?;
     check_contains(&output, "Removing service app_backend")?;
@@ -107,7 +107,7 @@ pub(super) async fn tasks(docker: &Cli, manager: &Node, stack: &str) -> Outcome<
 }
 
 pub(super) fn check_equal(expected: &str, found: &str) -> Outcome<()> {
-    if expected == found { Ok(()) } else { Err(format!("it should be\n{expected}\nand is\n{found}")) }
+    if expected == found { Ok(()) } else { Err(format!("expected\n{expected}\nbut got\n{found}")) }
 }
 
 /// Checks that every container of the web service has the new data.
@@ -119,7 +119,7 @@ async fn check_new_files(cluster: &Cluster) -> Outcome<()> {
             let command = ["exec", &container.id, "/web", "look", "/run/secrets/the-key", "/etc/site.conf"];
             let result = docker.run_at(&host_engine.address(), &command, "").await?;
             if result.stdout.matches(" new\n").count() != 2 {
-                return Err(result.report("it should have new files"));
+                return Err(result.report("expected the new files"));
             }
         }
     }

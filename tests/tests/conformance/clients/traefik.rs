@@ -97,7 +97,7 @@ async fn check_routing(cluster: &Cluster, namespace: &Path, dir: &Path, program:
             wait::until(host, TIMEOUT, || fetch_with_host(namespace.to_owned(), address, Some(host), "/")).await;
         found.map_err(|error| format!("{error}\n{}", running.log_tail()))?;
     }
-    log_step("no request is lost while they grow, change and shrink");
+    log_step("no request fails while the services scale up, update and scale down");
     let clients =
         hosts.map(|host| ExternalClient::start_with_host(namespace.to_owned(), vec![address], Some(host.into())));
     for flags in [&["--replicas=4"][..], &["--image", image::WEB_2, "--update-parallelism=2"], &["--replicas=2"]] {
@@ -111,7 +111,7 @@ async fn check_routing(cluster: &Cluster, namespace: &Path, dir: &Path, program:
         let stats = client?.stop().await?;
         stats.check_no_failures(host).map_err(|error| format!("{error}\n{}", running.log_tail()))?;
         if !stats.responses.keys().any(|response| response.starts_with("web 2")) {
-            return Err(format!("{host} should have new tasks: {:?}", stats.responses));
+            return Err(format!("{host} was never served by a new task: {:?}", stats.responses));
         }
     }
     update(cluster, &["--image", image::WEB_1, "--update-parallelism=2"]).await
@@ -127,10 +127,12 @@ async fn check_legacy_requests(api: &ApiClient) -> Outcome<()> {
     let version = api.get("/v1.24/version").await?;
     let networks = query("/networks", json!({"driver": {"overlay": true}})).await?;
     if networks != query("/networks", json!({"scope": {"swarm": true}})).await? {
-        return Err(format!("all of the swarm's networks are overlays: {networks}"));
+        return Err(format!("expected all swarm networks to be overlays: {networks}"));
     }
     let named = networks.as_array().into_iter().flatten().find(|network| network["Name"] == "front");
-    let front = named.map(|network| &network["Id"]).ok_or_else(|| format!("no front, says {version}: {networks}"))?;
+    let front = named
+        .map(|network| &network["Id"])
+        .ok_or_else(|| format!("the network front is missing (server {version}): {networks}"))?;
     let services = api.get("/v1.24/services").await?;
     for service in services.as_array().into_iter().flatten() {
         let (id, endpoint) = (service["ID"].as_str().unwrap_or_default(), &service["Endpoint"]);
@@ -146,7 +148,7 @@ async fn check_legacy_requests(api: &ApiClient) -> Outcome<()> {
         };
         let tasks = tasks.as_array().map(Vec::as_slice).unwrap_or_default();
         if !has_vip || tasks.is_empty() || !tasks.iter().all(is_attached) {
-            return Err(format!("{service} should be on {front}, and so should {tasks:?}"));
+            return Err(format!("expected {service} and its tasks to be on {front}: {tasks:?}"));
         }
         let node = tasks[0]["NodeID"].as_str().unwrap_or_default();
         api.get(&format!("/v1.24/nodes/{node}")).await?;
@@ -172,7 +174,7 @@ async fn check_certificate(
     program: &Path,
     challenge: &str,
 ) -> Outcome<()> {
-    log_step(&format!("a certificate for the host of a service's rule, by {challenge}"));
+    log_step(&format!("obtain a certificate for the host in a service's rule, with {challenge}"));
     let resolver = "--certificatesresolvers.le.acme";
     let mut traefik = traefik(cluster, namespace, program, HTTP_PORT);
     traefik.arg(format!("--entrypoints.websecure.address=127.0.0.1:{HTTPS_PORT}"));
@@ -183,7 +185,7 @@ async fn check_certificate(
     traefik.arg(format!("{resolver}.storage={}.json", storage.display()));
     let running = BackgroundProcess::start("traefik", dir, traefik.env("LEGO_CA_CERTIFICATES", dir.join("ca.pem")))?;
     let host = format!("secure.swarm.test:{HTTPS_PORT}");
-    let response = wait::until("a page with a certificate", CERTIFICATE_TIMEOUT, || async {
+    let response = wait::until("the page is served with a valid certificate", CERTIFICATE_TIMEOUT, || async {
         curl(
             namespace,
             dir,
@@ -191,5 +193,5 @@ async fn check_certificate(
         )
     });
     let response = response.await.map_err(|error| format!("{error}\n{}", running.log_tail()))?;
-    if response.starts_with("web 1") { Ok(()) } else { Err(format!("it answers {response}")) }
+    if response.starts_with("web 1") { Ok(()) } else { Err(format!("unexpected response: {response}")) }
 }

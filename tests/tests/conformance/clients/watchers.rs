@@ -64,7 +64,7 @@ async fn check_prometheus(cluster: &Cluster, program: &Path) -> Outcome<()> {
             let listed = serde_json::from_str(&listed).map_err(|error| error.to_string())?;
             let expected = expected_targets(cluster, replicas).await?;
             let found = discovered_targets(&listed);
-            if found == expected { Ok(()) } else { Err(format!("{found:?}, not {expected:?}")) }
+            if found == expected { Ok(()) } else { Err(format!("found {found:?}, expected {expected:?}")) }
         });
         found.await.map_err(|error| format!("{error}\n{}", running.log_tail()))?;
     }
@@ -103,7 +103,7 @@ async fn expected_targets(cluster: &Cluster, replicas: usize) -> Outcome<BTreeSe
     let tasks: Vec<&Value> =
         tasks.as_array().into_iter().flatten().filter(|t| t["Status"]["State"] == "running").collect();
     if tasks.len() != replicas {
-        return Err(format!("{} tasks run, not {replicas}", tasks.len()));
+        return Err(format!("{} tasks are running, expected {replicas}", tasks.len()));
     }
     lines.extend(
         tasks.iter().map(|task| {
@@ -114,7 +114,7 @@ async fn expected_targets(cluster: &Cluster, replicas: usize) -> Outcome<BTreeSe
 }
 
 async fn check_agent_discovery(cluster: &Cluster, program: &Path) -> Outcome<()> {
-    log_step("agents on all nodes find each other by the name of their service, and by an alias");
+    log_step("agents on all nodes discover each other by service name and by alias");
     let (docker, manager) = (Cli::docker(), &cluster.nodes[0]);
     for host_engine in &cluster.private_engines {
         image::import_program(&host_engine.api(), SERF_IMAGE, program).await?;
@@ -129,9 +129,13 @@ async fn check_agent_discovery(cluster: &Cluster, program: &Path) -> Outcome<()>
     }
     let engine = cluster.private_engines[0].address();
     let agent = docker.run_at(&engine, &["ps", "--quiet", "--filter", "name=agent"], "").await?;
-    wait::until("three agents are one group", TIMEOUT, || async {
+    wait::until("the three agents form one cluster", TIMEOUT, || async {
         let members = docker.run_at(&engine, &["exec", agent.stdout.trim(), "/program", "members"], "").await?;
-        if members.stdout.matches(" alive").count() == 3 { Ok(()) } else { Err(members.report("it should know three")) }
+        if members.stdout.matches(" alive").count() == 3 {
+            Ok(())
+        } else {
+            Err(members.report("expected three live members"))
+        }
     })
     .await
 }

@@ -29,8 +29,8 @@ fn plugin_lifecycle_transitions() {
     use TaskState::{Accepted, Assigned, Failed, Orphaned, Preparing, Ready, Running, Shutdown, Starting};
     for (goal, state, observed, expected) in [
         // An unknown state is always inspected first.
-        (WRunning, Running, ObservedPlugin::Unknown, "look"),
-        (Deleted, Running, ObservedPlugin::Unknown, "look"),
+        (WRunning, Running, ObservedPlugin::Unknown, "inspect"),
+        (Deleted, Running, ObservedPlugin::Unknown, "inspect"),
         // Startup.
         (WReady, Assigned, ObservedPlugin::Absent, "accepted `accepted`"),
         (WReady, Accepted, ObservedPlugin::Absent, "preparing `preparing`"),
@@ -150,6 +150,6 @@ proptest! {
                 }
             }
         }
-        prop_assert!(false, "it goes round in circles: {:?} {:?}", status, observed);
+        prop_assert!(false, "the task did not converge: {:?} {:?}", status, observed);
     }
 }

@@ -65,8 +65,8 @@ fn templates_render_task_values_and_payloads() {
     let expected = format!("{} {} {} n1 host linux x86_64 1+1  hunter2", task.service_name, task.name(), task.slot);
     assert_eq!(render(text), Ok(expected));
     let itself = render("{{config \"/conf\"}}x").unwrap();
-    assert_eq!(itself, "{{config \"/conf\"}}xx", "data is put in as it is, and never filled in again");
-    let none = "config conf: the template uses a target that its task has not: \"s9\"";
+    assert_eq!(itself, "{{config \"/conf\"}}xx", "inserted data is not rendered again");
+    let none = "config conf: the template refers to \"s9\", which is not a secret or config target of the task";
     assert_eq!(render("{{secret \"s9\"}}"), Err(none.into()));
     assert!(render("{{env \"C\"}}").unwrap_err().contains("has 0 bytes"));
     assert!(render(&"{{secret \"s0\"}}{{.Task.Name}}".repeat(30_000)).unwrap_err().contains("1024000 bytes or more"));
@@ -84,7 +84,7 @@ fn files_are_complete_pending_or_deleted() {
     let other_version = [payload(0, 1), payload(1, 1)];
     assert_eq!(host_files(&directive_with(&both, &other_version, false), false, &node()), Ok(None));
     let gone = host_files(&directive_with(&both, &other_version, true), false, &node()).unwrap_err();
-    assert_eq!(gone.to_string(), format!("secret s1 (secret {:025}) is not there any more", 1));
+    assert_eq!(gone.to_string(), format!("secret s1 (secret {:025}) no longer exists", 1));
     // Files that are already current need no payloads.
     assert!(
         host_files(&directive_with(&both, &[], true), true, &node()).unwrap().unwrap().iter().all(|f| f.data.is_none())

@@ -28,7 +28,7 @@ pub(super) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> 
     let is_json = match args.format.as_deref() {
         None | Some("") => false,
         Some("json") => true,
-        Some(other) => return Err(CliError::text(format!("unknown format {other:?}: it is 'json' or nothing"))),
+        Some(other) => return Err(CliError::text(format!("unknown format {other:?}: only 'json' is supported"))),
     };
     let path = "/swarmlite/networks/check";
     let raw = ctx.client.post(path, &[], &NetworkCheckRequest { nodes: args.nodes }).await?;
@@ -50,21 +50,21 @@ fn format_report(check: &NetworkCheck) -> String {
     let mut out = table::align(&table, 0, table::PADDING);
     match check.nodes.len() - shown {
         0 => {}
-        more if shown >= at_fault => out.push_str(&format!("and {more} more nodes, with which nothing is wrong\n")),
-        more => out.push_str(&format!("and {more} more nodes (--format json has all)\n")),
+        more if shown >= at_fault => out.push_str(&format!("and {more} more nodes without problems\n")),
+        more => out.push_str(&format!("and {more} more nodes (use --format json to see all)\n")),
     }
     if check.left_out > 0 {
-        out.push_str(&format!("{} other nodes were not tried: name those that matter\n", check.left_out));
+        out.push_str(&format!("{} other nodes were not tested: name them to include them\n", check.left_out));
     }
     out.push('\n');
     if check.faults.is_empty() {
         let alone = check.nodes.len() < 2;
-        out.push_str(if alone { "There is no other node to try the way to.\n" } else { "All ways are open.\n" });
+        out.push_str(if alone { "There is no other node to test.\n" } else { "All nodes can reach each other.\n" });
     }
     check.faults.iter().take(MAX_FAULTS).for_each(|fault| out.push_str(&format!("- {fault}\n")));
     match check.faults.len().saturating_sub(MAX_FAULTS) {
         0 => {}
-        more => out.push_str(&format!("and {more} more faults (--format json has all)\n")),
+        more => out.push_str(&format!("and {more} more problems (use --format json to see all)\n")),
     }
     out
 }
@@ -131,8 +131,7 @@ h1     ok        ok       -           1450   ok
         let shown = format_report(&many);
         assert_eq!(shown.lines().count(), 1 + MAX_ROWS + 4, "{shown}");
         assert!(shown.ends_with(
-            "and 85 more nodes, with which nothing is wrong\n300 other nodes were not tried: name those that matter\n\n\
-             All ways are open.\n"
+            "and 85 more nodes without problems\n300 other nodes were not tested: name them to include them\n\nAll nodes can reach each other.\n"
         ));
     }
 }

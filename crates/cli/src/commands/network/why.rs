@@ -62,14 +62,14 @@ mod tests {
                 step("network", true, "both are on back (10.0.5.0/24)"),
                 step("name", false, "no address left on network back"),
             ],
-            end: "a connection does not begin: the name leads nowhere".into(),
+            end: "the connection fails: the name does not resolve".into(),
             open: false,
         };
         let want = "\
 shop to db
 network   ok   both are on back (10.0.5.0/24)
 name      no   no address left on network back
-a connection does not begin: the name leads nowhere
+the connection fails: the name does not resolve
 ";
         assert_eq!(format_trace(&trace), want);
     }

@@ -9,7 +9,9 @@ use engine::logins;
 /// in.
 pub(crate) async fn header(ctx: &Context, image: &str) -> Result<String, CliError> {
     let path = logins::config_path().ok_or_else(|| {
-        CliError::text("--with-registry-auth: neither DOCKER_CONFIG nor HOME says where Docker's logins are")
+        CliError::text(
+            "--with-registry-auth: cannot find Docker's credentials because neither DOCKER_CONFIG nor HOME is set",
+        )
     })?;
     logins::header(&*ctx.disk, &path, image).await.map_err(|error| CliError::text(error.to_string()))
 }

@@ -132,7 +132,7 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
         // Ports that this same command adds are meant to stay, so do not suggest them.
         if let Some(port) = ports.iter().find(|p| named.shares_number(p) && !added.contains(&key(p))) {
             return Err(CliError::text(format!(
-                "--publish-rm {}: the service publishes no such port, but it does publish {port}; to remove that one, name it so",
+                "--publish-rm {}: the service does not publish this port, but it does publish {port}; to remove that port, specify it exactly",
                 named.text(),
                 port = opts::long_form(port)
             )));

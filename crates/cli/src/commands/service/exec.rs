@@ -111,11 +111,12 @@ async fn find_container(ctx: &Context, name: &str) -> Result<String, CliError> {
         let running = first_running(&tasks, None);
         return running.ok_or_else(|| {
             CliError::text(format!(
-                "no task of the service {name} runs; `swarmlite service why {name}` says what it waits for"
+                "service {name} has no running task; run `swarmlite service why {name}` for the reason"
             ))
         });
     }
-    let not_running = || CliError::text(format!("the task {name} does not run; `swarmlite task why {name}` says why"));
+    let not_running =
+        || CliError::text(format!("task {name} is not running; run `swarmlite task why {name}` for the reason"));
     // A task name such as `web.2`. Service names can contain dots, so they were tried first.
     if let Some((service_name, slot)) = name.rsplit_once('.')
         && let Some(service) = find_service(ctx, service_name).await?
@@ -123,7 +124,7 @@ async fn find_container(ctx: &Context, name: &str) -> Result<String, CliError> {
         let tasks = tasks_of(ctx, &service).await?;
         return first_running(&tasks, Some(slot)).ok_or_else(|| {
             CliError::text(format!(
-                "no task {name} runs; `swarmlite service ps {service_name}` shows those that there are"
+                "no running task is named {name}; run `swarmlite service ps {service_name}` to list the tasks"
             ))
         });
     }
@@ -166,7 +167,7 @@ fn container_of(task: &Task) -> Option<&str> {
 
 /// Forwards stdin and the command's output until the command exits.
 async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive: bool) -> Result<(), CliError> {
-    let terminal_error = |e: std::io::Error| CliError::text(format!("cannot prepare the terminal: {e}"));
+    let terminal_error = |e: std::io::Error| CliError::text(format!("failed to set up the terminal: {e}"));
     // Subscribe before entering raw mode, so that no resize is missed.
     let mut resized = signal(SignalKind::window_change()).map_err(terminal_error)?;
     let stream = ctx.client.hijack(&format!("{path}/start"), start).await?;
@@ -193,7 +194,7 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
     let output = async {
         let (mut decoder, mut chunk) = (Decoder::new(), vec![0; CHUNK_BYTES]);
         loop {
-            let n = from.read(&mut chunk).await.map_err(|e| CliError::text(format!("the connection broke: {e}")))?;
+            let n = from.read(&mut chunk).await.map_err(|e| CliError::text(format!("connection lost: {e}")))?;
             if n == 0 {
                 return Ok(());
             }
@@ -234,7 +235,7 @@ async fn exit_code(ctx: &Context, path: &str) -> Result<i64, CliError> {
         }
         tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
-    Err(CliError::text("the output ended, but the command goes on: its exit code is not known"))
+    Err(CliError::text("the output ended, but the command is still running, so its exit code is unknown"))
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ fn common_flags() -> Vec<Flag> {
         // Command behavior.
         Flag::switch("detach").short('d').help("Exit immediately instead of waiting for the service to converge"),
         Flag::switch("quiet").short('q').help("Suppress progress output"),
-        Flag::switch("plan").help("Change nothing; print what would happen (exit code 0: nothing, 2: something)"),
+        Flag::switch("plan").help("Show what would happen without changing anything (exit code 0: no changes, 2: changes)"),
         Flag::switch("no-resolve-image")
             .help("Do not query the registry to resolve image digest and supported platforms"),
         Flag::switch("with-registry-auth").help("Send registry authentication details to swarm agents"),
@@ -129,11 +129,11 @@ fn common_flags() -> Vec<Flag> {
         Flag::new("route", "host", opts::route)
             .list()
             .on_apply(extensions::routes)
-            .help("HTTP requests for the service, as HOST[/PATH][=PORT], on nodes that take them (swarm update --route-nodes)"),
+            .help("HTTP route to the service, as HOST[/PATH][=PORT], served by the nodes set with swarm update --route-nodes"),
         label("route-timeout", "duration", or_empty(opts::duration), routes::TIMEOUT_LABEL)
-            .help("The longest wait for an answer to such a request (ns|us|ms|s|m|h) (default: no limit)"),
+            .help("Response timeout for routed requests (ns|us|ms|s|m|h) (default: no limit)"),
         label("route-body-max", "bytes", or_empty(opts::bytes), routes::BODY_LABEL)
-            .help("The longest body of such a request (default: no limit)"),
+            .help("Maximum body size of routed requests (default: no limit)"),
         // Health.
         Flag::new("health-cmd", "string", text).help("Command to run to check health"),
         Flag::new("health-retries", "int", opts::int).help("Consecutive failures needed to report unhealthy"),
@@ -203,7 +203,7 @@ fn common_flags() -> Vec<Flag> {
             .help("Maximum number of tasks rolled back simultaneously (0 to roll back all at once) (default 1)"),
         // Swarmlite extensions. They follow `label`, which can set the same labels.
         label("schedule", "cron", text, extensions::SCHEDULE)
-            .help("When a job runs: five fields (\"0 3 * * *\"), or @hourly, @daily, @weekly, @monthly, @yearly"),
+            .help("Cron schedule of a job: five fields (\"0 3 * * *\"), or @hourly, @daily, @weekly, @monthly, @yearly"),
         label("timezone", "zone", text, extensions::TIMEZONE)
             .help("Time zone of --schedule, such as Europe/Berlin (default UTC)"),
         label("missed-run-window", "duration", or_empty(opts::duration), "swarmlite.cron.missed-run-window")
@@ -214,15 +214,15 @@ fn common_flags() -> Vec<Flag> {
             or_empty(one_of(&["forbid", "allow", "replace"])),
             "swarmlite.cron.concurrency",
         )
-        .help("What to do when the last run still goes on (\"forbid\", \"allow\", \"replace\") (default \"forbid\")"),
+        .help("Action when the previous run is still in progress (\"forbid\", \"allow\", \"replace\") (default \"forbid\")"),
         label("run-history", "uint", |text: &str| opts::uint(text).map(|n| n.to_string()), "swarmlite.cron.history")
-            .help("Scheduled runs whose tasks are kept (default 3)"),
+            .help("Number of scheduled runs whose tasks are retained (default 3)"),
         label("restart-backoff", "string", or_empty(one_of(&["on", "off"])), "swarmlite.restart.backoff")
-            .help("Wait longer before each restart of a task that keeps failing (\"on\", \"off\") (default \"on\")"),
+            .help("Increase the restart delay for a task that keeps failing (\"on\", \"off\") (default \"on\")"),
         label("restart-backoff-max", "duration", or_empty(opts::duration), "swarmlite.restart.backoff-max")
-            .help("The longest wait of --restart-backoff (ns|us|ms|s|m|h) (default 5m)"),
+            .help("Maximum delay for --restart-backoff (ns|us|ms|s|m|h) (default 5m)"),
         label("shutdown-delay", "duration", or_empty(opts::duration), "swarmlite.shutdown-delay")
-            .help("How long a task still runs after it has left the balancers (ns|us|ms|s|m|h) (default 500ms)"),
+            .help("Time between removing a task from load balancing and stopping it (ns|us|ms|s|m|h) (default 500ms)"),
         Flag::switch("privileged")
             .on_apply(extensions::privileged)
             .help("Give extended privileges to the tasks (if the swarm's policy allows it)"),

@@ -30,7 +30,7 @@ impl<const CREATES: bool> clap::Args for ServiceArgs<CREATES> {
                 .arg(
                     words
                         .value_name("IMAGE [COMMAND] [ARG...]")
-                        .help("Image, and what to run in it instead of its own command"),
+                        .help("Image, optionally followed by a command and its arguments"),
                 )
                 .override_usage("swarmlite service create [OPTIONS] IMAGE [COMMAND] [ARG...]")
         } else {

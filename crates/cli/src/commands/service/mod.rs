@@ -206,7 +206,7 @@ async fn check_host_ips(ctx: &Context, spec: &ServiceSpec, old: Option<&ServiceS
     let is_new = bound.is_some() && bound != old.and_then(|old| old.labels.get(docker_api::HOST_IP_LABEL));
     if is_new && !ctx.client.is_swarmlite().await? {
         return Err(CliError::text(
-            "a host IP needs a Swarmlite daemon: Docker would open the port at all addresses; remove the address from the port",
+            "publishing on a host IP requires a Swarmlite daemon: Docker would open the port on all addresses; remove the address from the port",
         ));
     }
     Ok(())

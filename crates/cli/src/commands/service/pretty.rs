@@ -20,7 +20,7 @@ pub(crate) fn service(raw: &[u8], networks: &BTreeMap<String, String>, now: Dura
         networks.get(&network.target).iter().for_each(|name| network.target.clone_from(name));
     }
     let mut out = String::new();
-    write_service(&mut out, &service, now).map_err(|e| CliError::text(format!("cannot show the service: {e}")))?;
+    write_service(&mut out, &service, now).map_err(|e| CliError::text(format!("failed to format the service: {e}")))?;
     Ok(out)
 }
 

@@ -34,7 +34,7 @@ impl Removals {
     pub(super) fn warnings<'a>(&'a self, service: &'a str) -> impl Iterator<Item = String> + 'a {
         self.unmatched
             .iter()
-            .map(move |flag| format!("{flag}: service {service} has no such thing; nothing was removed"))
+            .map(move |flag| format!("{flag}: service {service} has no such entry; nothing was removed"))
     }
 }
 

@@ -150,12 +150,11 @@ impl UnpinnedImage {
         let name = &spec.name;
         Some(match self.is_unauthorized {
             true => format!(
-                "the registry wants another login for image {image}: service {name} keeps the version that it has; run \
-                 `docker login`, and try again"
+                "the registry rejected the credentials for image {image}: service {name} keeps its current digest; run `docker login` and try again"
             ),
-            false => format!(
-                "image {image} could not be accessed on a registry: service {name} keeps the version that it has"
-            ),
+            false => {
+                format!("image {image} could not be accessed on a registry: service {name} keeps its current digest")
+            }
         })
     }
 }

@@ -83,7 +83,7 @@ pub(crate) fn update(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     }
     let remote = &plugin.remote;
     Err(CliError::text(format!(
-        "the tasks of this service are plugins ({remote}) and no containers: change PluginSpec through the API"
+        "this service runs a plugin ({remote}), not containers: update its PluginSpec through the API"
     )))
 }
 

@@ -339,7 +339,7 @@ fn rm_flags_accept_all_forms_and_warn_if_missing() {
             assert!(after != spec && warnings.is_empty(), "{flag} {form}: {warnings:?}");
             let (again, warnings) = updated_with_warnings(&after, &[&flag, form]).unwrap();
             assert_eq!(again, after, "{flag} {form}");
-            assert_eq!(warnings, [format!("{flag} {form}: service web has no such thing; nothing was removed")]);
+            assert_eq!(warnings, [format!("{flag} {form}: service web has no such entry; nothing was removed")]);
         }
     }
     let generic = |text| updated_with_warnings(&spec, &["--generic-resource-rm", text]);
@@ -351,8 +351,7 @@ fn rm_flags_accept_all_forms_and_warn_if_missing() {
 fn publish_rm_fails_if_port_stays_open() {
     let port = |published: u16| json!({"Protocol": "tcp", "TargetPort": 80, "PublishedPort": published, "PublishMode": "host"});
     let before = base_spec_with(&[("/EndpointSpec/Ports", json!([port(8080)]))]);
-    let still_open = "the service publishes no such port, but it does publish published=8080,target=80,protocol=tcp,mode=host; \
-        to remove that one, name it so";
+    let still_open = "the service does not publish this port, but it does publish published=8080,target=80,protocol=tcp,mode=host; to remove that port, specify it exactly";
     for other in ["80/udp", "9090:80", "mode=ingress,target=80"] {
         assert_eq!(updated(&before, &["--publish-rm", other]), Err(format!("--publish-rm {other}: {still_open}")));
     }
@@ -413,7 +412,7 @@ fn extension_flags_become_labels() {
         (&["--restart-backoff", "x"], "invalid argument \"x\" for \"--restart-backoff\" flag: must be one of on, off"),
         (
             &["--gpus", "0"],
-            "invalid argument \"0\" for \"--gpus\" flag: \"0\" is no request for GPUs: it is all, a number, or device=ID,ID",
+            "invalid argument \"0\" for \"--gpus\" flag: invalid GPU request \"0\": expected all, a number, or device=ID,ID",
         ),
         (&["--shm-size", "x"], "invalid argument \"x\" for \"--shm-size\" flag: invalid size: 'x'"),
     ] {
@@ -504,5 +503,5 @@ fn plugin_service_accepts_non_container_updates() {
     assert_eq!(new["TaskTemplate"], json!({"PluginSpec": plugin, "ForceUpdate": 2, "Runtime": "plugin"}));
     assert_eq!(new["Labels"], json!({"a": "b"}));
     let error = updated(&spec, &["--image", "nginx"]).unwrap_err();
-    assert!(error.starts_with("the tasks of this service are plugins (registry/net:1)"), "{error}");
+    assert!(error.starts_with("this service runs a plugin (registry/net:1)"), "{error}");
 }

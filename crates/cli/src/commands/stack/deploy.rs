@@ -145,7 +145,7 @@ pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError
         let why = match find_network(ctx, name).await? {
             Some(network) if network.scope == "swarm" => continue,
             Some(network) => format!("it is not in the right scope: \"{}\" instead of \"swarm\"", network.scope),
-            None => format!("could not be found: make it with `swarmlite network create -d overlay {name}`"),
+            None => format!("could not be found: create it with `swarmlite network create -d overlay {name}`"),
         };
         return Err(CliError::text(format!("network \"{name}\" is declared as external, but {why}")));
     }
@@ -154,7 +154,10 @@ pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError
     let mut to_remove: BTreeSet<String> = new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect();
     if !args.prune && !to_remove.is_empty() {
         let left: Vec<String> = std::mem::take(&mut to_remove).into_iter().collect();
-        ctx.note(format_args!("Note: not in the file any more, and left alone without --prune: {}", left.join(", ")));
+        ctx.note(format_args!(
+            "Note: these services are no longer in the Compose file and were kept (use --prune to remove them): {}",
+            left.join(", ")
+        ));
     }
     let (resolve_image, with_registry_auth) = (args.resolve_image, args.with_registry_auth);
     Deployment { to_remove, resolve_image, with_registry_auth, ..new }.run(stack).await
@@ -165,7 +168,7 @@ pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), C
     let record = DeploymentRecord::read(ctx, &args.stack).await?.unwrap_or_default();
     let none = || {
         CliError::text(format!(
-            "it is not known what stack {0} was before: `swarmlite stack deploy` has not changed it",
+            "no previous deployment of stack {0} is recorded: `swarmlite stack deploy` has not changed it",
             args.stack
         ))
     };
@@ -401,9 +404,9 @@ impl<'a> Deployment<'a> {
             let name = &service.spec.name;
             let Some(id) = self.ids.get(name) else { return Ok(()) };
             let settled = match service.depends_on.keys().find(|before| failed.contains(*before)) {
-                Some(before) => {
-                    Err(CliError::text(format!("service {name} comes after {before}, and was not looked at")))
-                }
+                Some(before) => Err(CliError::text(format!(
+                    "service {name} was not checked because its dependency {before} did not converge"
+                ))),
                 None => self.wait_for_service(name, id).await,
             };
             if settled.is_err() {
@@ -431,10 +434,10 @@ impl<'a> Deployment<'a> {
                 let why = why::request_summary(&ctx.client, id)
                     .await
                     .unwrap_or_else(|| format!("see `swarmlite service ps {name}`"));
-                CliError::text(format!("service {name} is not well after {}: {why}", self.flags.timeout))
+                CliError::text(format!("service {name} did not converge within {}: {why}", self.flags.timeout))
             }
         };
-        ctx.note(format_args!("The last lines of {name}:"));
+        ctx.note(format_args!("Last log lines of {name}:"));
         if let Err(error) = logs::run(ctx, logs::LogsArgs::last(name, LOG_TAIL_LINES)).await {
             ctx.note(error);
         }
@@ -449,7 +452,7 @@ impl<'a> Deployment<'a> {
             |status: &UpdateStatus| before.update_status.as_ref().is_none_or(|s| s.started_at != status.started_at);
         match now.update_status.filter(|status| status.state.starts_with("rollback") && is_new(status)) {
             Some(_) => Err(CliError::text(format!(
-                "service {name} was rolled back, and is what it was before: `swarmlite service ps {name}` says what has failed"
+                "service {name} was rolled back to its previous spec: run `swarmlite service ps {name}` to see what failed"
             ))),
             None => Ok(()),
         }
@@ -473,8 +476,7 @@ impl<'a> Deployment<'a> {
         let Some(existing) = find_network(self.ctx, &network.name).await? else { return Ok(false) };
         if !existing.labels.as_ref().is_some_and(|labels| self.owns(labels)) {
             return Err(CliError::text(format!(
-                "network with name {0} already exists, and is not of stack {1}: declare it as `external: true` to join it, or give \
-                     yours another name",
+                "network with name {0} already exists and does not belong to stack {1}: declare it as `external: true` to join it, or rename your network",
                 network.name, self.stack
             )));
         }
@@ -489,7 +491,7 @@ impl<'a> Deployment<'a> {
             || !has_subnets
         {
             self.ctx.note(format_args!(
-                    "Note: network {} stays as it is, and the file wants it otherwise: a network is only changed by removing it first",
+                    "Note: network {} differs from the Compose file and was not updated: remove it first to apply the change",
                     network.name
                 ));
         }
@@ -519,8 +521,7 @@ impl<'a> Deployment<'a> {
         let changed = desired.filter(|mount| is_own(mount) && was_other(mount)).map(|mount| &mount.source);
         for name in changed.collect::<BTreeSet<_>>() {
             self.ctx.note(format_args!(
-                "Note: volume {name} stays as it is on nodes that have it, and the file wants it otherwise: remove it there first, or give \
-                 it another name"
+                "Note: volume {name} differs from the Compose file and is not updated on nodes where it exists: remove it there first, or rename it"
             ));
         }
     }
@@ -672,8 +673,7 @@ impl<'a> Deployment<'a> {
         }
         Some(match unpinned.is_unauthorized {
             true => format!(
-                "{unpinned}The registry has refused: for a private image run `docker login`, and deploy with \
-                 --with-registry-auth.\n"
+                "{unpinned}The registry denied access: for a private image, run `docker login` and deploy with --with-registry-auth.\n"
             ),
             false => unpinned.to_string(),
         })

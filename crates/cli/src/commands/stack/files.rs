@@ -50,7 +50,7 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
     if errors.is_empty() {
         return Ok(());
     }
-    ctx.note(format_args!("Note: it cannot be deployed like this:\n{}", to_cli_error(errors)));
+    ctx.note(format_args!("Note: this configuration cannot be deployed:\n{}", to_cli_error(errors)));
     Err(CliError::Silent(1))
 }
 
@@ -113,7 +113,7 @@ async fn sources(ctx: &Context, flags: &FileFlags) -> Result<Vec<Source>, CliErr
 fn directory(loaded: &LoadedProject) -> Result<ProjectDirectory, CliError> {
     let parent = Path::new(&loaded.first_file).parent().map(Path::to_path_buf).unwrap_or_default();
     let cwd =
-        working_directory().map_err(|error| CliError::text(format!("cannot tell the working directory: {error}")))?;
+        working_directory().map_err(|error| CliError::text(format!("failed to get the working directory: {error}")))?;
     let path = cwd.join(parent);
     Ok(ProjectDirectory { path: path.display().to_string(), home: std::env::var("HOME").unwrap_or_default() })
 }
@@ -132,7 +132,7 @@ fn read_bounded(path: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_FILE_BYTES {
-        return Err(io::Error::other(format!("it is longer than {} MiB", MAX_FILE_BYTES >> 20)));
+        return Err(io::Error::other(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20)));
     }
     Ok(bytes)
 }

@@ -43,7 +43,7 @@ impl DeploymentRecord {
         read.map(Some).map_err(|error| {
             let name = DeploymentRecord::name(stack);
             CliError::text(format!(
-                "config {name} does not hold what was deployed: {error}; remove it, and deploy again"
+                "config {name} is not a valid deployment record: {error}; remove it and deploy again"
             ))
         })
     }
@@ -58,13 +58,13 @@ impl DeploymentRecord {
         let data = serde_json::to_vec(&DeploymentRecord { now, before: known })
             .map_err(|error| CliError::text(error.to_string()))?;
         let obstacle = match (data.len() > MAX_RECORD_BYTES, name.len() > MAX_NAME_LEN) {
-            (true, _) => Some("it is too large to be kept"),
-            (_, true) => Some("the stack's name is too long for that"),
-            _ if name.ends_with(['-', '_', '.']) => Some("the stack's name must end with a letter or a digit for that"),
+            (true, _) => Some("the record is too large"),
+            (_, true) => Some("the stack name is too long"),
+            _ if name.ends_with(['-', '_', '.']) => Some("the stack name must end with a letter or a digit"),
             _ => None,
         };
         if let Some(why) = obstacle {
-            ctx.note(format_args!("Note: `stack rollback` will not know this deployment: {why}"));
+            ctx.note(format_args!("Note: this deployment cannot be recorded for `stack rollback`: {why}"));
             return Ok(());
         }
         let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();

@@ -89,16 +89,16 @@ fn each_firewall_is_reported_once() {
     let mut fixture = Fixture::new();
     fixture.block(1, 2);
     fixture.block(3, 2);
-    let no_inbound = "h2 hears no other node's packets of the swarm's networks: open 4789/udp on h2 for all nodes";
+    let no_inbound = "h2 receives no overlay network traffic from any node: open 4789/udp on h2 for all nodes";
     assert_eq!(fixture.faults(), [no_inbound]);
     let mut fixture = Fixture::new();
     fixture.block(2, 1);
     fixture.block(2, 3);
-    let no_outbound = "no other node hears h2's packets of the swarm's networks: let h2 send to 4789/udp of all nodes";
+    let no_outbound = "no node receives overlay network traffic from h2: allow h2 to send to 4789/udp on all nodes";
     assert_eq!(fixture.faults(), [no_outbound]);
     let mut fixture = Fixture::new();
     fixture.block(3, 1);
-    let one = "h1 does not hear h3: packets of the swarm's networks must pass from there to 4789/udp on h1";
+    let one = "h1 receives nothing from h3: allow overlay network traffic from there to 4789/udp on h1";
     assert_eq!(fixture.faults(), [one]);
     let found = diagnose(&fixture.state, &fixture.check, &fixture.responses);
     let at_fault: Vec<&str> = found.nodes.iter().filter(|n| n.is_at_fault).map(|n| n.name.as_str()).collect();
@@ -108,7 +108,7 @@ fn each_firewall_is_reported_once() {
         fixture.block(from, to);
     }
     assert_eq!(fixture.faults().len(), 1);
-    assert!(fixture.faults()[0].starts_with("no node hears another's packets of the swarm's networks: open 4789/udp"));
+    assert!(fixture.faults()[0].starts_with("no node receives overlay network traffic from any other: open 4789/udp"));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn encrypted_port_is_checked_separately() {
     fixture.report(2).encrypted = Some(BTreeSet::new());
     assert_eq!(
         fixture.faults(),
-        ["h2 hears no other node's packets of encrypted networks: open 4790/udp on h2 for all nodes"]
+        ["h2 receives no encrypted network traffic from any node: open 4790/udp on h2 for all nodes"]
     );
     // Nodes of an earlier release, and nodes without kernel support, do not probe this port.
     for n in 1..=3 {
@@ -130,7 +130,7 @@ fn encrypted_port_is_checked_separately() {
 fn gossip_control_and_clock_faults_are_reported() {
     let mut fixture = Fixture::new();
     let manager = fixture.ids[0].clone();
-    fixture.report(2).gossip.as_mut().expect("it takes part").clear();
+    fixture.report(2).gossip.as_mut().expect("the node gossips").clear();
     for n in [2, 3] {
         fixture.report(n).control.insert(manager.clone(), Some("no answer".into()));
     }
@@ -138,9 +138,9 @@ fn gossip_control_and_clock_faults_are_reported() {
     assert_eq!(
         fixture.faults(),
         [
-            "no node reaches the control port of h1, 10.0.0.1:2377/tcp (no answer): open it there for all nodes",
-            "h2 hears no other node's gossip: open 7946/udp on h2 for all nodes",
-            "the clock of h3 is 90 s behind the others': have it set by NTP; certificates and logs depend on it",
+            "no node can reach the control port of h1, 10.0.0.1:2377/tcp (no answer): open that port for all nodes",
+            "h2 receives no gossip from any node: open 7946/udp on h2 for all nodes",
+            "the clock of h3 is 90 s behind the other nodes: synchronize it with NTP, because certificates and logs depend on it",
         ]
     );
     // A node outside gossip neither sends nor receives it, which is not a fault.
@@ -148,7 +148,7 @@ fn gossip_control_and_clock_faults_are_reported() {
     fixture.report(2).gossip = None;
     let others = fixture.ids[1].clone();
     for n in [1, 3] {
-        fixture.report(n).gossip.as_mut().expect("it takes part").remove(&others);
+        fixture.report(n).gossip.as_mut().expect("the node gossips").remove(&others);
     }
     assert_eq!(fixture.faults(), Vec::<String>::new());
 }
@@ -164,8 +164,7 @@ fn mtu_mismatch_is_reported() {
     let DataPathReport::Probed { mtu, from, .. } = &mut fixture.report(2).data_path else { panic!("it listened") };
     *mtu = 1400;
     from.values_mut().for_each(|length| *length = 1400);
-    let line = "packets of 1500 bytes from h1 and h3 do not arrive whole at h2, those of 1400 do: give the links between them one MTU, \
-                or make networks with --opt com.docker.network.driver.mtu=1350";
+    let line = "packets of 1500 bytes from h1 and h3 do not arrive intact at h2, but packets of 1400 bytes do: use the same MTU on all links between them, or create networks with --opt com.docker.network.driver.mtu=1350";
     assert_eq!(fixture.faults(), [line]);
     let found = diagnose(&fixture.state, &fixture.check, &fixture.responses);
     assert!(found.nodes.iter().all(|n| n.mtu == Some(1350)));
@@ -179,15 +178,15 @@ fn failed_probes_report_their_cause() {
     assert_eq!(
         fixture.faults(),
         [
-            "h3 does not answer (upgrade it): see whether its daemon runs, and whether it reaches a manager at 10.0.0.1:2377/tcp",
-            "h2 cannot have networks of the swarm: no nft",
+            "h3 does not respond (upgrade it): check that its daemon is running and can reach a manager at 10.0.0.1:2377/tcp",
+            "h2 cannot use swarm networks: no nft",
         ],
-        "and nobody is blamed for not hearing them"
+        "their peers are not reported as faulty"
     );
     let mut fixture = Fixture::new();
     let DataPathReport::Probed { error: trouble, .. } = &mut fixture.report(3).data_path else { panic!("it listened") };
     *trouble = Some("cannot make a tunnel: file exists".into());
-    let line = "the kernel of h3 does not have its networks as they should be: cannot make a tunnel: file exists";
+    let line = "failed to configure networks in the kernel of h3: cannot make a tunnel: file exists";
     assert_eq!(fixture.faults(), [line]);
 }
 

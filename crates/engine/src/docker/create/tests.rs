@@ -233,24 +233,24 @@ fn old_engine_uses_binds_to_create_source_paths() {
 fn options_unsupported_by_old_engine_are_rejected() {
     let bind = || test_mount(MountKind::Bind);
     let mounts = [
-        (Mount { volume_subpath: text("s"), ..test_mount(MountKind::Volume) }, "a path inside a volume needs", "1.45"),
-        (Mount { bind_read_only_non_recursive: true, ..bind() }, "read-only by itself only needs", "1.44"),
-        (Mount { bind_read_only_force_recursive: true, ..bind() }, "read-only with all below it needs", "1.44"),
+        (Mount { volume_subpath: text("s"), ..test_mount(MountKind::Volume) }, "a volume subpath requires", "1.45"),
+        (Mount { bind_read_only_non_recursive: true, ..bind() }, "non-recursive read-only bind mount requires", "1.44"),
+        (Mount { bind_read_only_force_recursive: true, ..bind() }, "a recursive read-only bind mount requires", "1.44"),
         (
             Mount { tmpfs_options: vec![vec![text("exec")]], ..test_mount(MountKind::Tmpfs) },
             "tmpfs with options",
             "1.46",
         ),
-        (test_mount(MountKind::Image), "a mount of an image needs", "1.48"),
+        (test_mount(MountKind::Image), "an image mount requires", "1.48"),
     ];
     let with = |mount| ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
     let check = Healthcheck { start_interval: Some(Duration::from_secs(1)), ..Healthcheck::default() };
     let check = ContainerSpec { healthcheck: Some(check), ..ContainerSpec::default() };
     let cases = mounts.into_iter().map(|(mount, expected, min_version)| (with(mount), expected, min_version));
-    for (spec, expected, min_version) in cases.chain([(check, "start interval needs", "1.44")]) {
+    for (spec, expected, min_version) in cases.chain([(check, "start interval requires", "1.44")]) {
         let container = NewContainer { spec, ..NewContainer::default() };
         let Err(EngineError::Rejected(message)) = create_body(&container, OLD) else {
-            panic!("not refused: {expected}")
+            panic!("not rejected: {expected}")
         };
         assert!(message.contains(expected) && message.contains(min_version) && message.contains("1.41"), "{message}");
         assert!(create_body(&container, NEW).is_ok());

@@ -23,7 +23,7 @@ impl RunDir {
 impl Drop for RunDir {
     fn drop(&mut self) {
         let _not_mounted = rustix::mount::unmount(self.base.join("n1"), UnmountFlags::DETACH);
-        fs::remove_dir_all(&self.base).unwrap_or_else(|e| eprintln!("{} is left: {e}", self.base.display()));
+        fs::remove_dir_all(&self.base).unwrap_or_else(|e| eprintln!("failed to remove {}: {e}", self.base.display()));
     }
 }
 
@@ -99,7 +99,7 @@ fn attack_24_concurrent_tasks_share_one_mount() {
         let here = mounts.lines().filter(|l| l.split(' ').nth(4).is_some_and(|at| Path::new(at) == space)).count();
         assert!(here <= 1, "{here} mounts at {}", space.display());
         let owners = fs::read_dir(&space).unwrap().count();
-        assert_eq!(owners, 4, "what was put is there");
+        assert_eq!(owners, 4, "every task's files are visible");
     }
 }
 
@@ -145,7 +145,7 @@ async fn put_keeps_unchanged_files_and_updates_changed() {
     // A missing file cannot be restored without its data.
     fs::remove_file(&secret).unwrap();
     let error = run.files.put(&t1, &kept).await.unwrap_err().to_string();
-    assert!(error.ends_with("is gone, and so is what it was made from"), "{error}");
+    assert!(error.ends_with("is missing, and its data is no longer available"), "{error}");
 }
 
 #[tokio::test]
@@ -187,7 +187,7 @@ async fn attack_23_symlinks_and_invalid_names_are_rejected() {
     assert!(run.files.put(&t1, &[file("/run/secrets/key", 0o444, "two")]).await.is_err());
     symlink("/etc", run.base.join("n1/t1/secrets/dir")).unwrap();
     let error = run.files.put(&t1, &[file("/run/secrets/dir/passwd", 0o444, "two")]).await.unwrap_err();
-    assert!(error.to_string().contains("it is no directory"), "{error}");
+    assert!(error.to_string().contains("is not a directory"), "{error}");
     assert_eq!(fs::read_to_string(&victim).unwrap(), "untouched");
     for bad in ["", "..", ".", "a/b", "A", "/", "a\0", "x".repeat(65).as_str()] {
         assert!(FileSetId::new(bad, "t1").is_err() && FileSetId::new("n1", bad).is_err(), "{bad:?}");
@@ -201,7 +201,7 @@ async fn remote_engine_rejects_files_with_clear_error() {
     let none = RemoteEngineFiles { endpoint: "tcp://10.0.0.9:2375".into() };
     let error = none.put(&file_set("t1"), &[file("/run/secrets/key", 0o400, "one")]).await.unwrap_err();
     assert!(
-        matches!(&error, EngineError::Rejected(message) if message.contains("tcp://10.0.0.9:2375 may be another machine"))
+        matches!(&error, EngineError::Rejected(message) if message.contains("tcp://10.0.0.9:2375 may be on another host"))
     );
     assert_eq!((none.list("n1").await, none.clear("n1").await), (Ok(Vec::new()), Ok(())));
 }

@@ -91,14 +91,14 @@ fn zone_names_are_normalized_and_validated() {
 #[test]
 fn invalid_schedule_reports_reason() {
     for (text, error) in [
-        ("", "a schedule has five fields (minute, hour, day of the month, month, day of the week), '' has not"),
+        ("", "invalid schedule '': expected five fields (minute, hour, day of the month, month, day of the week)"),
         (
             "* * * *",
-            "a schedule has five fields (minute, hour, day of the month, month, day of the week), '* * * *' has not",
+            "invalid schedule '* * * *': expected five fields (minute, hour, day of the month, month, day of the week)",
         ),
         ("@reboot", "unknown schedule '@reboot': use five fields, or @hourly, @daily, @weekly, @monthly or @yearly"),
-        ("60 * * * *", "'60' is not valid as minute of a schedule: use numbers from 0 to 59, as in *, */5, 1-5, 1,15"),
-        ("0 0 31 2 *", "the schedule '0 0 31 2 *' never comes: no such month has such a day"),
+        ("60 * * * *", "invalid minute '60' in schedule: use numbers from 0 to 59, as in *, */5, 1-5, 1,15"),
+        ("0 0 31 2 *", "the schedule '0 0 31 2 *' never runs: that day does not exist in that month"),
     ] {
         assert_eq!(text.parse::<Schedule>().unwrap_err().to_string(), error);
     }

@@ -81,14 +81,14 @@ async fn forward_to(resolvers: &[&str]) -> Option<([u8; 2], u8)> {
 #[tokio::test(start_paused = true)]
 async fn first_useful_response_wins_over_errors() {
     const QUERY_ID: [u8; 2] = [0x12, 0x34];
-    assert_eq!(forward_to(&["192.0.2.3"]).await, Some((QUERY_ID, 3)), "not the answers to others, or from others");
+    assert_eq!(forward_to(&["192.0.2.3"]).await, Some((QUERY_ID, 3)), "mismatched responses are ignored");
     assert_eq!(forward_to(&["192.0.2.1", "192.0.2.2", "192.0.2.3"]).await, Some((QUERY_ID, 3)));
     assert_eq!(forward_to(&["192.0.2.2", "192.0.2.1"]).await, Some((QUERY_ID, 2)));
     let since = Instant::now();
     assert_eq!(
         forward_to(&["192.0.2.1", "192.0.2.1", "192.0.2.1", "192.0.2.3"]).await,
         None,
-        "three are asked at most"
+        "at most three resolvers are queried"
     );
     assert!(since.elapsed() < Duration::from_secs(4), "{:?}", since.elapsed());
 }

@@ -101,7 +101,7 @@ async fn data_path_outlives_daemon_until_unused() {
     let data_path = FakeDataPath::start(None);
     assert!(
         data_path.daemons.allocate(address_request()).await.unwrap_err().contains("is not running"),
-        "nobody was there yet"
+        "no daemon has connected yet"
     );
 
     let first = data_path.connect("10.0.1.5/24").await.unwrap();
@@ -124,12 +124,12 @@ async fn data_path_outlives_daemon_until_unused() {
     let allocation = async move { daemons.allocate(address_request()).await };
     let (allocation, next) = tokio::join!(allocation, data_path.connect("10.0.1.6/24"));
     assert!(allocation.is_ok());
-    assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired), "all goes on as it was");
+    assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired), "the last state stays in effect");
 
     let next = next.unwrap();
     // The restarted daemon's stored state is older than the data path's.
     next.desired.send_replace(Some(Arc::new(DesiredNetworks::empty("192.0.2.9".parse().unwrap(), 1))));
-    assert!(data_path.daemons.allocate(address_request()).await.is_ok(), "it is heard");
+    assert!(data_path.daemons.allocate(address_request()).await.is_ok(), "the connection is active");
     assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired));
     next.send_desired(&no_networks());
     data_path.wait_for_desired(|desired| desired.networks.is_empty()).await;
@@ -156,7 +156,7 @@ async fn nodes_on_one_host_share_the_data_path() {
     data_path.wait_for_desired(|desired| desired.networks.len() == 2).await;
     let desired = data_path.daemons.desired().borrow().clone().unwrap();
     let nodes = desired.endpoints.values().map(|endpoint| endpoint.data_path);
-    assert_eq!(nodes.collect::<Vec<_>>(), [desired.data_path; 2], "whoever is on a loopback address is here");
+    assert_eq!(nodes.collect::<Vec<_>>(), [desired.data_path; 2], "containers on loopback nodes are local");
 
     // Only one daemon receives the driver's state.
     data_path.state.send_replace(Arc::new(with_network()));

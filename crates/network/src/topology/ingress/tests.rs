@@ -46,7 +46,7 @@ fn node_without_containers_routes_to_peers() {
     assert_eq!((found.tunnel.as_ref().unwrap().mtu, found.peers.len()), (1450, 2));
     let route = |at: &str, node: &str| (IngressRoute::to(at.parse().unwrap()), node.parse().unwrap());
     assert_eq!(found.routes, [route("10.0.0.5", NODE), route("10.0.0.6", OTHER)][1..].iter().copied().collect());
-    assert_eq!((found.policies.len(), found.containers.len()), (6, 0), "nobody answers from here");
+    assert_eq!((found.policies.len(), found.containers.len()), (6, 0), "no return routes are needed");
 }
 
 // Promise: proxy-planned
@@ -66,7 +66,7 @@ fn node_behind_nat_uses_alias_address() {
     let (own, behind_nat) = (tunnel(UPLINK), tunnel(Uplink { local: ip("10.1.0.5"), ..UPLINK }));
     assert_eq!((own.local, own.address.to_string().as_str()), (ip(NODE), NODE));
     assert_eq!((behind_nat.local, behind_nat.address.to_string().as_str()), (ip("10.1.0.5"), "240.0.2.1"));
-    assert_eq!(behind_nat.mac, own.mac, "others know it by that");
+    assert_eq!(behind_nat.mac, own.mac, "peers derive the same MAC address");
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn segment_like_kernel(raw: &[u8]) -> Vec<TcpSegment> {
         assert_eq!(ip[4..6], (length as u16).to_be_bytes());
     } else {
         assert_eq!(ip[2..4], (ip.len() as u16 + length as u16).to_be_bytes());
-        assert_eq!(fold_checksum(sum(ip)), u16::MAX, "the header's own checksum");
+        assert_eq!(fold_checksum(sum(ip)), u16::MAX, "the IP header checksum is valid");
     }
     assert_eq!(frame[transport + 16..transport + 18], pseudo(frame, transport, length).to_be_bytes());
     let first = u32::from_be_bytes(frame[transport + 4..transport + 8].try_into().unwrap());
@@ -65,7 +65,7 @@ fn segment_like_kernel(raw: &[u8]) -> Vec<TcpSegment> {
     let size = match offload.segmentation {
         Segmentation::Unsegmented => data.len().max(1),
         Segmentation::Tcp(size) => size.into(),
-        Segmentation::Udp(_) => panic!("the kernel may not know it"),
+        Segmentation::Udp(_) => panic!("older kernels do not support UDP segmentation"),
     };
     let has_flags = frame[transport + 13] & FIN_AND_PUSH != 0;
     let count = data.len().div_ceil(size);
@@ -82,7 +82,7 @@ fn transmit(raw: &[u8], lost: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         segment.write(&mut bytes);
         assert_eq!(bytes.len(), segment.len());
-        let read = Segment::read(&bytes).expect("what was written can be read");
+        let read = Segment::read(&bytes).expect("an encoded segment decodes");
         assert_eq!(read, segment);
         reassembler.add(&read, (n, n + 1), |frame| out.push(frame.to_vec()));
     }

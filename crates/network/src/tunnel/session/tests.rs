@@ -44,7 +44,7 @@ fn datagram_decrypts_once_at_its_receiver() {
     assert!(!first.windows(5).any(|part| part == b"first"));
     assert_eq!(PacketHeader::read(&first).unwrap().network, NETWORK);
     let mut receiver = decryptor_at(2, &[1]);
-    assert_eq!(decrypt(&mut receiver, &second, "second"), Ok(true), "the second overtakes");
+    assert_eq!(decrypt(&mut receiver, &second, "second"), Ok(true), "reordering is allowed");
     assert_eq!(decrypt(&mut receiver, &first, "first"), Ok(true));
     for again in [&first, &second] {
         assert_eq!(decrypt(&mut receiver, again, ""), Err(DropReason::Replayed));
@@ -65,7 +65,7 @@ fn modified_datagram_is_rejected() {
         changed[at] ^= 1;
         let mut decryptor = decryptor_at(2, &[1]);
         assert!(decrypt(&mut decryptor, &changed, "").is_err(), "{at}");
-        assert!(decryptor.active.is_empty(), "{at}: nothing is kept of what did not open");
+        assert!(decryptor.active.is_empty(), "{at}: a rejected datagram leaves no state");
         assert!(decrypt(&mut decryptor, &datagram[..at], "").is_err(), "{at}");
     }
 }
@@ -89,12 +89,12 @@ fn key_rotation_loses_no_datagram() {
     assert_eq!(decrypt(&mut receiver, &before, "before"), Ok(true));
     for keys in [&[1, 2], &[2, 1]] {
         receiver.set_keys(keys.iter().map(|id| key(*id)).collect());
-        assert_eq!(decrypt(&mut receiver, &before, ""), Err(DropReason::Replayed), "what came is remembered");
+        assert_eq!(decrypt(&mut receiver, &before, ""), Err(DropReason::Replayed), "the replay state survives");
         for (encryptor, text) in [(&mut old, "old"), (&mut new, "new")] {
             assert_eq!(decrypt(&mut receiver, &encrypt(encryptor, text, 2), text), Ok(true));
         }
     }
-    assert!(old.can_continue(&key(1)) && !old.can_continue(&key(2)), "whoever seals begins another session");
+    assert!(old.can_continue(&key(1)) && !old.can_continue(&key(2)), "a new key needs a new session");
     receiver.set_keys(vec![key(2)]);
     assert_eq!(decrypt(&mut receiver, &encrypt(&mut old, "late", 2), ""), Err(DropReason::UnknownKey));
     assert_eq!(decrypt(&mut receiver, &encrypt(&mut new, "new", 2), "new"), Ok(true));

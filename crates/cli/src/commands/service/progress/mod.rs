@@ -34,7 +34,7 @@ const MAX_WHY_CHARS: usize = 1000;
 
 /// Marks the status message of a completed update in which some new tasks failed to replace old ones. It also matches
 /// the wording of earlier releases.
-const OLD_TASKS_KEPT_MARKER: &str = ", but for ";
+const OLD_TASKS_KEPT_MARKER: &str = ", but ";
 
 /// The watcher's conclusion from one poll.
 #[derive(Debug, PartialEq, Eq)]
@@ -157,7 +157,7 @@ impl ProgressWatcher {
         self.now = now;
         if let Some(schedule) = service.spec.labels.get(SCHEDULE).filter(|_| !self.runs_now) {
             let zone = service.spec.labels.get(TIMEZONE).map_or("UTC", String::as_str);
-            self.lines.set("schedule", format!("runs at {schedule:?} ({zone}), not now"), None);
+            self.lines.set("schedule", format!("scheduled for {schedule:?} ({zone}); not running now"), None);
             return Outcome::Converged;
         }
         let finished = modes::finished_tasks(service, tasks, nodes);
@@ -194,7 +194,7 @@ impl ProgressWatcher {
             }
             return lost.map_or_else(
                 || {
-                    self.lines.set("", "all tasks have ended well".to_owned(), None);
+                    self.lines.set("", "all tasks completed successfully".to_owned(), None);
                     Outcome::Converged
                 },
                 |task| Outcome::Failed(permanent_failure_message(service, task)),
@@ -271,7 +271,7 @@ impl ProgressWatcher {
             return Outcome::InProgress;
         };
         self.explain(None);
-        self.lines.set("", format!("no node may run it; {excluded}"), None);
+        self.lines.set("", format!("no eligible nodes; {excluded}"), None);
         Outcome::Converged
     }
 
@@ -326,8 +326,8 @@ fn permanent_failure_message(service: &Service, task: &Task) -> String {
     let error = if task.status.err.is_empty() { &task.status.message } else { &task.status.err };
     let partial_update =
         service.update_status.as_ref().map(|u| u.message.as_str()).filter(|m| m.contains(OLD_TASKS_KEPT_MARKER));
-    let then =
-        partial_update.map_or(", and its restart policy lets none follow".to_owned(), |message| format!("; {message}"));
+    let then = partial_update
+        .map_or(", and the restart policy does not allow a replacement".to_owned(), |message| format!("; {message}"));
     format!("service {name} cannot converge: task {id} ended ({state}: {error}){then}")
 }
 

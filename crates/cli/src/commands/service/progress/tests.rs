@@ -108,7 +108,7 @@ fn deploy_waits_for_tasks_after_update() {
 
 #[test]
 fn partial_update_does_not_blame_restart_policy() {
-    let message = "update completed, but for 1 old task that goes on, as what was to replace it failed";
+    let message = "update completed, but 1 old task is still running because its replacement failed";
     let service = replicated(1, json!({"State": "completed", "Message": message}));
     let error = permanent_failure_message(&service, &task(1, "failed", "no such file"));
     assert!(error.ends_with(&format!("ended (failed: no such file); {message}")), "{error}");
@@ -172,7 +172,7 @@ fn global_service_without_eligible_nodes_converges() {
         assert_eq!(watcher.apply_explanation(None), Outcome::InProgress);
         assert_eq!(watcher.apply_explanation(Some(&nowhere)), Outcome::Converged);
         let text = Painter::new(false).paint(&mut watcher.lines);
-        assert!(text.ends_with("no node may run it; left out: m: drained\n"), "{text}");
+        assert!(text.ends_with("no eligible nodes; left out: m: drained\n"), "{text}");
     }
 }
 
@@ -222,9 +222,9 @@ fn wait_ends_when_tasks_are_not_restarted() {
     let repeat = |service: &Service, tasks: &[Task]| replay(&[(); 3].map(|()| (service.clone(), tasks.to_vec())));
     let service = replicated(2, json!(null));
     let (text, outcome) = repeat(&service, &[ended(1, "complete", "shutdown"), ended(2, "complete", "shutdown")]);
-    assert!(text.ends_with("all tasks have ended well\n") && !text.contains("verify"), "{text}");
+    assert!(text.ends_with("all tasks completed successfully\n") && !text.contains("verify"), "{text}");
     assert_eq!(outcome, Outcome::Converged);
-    let message = "service  cannot converge: task t2 ended (failed: task: non-zero exit (1)), and its restart policy lets none follow";
+    let message = "service  cannot converge: task t2 ended (failed: task: non-zero exit (1)), and the restart policy does not allow a replacement";
     let failed = Outcome::Failed(message.to_owned());
     let tasks = [ended(1, "running", "running"), ended(2, "failed", "shutdown")];
     assert_eq!(repeat(&service, &tasks).1, failed);
@@ -253,7 +253,7 @@ fn wait_ends_when_job_fails_permanently() {
         failed.desired_state = "shutdown".to_owned();
         assert!(matches!(replay(&polls(&failed)).1, Outcome::Failed(_)));
         failed.job_iteration = None;
-        assert_eq!(replay(&polls(&failed)).1, Outcome::InProgress, "it is not of this run");
+        assert_eq!(replay(&polls(&failed)).1, Outcome::InProgress, "the task belongs to another iteration");
     }
 }
 
@@ -263,7 +263,7 @@ fn scheduled_job_is_awaited_only_when_forced() {
     job.spec.labels.insert(SCHEDULE.to_owned(), "0 3 * * *".to_owned());
     let mut forced = ProgressWatcher { runs_now: true, ..ProgressWatcher::default() };
     assert_eq!(forced.observe(&job, &[], &nodes(), Duration::ZERO), Outcome::InProgress);
-    let not_now = "schedule: runs at \"0 3 * * *\" (UTC), not now\n";
+    let not_now = "schedule: scheduled for \"0 3 * * *\" (UTC); not running now\n";
     assert_eq!(replay(&[(job, vec![])]), (not_now.to_owned(), Outcome::Converged));
 }
 

@@ -33,7 +33,7 @@ impl Deployment<'_> {
                 if self.existing.contains_key(&spec.name) {
                     merged
                         .objects
-                        .push(format!("service {}: gets what is new, so all its tasks are replaced", spec.name));
+                        .push(format!("service {}: references new objects, so all its tasks are replaced", spec.name));
                 }
             }
             // Each service is planned separately, and would wait indefinitely for a dependency that does not exist yet.
@@ -41,7 +41,7 @@ impl Deployment<'_> {
                 spec.labels.remove(DEPENDS_ON_LABEL);
             }
             if let Some(first) = service.depends_on.keys().find(|name| changed.contains(*name)) {
-                merged.notes.push(format!("{} begins only when {first} has come far enough", spec.name));
+                merged.notes.push(format!("{} waits for its dependency {first}", spec.name));
             }
             warning.iter().for_each(|warning| self.ctx.note(warning));
             let conflicting = holders.in_conflict_with(&spec);
