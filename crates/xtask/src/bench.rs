@@ -62,7 +62,7 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     eprintln!("building for release (minutes the first time) …");
     let unsealed = if request.unsealed { Some(without_sealing()?) } else { None };
     let mut build = match &request.binary {
-        None => tools::build(true),
+        None => run::cargo(&["build", "--release", "--package", "swarmlite", "--package", "swarmlite-tests", "--bins"]),
         Some(_) => run::cargo(&["build", "--release", "--package", "swarmlite-tests", "--bin", "swarmlite-bench"]),
     };
     run::show(&mut build)?;

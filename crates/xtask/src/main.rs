@@ -10,22 +10,23 @@
 #![allow(clippy::disallowed_methods)]
 
 mod arrows;
+mod artifacts;
 mod bench;
 mod circles;
+mod context;
 mod deny;
 mod docker;
-mod everything;
-mod fuzz;
+mod features;
 mod licences;
 mod matrix;
 mod named;
 mod newer_engine;
+mod outcome;
 mod package;
 mod reasons;
-mod release_features;
 mod run;
 mod security;
-mod sim;
+mod simulation;
 mod specification;
 mod steps;
 mod test;
@@ -38,7 +39,8 @@ use std::process::ExitCode;
 
 const USAGE: &str = "\
 cargo xtask demo                a cluster on this machine: see a service survive the death of its leader
-cargo xtask test [STEP…]        all checks and tests, in order; ends with `N passed, N failed`
+cargo xtask test [STEP…]        run the default checks and tests; ends with `N passed, N failed`
+cargo xtask test --all [--seed N]   also run the slow steps, and use a random seed
 cargo xtask test --list         the steps
 cargo xtask tidy                the house rules
 cargo xtask licences            the licences of all dependencies
@@ -70,8 +72,8 @@ fn main() -> ExitCode {
         "test" => test::run(rest),
         "tidy" => tidy::command(),
         "licences" | "licenses" => licences::command(),
-        "sim" => sim::command(rest),
-        "fuzz" => fuzz::command(rest),
+        "sim" => tools::build_and_run(simulation::SIMULATOR, rest),
+        "fuzz" => tools::build_and_run(simulation::FUZZER, rest),
         "deny" => deny::command(),
         "advisories" => deny::advisories_command(),
         "demo" => tools::demo(rest),

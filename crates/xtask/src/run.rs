@@ -114,7 +114,8 @@ fn wait(child: &mut Child, log: &Path, limit: Duration) -> Result<Option<ExitSta
         }
         if said.elapsed() >= SIGN_OF_LIFE {
             said = Instant::now();
-            println!("          … {:4} s: {}", started.elapsed().as_secs(), last_line(log));
+            let name = log.file_stem().unwrap_or_default().to_string_lossy();
+            println!("{name:<18} … {} s: {}", started.elapsed().as_secs(), last_line(log));
         }
         std::thread::sleep(POLL);
     }
@@ -133,7 +134,12 @@ fn last_line(path: &Path) -> String {
         let _ = file.read_to_end(&mut bytes);
         tail = String::from_utf8_lossy(&bytes).into_owned();
     }
-    let line = tail.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("(nothing yet)").trim();
+    let line = tail
+        .lines()
+        .rev()
+        .find(|line| !line.trim().is_empty() && !line.starts_with('{'))
+        .unwrap_or("(nothing yet)")
+        .trim();
     line.chars().take(100).collect()
 }
 

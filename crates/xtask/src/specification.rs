@@ -5,7 +5,7 @@
 
 use crate::named::quoted;
 use crate::run;
-use crate::steps::STEPS;
+use crate::steps::{DEFAULT, EXTENDED};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
@@ -85,7 +85,7 @@ fn ids(row: &str) -> Vec<&str> {
 }
 
 fn is_step(name: &str) -> bool {
-    STEPS.iter().any(|step| step.name == name)
+    DEFAULT.iter().chain(EXTENDED).any(|step| step.name == name)
 }
 
 /// The marks of a file. One above an empty line has lost its test, and counts for nothing.

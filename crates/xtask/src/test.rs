@@ -1,100 +1,148 @@
-//! `cargo xtask test`: every step in order, with progress; what fails is shown at once, and the rest goes on.
+//! `cargo xtask test`: selects the steps, runs them in two lanes and prints a summary.
 
-use crate::steps::{Context, STEPS, Step};
+use crate::context::{Context, Resources};
+use crate::outcome::Outcome;
+use crate::run;
+use crate::steps::{ALIASES, DEFAULT, EXTENDED, Lane, Step};
+use std::hash::{BuildHasher, RandomState};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Runs all steps, or those that are named. Ends with the line `N passed, N failed`.
+/// The parsed command line.
+struct Options {
+    steps: Vec<&'static Step>,
+    seed: Option<u64>,
+}
+
+/// Runs the selected steps. A failed step does not stop the others.
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     if args.iter().any(|arg| arg == "--list") {
-        for step in STEPS {
-            println!("{:<16} {}", step.name, step.about);
-        }
+        DEFAULT.iter().for_each(|step| println!("{:<18} {}", step.name, step.about));
+        EXTENDED.iter().for_each(|step| println!("{:<18} {} (with --all)", step.name, step.about));
         return Ok(());
     }
-    let steps = chosen(args)?;
-    let mut context = Context { docker: None, step: "", limit: Duration::ZERO, built: false };
-    let (mut passed, mut failed) = (0, 0);
-    let mut broken = Vec::new();
-    let started = Instant::now();
-    for (index, step) in steps.iter().enumerate() {
-        println!("[{:2}/{}] {:<15} {}", index + 1, steps.len(), step.name, step.about);
-        context.step = step.name;
-        context.limit = Duration::from_secs(60 * step.minutes_max);
-        let (began, work) = (Instant::now(), Processors::now());
-        let outcome = (step.work)(&mut context);
-        passed += outcome.passed;
-        failed += outcome.failed;
-        let verdict = if outcome.failed == 0 { "ok" } else { "FAILED" };
-        println!(
-            "        {verdict}: {} passed, {} failed in {:.1} s{}",
-            outcome.passed,
-            outcome.failed,
-            began.elapsed().as_secs_f64(),
-            Processors::since(work)
-        );
-        if outcome.failed > 0 {
-            println!("{}", indented(&outcome.report));
-            broken.push((step.name, outcome.reasons));
-        }
+    let options = Options::parse(args)?;
+    let (resources, started) = (Resources::default(), Instant::now());
+    let outcomes = std::thread::scope(|scope| {
+        let background = scope.spawn(|| {
+            lower_thread_priority();
+            run_lane(Lane::Background, &options, &resources)
+        });
+        let mut outcomes = run_lane(Lane::Foreground, &options, &resources);
+        let panicked = |_| vec![("background", Outcome::failed("the background lane panicked".into()))];
+        outcomes.extend(background.join().unwrap_or_else(panicked));
+        outcomes
+    });
+    resources.release();
+
+    println!("\n{} steps in {:.0} s", options.steps.len(), started.elapsed().as_secs_f64());
+    if let Some(seed) = options.seed {
+        println!("random seed: {seed} (to repeat this run, add `--seed {seed}`)");
     }
-    if let Some(engine) = context.docker.take() {
-        engine.release();
+    // Failures are repeated here because the end of a long log is read first.
+    for (step, outcome) in outcomes.iter().filter(|(_, outcome)| outcome.failed > 0) {
+        println!("failed: {step}\n{}", indent(&outcome.reasons.join("\n")));
     }
-    println!("\n{} steps in {:.0} s", steps.len(), started.elapsed().as_secs_f64());
-    // Once more, as whoever reads a long log begins at its end.
-    for (step, reasons) in &broken {
-        println!("failed: {step}\n{}", indented(&reasons.join("\n")));
-    }
-    // The very last line, whatever happened: programs read it.
-    println!("{passed} passed, {failed} failed");
-    if failed == 0 { Ok(()) } else { Err(String::new()) }
+    let total = outcomes.into_iter().map(|(_, outcome)| outcome).fold(Outcome::default(), Outcome::and);
+    total.skipped.iter().for_each(|reason| println!("skipped: {reason}"));
+    println!("{}", total.counts());
+    if total.failed == 0 { Ok(()) } else { Err(String::new()) }
 }
 
-/// What all processors have done since the machine started: it tells a step that waits from one that works, and both from a
-/// machine that is shared with others.
-struct Processors {
-    worked: u64,
-    taken: u64,
-    all: u64,
+fn run_lane(lane: Lane, options: &Options, resources: &Resources) -> Vec<(&'static str, Outcome)> {
+    let run_step = |step: &&Step| {
+        println!("{:<18} started: {}", step.name, step.about);
+        let timeout = Duration::from_secs(60 * step.timeout_minutes);
+        let started = Instant::now();
+        let (Ok(outcome) | Err(outcome)) =
+            (step.run)(Context { resources, log_name: step.name, timeout, seed: options.seed });
+        let status = match outcome {
+            Outcome { failed: 1.., .. } => "FAILED",
+            Outcome { passed: 0, .. } => "skipped",
+            _ => "ok",
+        };
+        let (counts, seconds) = (outcome.counts(), started.elapsed().as_secs_f64());
+        let report = if outcome.failed > 0 { format!("\n{}", indent(&outcome.report)) } else { String::new() };
+        println!("{:<18} {status}: {counts} in {seconds:.1} s{report}", step.name);
+        (step.name, outcome)
+    };
+    options.steps.iter().filter(|step| step.lane == lane).map(run_step).collect()
 }
 
-impl Processors {
-    /// Nothing where the kernel does not say.
-    fn now() -> Option<Self> {
-        let text = std::fs::read_to_string("/proc/stat").ok()?;
-        let times: Vec<u64> = text.lines().next()?.split(' ').filter_map(|word| word.parse().ok()).collect();
-        // user nice system idle iowait irq softirq steal; what follows is part of the first two.
-        let [user, nice, system, idle, waited, irq, softirq, taken, ..] = times[..] else { return None };
-        let worked = user + nice + system + irq + softirq;
-        Some(Self { worked, taken, all: worked + idle + waited + taken })
-    }
-
-    /// For people: how busy they were.
-    fn since(before: Option<Self>) -> String {
-        let Some((before, now)) = before.zip(Self::now()) else { return String::new() };
-        let all = now.all.saturating_sub(before.all).max(1);
-        let share = |now: u64, before: u64| 100 * now.saturating_sub(before) / all;
-        let (worked, taken) = (share(now.worked, before.worked), share(now.taken, before.taken));
-        let taken = if taken > 0 { format!(", {taken} % taken by other machines") } else { String::new() };
-        format!(" (processors {worked} % busy{taken})")
+/// Gives the calling thread the lowest CPU priority. On Linux, the processes that it starts inherit that priority.
+fn lower_thread_priority() {
+    let thread = std::fs::read_link("/proc/thread-self").map_err(|error| format!("/proc/thread-self: {error}"));
+    let renice = |thread: std::path::PathBuf| {
+        run::output(Command::new("renice").args(["-n", "19", "-p"]).arg(thread.file_name().unwrap_or_default()))
+    };
+    if let Err(error) = thread.and_then(renice) {
+        eprintln!("warning: builds run at normal priority and may slow down timing-sensitive tests: {error}");
     }
 }
 
-fn chosen(names: &[String]) -> Result<Vec<&'static Step>, String> {
-    if names.is_empty() {
-        return Ok(STEPS.iter().collect());
-    }
-    names
-        .iter()
-        .map(|name| {
-            STEPS
-                .iter()
-                .find(|step| step.name == name)
-                .ok_or_else(|| format!("no step `{name}`; see `cargo xtask test --list`"))
-        })
-        .collect()
-}
-
-fn indented(report: &str) -> String {
+fn indent(report: &str) -> String {
     report.lines().map(|line| format!("        | {line}")).collect::<Vec<_>>().join("\n")
+}
+
+// === impl Options ===
+
+impl Options {
+    fn parse(args: &[String]) -> Result<Self, String> {
+        let (mut steps, mut seed, mut all) = (Vec::new(), None, false);
+        let mut args = args.iter().map(String::as_str);
+        while let Some(arg) = args.next() {
+            match arg {
+                "--all" => all = true,
+                "--seed" => {
+                    let number = args.next().and_then(|value| value.parse().ok());
+                    seed = Some(number.ok_or("`--seed` requires a non-negative integer")?);
+                }
+                name => steps.push(find_step(name)?),
+            }
+        }
+        if steps.is_empty() {
+            steps.extend(DEFAULT.iter().chain(EXTENDED.iter().filter(|_| all)));
+        }
+        if all || steps.iter().any(|step| step.name == "sim-random") {
+            seed.get_or_insert_with(|| RandomState::new().hash_one(()) % 1_000_000_000);
+        }
+        Ok(Self { steps, seed })
+    }
+}
+
+fn find_step(name: &str) -> Result<&'static Step, String> {
+    let current = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, current)| current);
+    let step = DEFAULT.iter().chain(EXTENDED).find(|step| step.name == current);
+    step.ok_or_else(|| format!("unknown step `{name}`; run `cargo xtask test --list` to see the steps"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Options, String> {
+        Options::parse(&line.split_whitespace().map(String::from).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn default_tier_has_no_random_seed() {
+        let options = parse("").unwrap();
+        assert_eq!((options.steps.len(), options.seed), (DEFAULT.len(), None));
+    }
+
+    #[test]
+    fn all_adds_the_extended_tier_and_a_seed() {
+        let options = parse("--all").unwrap();
+        assert_eq!(options.steps.len(), DEFAULT.len() + EXTENDED.len());
+        assert!(options.seed.is_some());
+        assert_eq!(parse("--all --seed 7").unwrap().seed, Some(7));
+        assert!(parse("--seed x").is_err());
+    }
+
+    #[test]
+    fn steps_of_both_tiers_are_selected_by_name_or_alias() {
+        let names: Vec<_> = parse("package sim-canaries").unwrap().steps.iter().map(|step| step.name).collect();
+        assert_eq!(names, ["package", "sim-injected-bugs"]);
+        assert!(parse("nothing").is_err_and(|error| error.starts_with("unknown step `nothing`")));
+    }
 }

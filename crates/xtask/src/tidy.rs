@@ -1,6 +1,6 @@
 //! The house rules that neither rustfmt nor clippy knows.
 
-use crate::{arrows, circles, matrix, named, release_features, run, security, specification};
+use crate::{arrows, circles, features, matrix, named, run, security, specification};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -27,7 +27,7 @@ pub(crate) fn check() -> Result<usize, String> {
     offences.extend(named::offences());
     offences.extend(security::offences());
     offences.extend(matrix::offences());
-    offences.extend(release_features::offences());
+    offences.extend(features::offences());
     offences.extend(forgotten_tests(&root, &files));
     for path in &files {
         let Ok(bytes) = fs::read(path) else { continue };
@@ -56,6 +56,17 @@ impl SourceFile<'_> {
         let mut found = self.in_every_file();
         if self.name.ends_with(".rs") {
             found.extend(self.in_rust());
+            found.extend(self.doctests());
+        }
+        let is_disabled = |line: &str| line == "test = false" || line.starts_with("required-features");
+        if self.name.ends_with("Cargo.toml")
+            && !self.name.contains("workspace-hack")
+            && self.text.lines().any(is_disabled)
+        {
+            found.push(format!(
+                "{}: `cargo xtask test` cannot run a target that is not built with the tests",
+                self.name
+            ));
         }
         found
     }
@@ -93,10 +104,13 @@ impl SourceFile<'_> {
         while let Some((index, line)) = rest.next() {
             let mut say = |what: String| found.push(format!("{}:{}: {what}", self.name, index + 1));
             if !self.names_the_rules() {
-                for word in ["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX", "#[ignore"] {
+                for word in ["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX"] {
                     if line.contains(word) {
                         say(format!("`{word}`"));
                     }
+                }
+                if line.contains("#[ignore") && !line.contains("#[ignore = \"requires ") {
+                    say("an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`".into());
                 }
             }
             let selects = !line.trim_start().starts_with("//") && line.trim_end().ends_with("select! {");
@@ -105,6 +119,21 @@ impl SourceFile<'_> {
             }
         }
         found
+    }
+
+    /// Reports Rust examples in doc comments. Doctests are disabled, so these would never be compiled or run.
+    fn doctests(&self) -> Vec<String> {
+        let fences = self.text.lines().zip(1..).filter_map(|(line, number)| {
+            let line = line.trim_start();
+            let comment = line.strip_prefix("///").or_else(|| line.strip_prefix("//!"))?;
+            Some((comment.trim().strip_prefix("```")?, number))
+        });
+        let examples = fences.step_by(2).filter(|(language, _)| matches!(*language, "" | "rust"));
+        examples
+            .map(|(_, number)| {
+                format!("{}:{number}: doctests do not run; write a unit test, or use ```text", self.name)
+            })
+            .collect()
     }
 
     fn is_documented(&self) -> bool {
@@ -184,6 +213,8 @@ mod tests {
         for (text, expected) in [
             ("fn f() {}\n", "b.rs:1: begins without `//!`: what is this file for?"),
             ("//! D\nfn f() { todo!() }\n", "b.rs:2: `todo!(`"),
+            ("//! D\n//! ```\n//! f();\n//! ```\n", "b.rs:2: doctests do not run; write a unit test, or use ```text"),
+            ("//! D\n#[ignore]\n", "b.rs:2: an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`"),
             ("//! D\nfn f() {} \n", "b.rs:2: trailing space"),
             ("//! D\nfn f() {}", "b.rs: no newline at the end"),
             ("//! D\n// see /a/checkout/x\n", "b.rs:2: holds the path of this checkout"),

@@ -1,6 +1,6 @@
 //! Demo, chaos and conformance: binaries and tests of `swarmlite-tests`, given a product binary and an engine.
 
-use crate::{docker, everything, run};
+use crate::{artifacts, docker, run};
 use std::process::Command;
 
 /// Where the tests find the Docker Engine.
@@ -10,15 +10,6 @@ pub(crate) const ENV_BINARY: &str = "SWARMLITE_TEST_BINARY";
 
 /// Where the record of the comparison with Docker Swarm is kept: beside the program that makes it.
 const COMPARISON: &str = "tests/src/bin/compare/record.md";
-
-/// Builds the product and the harness.
-pub(crate) fn build(release: bool) -> Command {
-    let mut args = vec!["build", "--package", "swarmlite", "--package", "swarmlite-tests", "--bins"];
-    if release {
-        args.push("--release");
-    }
-    run::cargo(&args)
-}
 
 /// Tells a child where the product and the engine are.
 pub(crate) fn equip<'a>(command: &'a mut Command, host: Option<&str>, release: bool) -> &'a mut Command {
@@ -32,7 +23,7 @@ pub(crate) fn equip<'a>(command: &'a mut Command, host: Option<&str>, release: b
 
 pub(crate) fn demo(args: &[String]) -> Result<(), String> {
     println!("building (a few minutes the first time) …");
-    run::show(&mut build(false))?;
+    artifacts::build_binaries(&["swarmlite", "swarmlite-demo"])?;
     let engine = match docker::ensure() {
         Ok(engine) => Some(engine),
         Err(reason) => {
@@ -43,7 +34,7 @@ pub(crate) fn demo(args: &[String]) -> Result<(), String> {
         }
     };
     let host = engine.as_ref().map(|engine| engine.host.clone());
-    let mut demo = Command::new(run::target().join("debug/swarmlite-demo"));
+    let mut demo = Command::new(artifacts::binary("swarmlite-demo"));
     let outcome = run::show(equip(demo.args(args), host.as_deref(), false));
     if let Some(engine) = engine {
         engine.release();
@@ -60,29 +51,27 @@ pub(crate) fn conformance(args: &[String]) -> Result<(), String> {
 }
 
 pub(crate) fn ansible() -> Result<(), String> {
-    run::show(&mut build(false))?;
-    with_engine(|host| {
-        run::show(equip(&mut Command::new(run::target().join("debug/swarmlite-ansible")), Some(host), false))
-    })
+    artifacts::build_binaries(&["swarmlite", "swarmlite-ansible"])?;
+    with_engine(|host| run::show(equip(&mut Command::new(artifacts::binary("swarmlite-ansible")), Some(host), false)))
 }
 
 /// Its machines have engines of their own: only the programs must be there.
 pub(crate) fn soak(args: &[String]) -> Result<(), String> {
-    run::show(&mut everything::build())?;
+    artifacts::build_binaries(&["swarmlite", "swarmlite-soak"])?;
     docker::ensure_programs()?;
-    run::show(equip(Command::new(run::target().join("debug/swarmlite-soak")).args(args), None, false))
+    run::show(equip(Command::new(artifacts::binary("swarmlite-soak")).args(args), None, false))
 }
 
 /// The same commands to a real Docker Swarm and to Swarmlite. `--write` alone writes the record where it is kept.
 pub(crate) fn compare(args: &[String]) -> Result<(), String> {
-    run::show(&mut everything::build())?;
+    artifacts::build_binaries(&["swarmlite", "swarmlite-compare"])?;
     run::show(&mut compare_command(args)?)
 }
 
 /// [`compare`], once everything is built. Both sides have engines of their own: only the programs must be there.
 pub(crate) fn compare_command(args: &[String]) -> Result<Command, String> {
     docker::ensure_programs()?;
-    let mut compare = Command::new(run::target().join("debug/swarmlite-compare"));
+    let mut compare = Command::new(artifacts::binary("swarmlite-compare"));
     for arg in args {
         compare.arg(arg);
         if arg == "--write" {
@@ -94,17 +83,24 @@ pub(crate) fn compare_command(args: &[String]) -> Result<Command, String> {
 }
 
 fn one_test(name: &str, args: &[String]) -> Result<(), String> {
-    run::show(&mut everything::build())?;
-    with_engine(|host| run::show(equip(test_command(name).args(args), Some(host), false)))
+    artifacts::build_binaries(&["swarmlite"])?;
+    let mut test = run::cargo(&["test", "--workspace", "--test", name, "--", "--include-ignored"]);
+    with_engine(|host| run::show(equip(test.args(test_args(name)).args(args), Some(host), false)))
 }
 
-/// One of the tests on real processes, each with a cluster of its own. What users do can be done two at a time; where seconds
-/// are counted after a fault, one has the machine to itself.
-pub(crate) fn test_command(name: &str) -> Command {
-    match name {
-        "conformance" => everything::test(name, &["--test-threads=2"]),
-        name => everything::test(name, &["--test-threads=1", "--nocapture"]),
+/// Returns the libtest arguments for an end-to-end test target. Conformance tests run two at a time. The others have
+/// deadlines after a fault, so they run one at a time.
+pub(crate) fn test_args(target: &str) -> &'static [&'static str] {
+    match target {
+        "conformance" => &["--test-threads=2"],
+        _ => &["--test-threads=1", "--nocapture"],
     }
+}
+
+/// Builds one of the workspace's binaries and runs it with `args`.
+pub(crate) fn build_and_run(name: &str, args: &[String]) -> Result<(), String> {
+    artifacts::build_binaries(&[name])?;
+    run::show(Command::new(artifacts::binary(name)).args(args))
 }
 
 fn with_engine(work: impl FnOnce(&str) -> Result<(), String>) -> Result<(), String> {

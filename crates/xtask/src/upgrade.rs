@@ -1,6 +1,6 @@
 //! `cargo xtask upgrade`: builds an earlier release from the repository's history, and lets a swarm of it become one of this release.
 
-use crate::{docker, everything, run, tools};
+use crate::{artifacts, docker, run, tools};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -19,9 +19,9 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
 
 fn upgrade_from(revision: &str) -> Result<(), String> {
     let earlier = build(revision)?;
-    run::show(&mut everything::build())?;
+    artifacts::build_binaries(&["swarmlite", "swarmlite-upgrade"])?;
     docker::ensure_programs()?;
-    let mut upgrade = Command::new(run::target().join("debug/swarmlite-upgrade"));
+    let mut upgrade = Command::new(artifacts::binary("swarmlite-upgrade"));
     upgrade.arg(earlier).args((!revision.starts_with(FIRST)).then_some("--networks"));
     run::show(tools::equip(&mut upgrade, None, false))
 }

@@ -1,0 +1,101 @@
+//! Builds the workspace and locates the resulting executables.
+//!
+//! Every build selects the whole workspace and names the targets that it needs. Cargo then resolves the same features
+//! each time and compiles each dependency once. As a result, the binaries under test include test-only features, such
+//! as tokio's `test-util`.
+//!
+//! Steps run the test executables directly, because a second `cargo` command would wait for the build directory's lock.
+
+use crate::run;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The targets that the end-to-end steps need. They are built first, so that these steps overlap with the other builds.
+pub(crate) const END_TO_END: &[&str] = &["--bin=swarmlite", "--test=conformance", "--test=browser", "--test=chaos"];
+/// Every binary and every test.
+pub(crate) const ALL: &[&str] = &["--bins", "--tests"];
+
+/// An executable that contains tests.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TestExecutable {
+    path: PathBuf,
+    /// The directory of the package that the tests belong to.
+    pub(crate) package_dir: PathBuf,
+}
+
+// === impl TestExecutable ===
+
+impl TestExecutable {
+    /// The name of the cargo target, such as `integration` or `chaos`.
+    pub(crate) fn target(&self) -> String {
+        let file = self.path.file_name().unwrap_or_default().to_string_lossy();
+        file.rsplit_once('-').map_or(&*file, |(target, _hash)| target).to_owned()
+    }
+
+    /// Returns a command that runs the tests as `cargo test` would, including those that require root or Docker.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command.current_dir(&self.package_dir).env("CARGO_MANIFEST_DIR", &self.package_dir).arg("--include-ignored");
+        command
+    }
+}
+
+/// Returns a command that builds `targets` and prints a JSON message for each artifact. See [`test_executables`].
+pub(crate) fn build_command(targets: &[&str]) -> Command {
+    run::cargo(&[&["build", "--workspace", "--message-format=json-render-diagnostics"], targets].concat())
+}
+
+/// Builds the named binaries and shows cargo's progress.
+pub(crate) fn build_binaries(names: &[&str]) -> Result<(), String> {
+    let mut command = run::cargo(&["build", "--workspace"]);
+    run::show(command.args(names.iter().flat_map(|name| ["--bin", name])))
+}
+
+/// The path of a binary after it is built.
+pub(crate) fn binary(name: &str) -> PathBuf {
+    run::target().join("debug").join(name)
+}
+
+/// Extracts the test executables from the output of [`build_command`].
+pub(crate) fn test_executables(messages: &str) -> Vec<TestExecutable> {
+    let tests = messages.lines().filter(|line| {
+        let profile = line.split_once("\"profile\":").map_or("", |(_, rest)| rest);
+        profile.split('}').next().is_some_and(|profile| profile.contains("\"test\":true"))
+    });
+    let parse = |line: &str| {
+        let package_dir = Path::new(json_string(line, "manifest_path")?).parent()?.to_path_buf();
+        Some(TestExecutable { path: json_string(line, "executable")?.into(), package_dir })
+    };
+    tests.filter_map(parse).collect()
+}
+
+/// Returns the string value of `key`. Escape sequences are not supported.
+fn json_string<'a>(object: &'a str, key: &str) -> Option<&'a str> {
+    let (_, value) = object.split_once(&format!("\"{key}\":\""))?;
+    value.split('"').next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_test_executables_are_extracted() {
+        let message = |is_test: bool, executable: &str| {
+            format!(
+                r#"{{"reason":"compiler-artifact","manifest_path":"/p/crates/agent/Cargo.toml","target":{{"test":true}},"profile":{{"opt_level":"0","test":{is_test}}},"features":[],"executable":{executable},"fresh":true}}"#
+            )
+        };
+        let messages = [
+            "   Compiling swarmlite-agent v0.1.0".into(),
+            message(true, r#""/p/target/debug/deps/integration-07ab""#),
+            message(false, r#""/p/target/debug/swarmlite""#),
+            message(true, "null"),
+            r#"{"reason":"build-finished","success":true}"#.into(),
+        ];
+        let found = test_executables(&messages.join("\n"));
+        let path = "/p/target/debug/deps/integration-07ab".into();
+        assert_eq!(found, [TestExecutable { path, package_dir: "/p/crates/agent".into() }]);
+        assert_eq!(found[0].target(), "integration");
+    }
+}

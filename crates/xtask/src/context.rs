@@ -1,0 +1,113 @@
+//! State that the steps of one `cargo xtask test` run share: the builds and the Docker Engine.
+
+use crate::artifacts::{self, TestExecutable};
+use crate::docker::{self, Docker};
+use crate::outcome::Outcome;
+use crate::run;
+use std::process::Command;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+/// The time limit of each of the two builds.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(45 * 60);
+
+/// Resources that the first step to need them creates. Concurrent steps wait for the same result.
+#[derive(Default)]
+pub(crate) struct Resources {
+    end_to_end_build: OnceLock<Result<Vec<TestExecutable>, Outcome>>,
+    full_build: OnceLock<Result<Vec<TestExecutable>, Outcome>>,
+    engine: OnceLock<Result<Docker, String>>,
+}
+
+/// What a running step can use.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) resources: &'a Resources,
+    /// The name of the log file of the step's commands.
+    pub(crate) log_name: &'a str,
+    /// The time limit of each command.
+    pub(crate) timeout: Duration,
+    /// The seed for randomized tests, or `None` to use their fixed seeds.
+    pub(crate) seed: Option<u64>,
+}
+
+// === impl Resources ===
+
+impl Resources {
+    /// Builds the `swarmlite` binary and the end-to-end tests.
+    pub(crate) fn end_to_end_build(&self) -> Result<&[TestExecutable], Outcome> {
+        build_once(&self.end_to_end_build, artifacts::END_TO_END, "build-end-to-end")
+    }
+
+    /// Builds every binary and every test.
+    pub(crate) fn full_build(&self) -> Result<&[TestExecutable], Outcome> {
+        self.end_to_end_build()?;
+        build_once(&self.full_build, artifacts::ALL, "build")
+    }
+
+    /// Returns the address of the shared Docker Engine, and starts the engine if necessary.
+    pub(crate) fn docker_host(&self) -> Result<&str, Outcome> {
+        let engine = self.engine.get_or_init(|| docker::ensure_busybox().and_then(|()| docker::ensure()));
+        engine.as_ref().map(|engine| engine.host.as_str()).map_err(|error| Outcome::failed(error.clone()))
+    }
+
+    /// Stops the Docker Engine if this run started it.
+    pub(crate) fn release(self) {
+        if let Some(Ok(engine)) = self.engine.into_inner() {
+            engine.release();
+        }
+    }
+}
+
+fn build_once<'a>(
+    result: &'a OnceLock<Result<Vec<TestExecutable>, Outcome>>,
+    targets: &[&str],
+    log_name: &str,
+) -> Result<&'a [TestExecutable], Outcome> {
+    let build = || {
+        let mut logged =
+            run::logged(&mut artifacts::build_command(targets), log_name, BUILD_TIMEOUT).map_err(Outcome::failed)?;
+        if logged.ok {
+            return Ok(artifacts::test_executables(&logged.log));
+        }
+        logged.log = logged.log.lines().filter(|line| !line.starts_with('{')).collect::<Vec<_>>().join("\n");
+        Err(Outcome::from_log(0, 1, &logged))
+    };
+    result.get_or_init(build).as_deref().map_err(Outcome::clone)
+}
+
+// === impl Context ===
+
+impl<'a> Context<'a> {
+    /// Returns a context that writes to another log file, for a step that runs several commands.
+    pub(crate) fn logging_to(self, log_name: &'a str) -> Self {
+        Self { log_name, ..self }
+    }
+
+    /// Runs a command that counts as one test.
+    pub(crate) fn check(&self, command: &mut Command) -> Outcome {
+        Outcome::of_command(command, self.log_name, self.timeout)
+    }
+
+    /// Runs a command that prints how many tests it ran.
+    pub(crate) fn tests(&self, command: &mut Command) -> Outcome {
+        Outcome::of_tests(command, self.log_name, self.timeout).require_tests()
+    }
+
+    /// Builds the test target with this name and returns a command that runs it.
+    pub(crate) fn test_command(&self, target: &str) -> Result<Command, Outcome> {
+        let find =
+            |built: &[TestExecutable]| built.iter().find(|test| test.target() == target).map(TestExecutable::command);
+        match find(self.resources.end_to_end_build()?) {
+            Some(command) => Ok(command),
+            None => find(self.resources.full_build()?)
+                .ok_or_else(|| Outcome::failed(format!("the workspace has no test target named `{target}`"))),
+        }
+    }
+
+    /// Builds the binary with this name and returns a command that runs it.
+    pub(crate) fn binary_command(&self, name: &str) -> Result<Command, Outcome> {
+        self.resources.full_build()?;
+        Ok(Command::new(artifacts::binary(name)))
+    }
+}

@@ -1,0 +1,76 @@
+//! Checks the cargo features that release builds and test builds enable.
+
+use crate::run;
+use std::collections::BTreeSet;
+
+/// Features that must never reach the `swarmlite` binary.
+const TEST_ONLY: [&str; 3] = ["injected-bugs", "testing", "unsealed"];
+/// Packages whose `cargo test -p` must reuse the dependencies that a build of the workspace compiled.
+const SAMPLED_PACKAGES: [&str; 4] = ["swarmlite-control", "swarmlite-api", "swarmlite-proxy", "swarmlite"];
+
+/// Returns one line for each test-only feature in a release build, and for each dependency that is compiled twice.
+pub(crate) fn offences() -> Vec<String> {
+    let check = || -> Result<Vec<String>, String> {
+        let mut found = test_only_features(&tree(&["--package", "swarmlite", "--edges", "normal"])?);
+        let workspace = tree(&["--workspace"])?;
+        for package in SAMPLED_PACKAGES {
+            found.extend(rebuilt_dependencies(package, &tree(&["--package", package])?, &workspace));
+        }
+        Ok(found)
+    };
+    check().unwrap_or_else(|error| vec![error])
+}
+
+/// Lists packages, each with a tab and its enabled features.
+fn tree(selection: &[&str]) -> Result<String, String> {
+    run::output(run::cargo(&["tree", "--prefix", "none", "--format", "{p}\t{f}"]).args(selection))
+}
+
+fn rebuilt_dependencies(package: &str, listing: &str, workspace: &str) -> Vec<String> {
+    let builds = |listing: &str| -> BTreeSet<String> {
+        listing.lines().map(|line| line.trim_end_matches(" (*)").replace('\t', " with features ")).collect()
+    };
+    let describe = |build: &String| {
+        format!(
+            "`cargo test -p {package}` compiles {build}, unlike the workspace; enable the features that \
+             `cargo tree --workspace --format '{{p}} {{f}}'` shows in crates/workspace-hack/Cargo.toml"
+        )
+    };
+    builds(listing).difference(&builds(workspace)).map(describe).collect()
+}
+
+fn test_only_features(listing: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for (package, features) in listing.lines().filter_map(|line| line.split_once('\t')) {
+        let name = package.split(' ').next().unwrap_or(package);
+        let enabled = features.split([',', ' ']).filter(|feature| TEST_ONLY.contains(feature));
+        found.extend(enabled.map(|feature| {
+            format!("{name}: release builds enable the feature `{feature}`; enable it only in dev-dependencies")
+        }));
+    }
+    found.sort();
+    found.dedup();
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn test_only_feature_is_reported_once() {
+        let listing = "swarmlite v0.1.0\t\ntokio v1.54.0\tfull,net\nswarmlite-model v0.1.0 (/a)\tinjected-bugs\n\
+                       swarmlite-model v0.1.0 (/a)\tinjected-bugs (*)\n";
+        let expected =
+            "swarmlite-model: release builds enable the feature `injected-bugs`; enable it only in dev-dependencies";
+        assert_eq!(test_only_features(listing), [expected]);
+    }
+
+    #[test]
+    fn dependency_with_other_features_is_reported() {
+        let workspace = "tokio v1.54.0\tnet,test-util\nbytes v1.0.0\tstd (*)\n";
+        let found = rebuilt_dependencies("a", "tokio v1.54.0\tnet\nbytes v1.0.0\tstd\n", workspace);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].starts_with("`cargo test -p a` compiles tokio v1.54.0 with features net,"), "{found:?}");
+    }
+}

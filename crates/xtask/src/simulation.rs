@@ -1,0 +1,119 @@
+//! The steps that run the simulator and the fuzzer.
+
+use crate::context::Context;
+use crate::outcome::Outcome;
+use crate::run;
+use crate::steps::StepResult;
+
+/// The name of the simulator's binary.
+pub(crate) const SIMULATOR: &str = "swarmlite-sim";
+/// The name of the fuzzer's binary.
+pub(crate) const FUZZER: &str = "swarmlite-fuzz";
+
+/// How many seeds each layer runs. `cargo xtask sim` accepts any range.
+const LAYER_2_SEEDS: u64 = 200;
+const LAYER_3_SEEDS: u64 = 12;
+/// How many inputs each fuzz target gets. A count, unlike a duration, tests the same inputs on every host.
+const FUZZ_ITERATIONS: &str = "10000";
+/// A small fleet. The step checks that it recovers, not how fast.
+const FLEET: [&str; 11] =
+    ["fleet", "--nodes", "50", "--zones", "5", "--tasks", "500", "--most-tasks", "0", "--managers", "1"];
+
+pub(crate) fn layer_2(context: Context) -> StepResult {
+    run_seeds(context, "2", 0, LAYER_2_SEEDS)
+}
+
+pub(crate) fn layer_3(context: Context) -> StepResult {
+    run_seeds(context, "3", 0, LAYER_3_SEEDS)
+}
+
+/// Simulates seeds that the other steps do not cover, starting at the seed of this run.
+pub(crate) fn random_seeds(context: Context) -> StepResult {
+    let first = context.seed.unwrap_or(LAYER_2_SEEDS);
+    let layer_2 = run_seeds(context.logging_to("sim-random-2"), "2", first, LAYER_2_SEEDS / 2)?;
+    Ok(layer_2.and(run_seeds(context.logging_to("sim-random-3"), "3", first, LAYER_3_SEEDS / 2)?))
+}
+
+fn run_seeds(context: Context, layer: &str, first: u64, count: u64) -> StepResult {
+    let seeds = format!("{first}..{}", first.saturating_add(count));
+    Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--layer", layer, "--seeds", &seeds])))
+}
+
+/// Checks that the simulator is deterministic. Otherwise a failing seed could not be replayed.
+pub(crate) fn double_run(context: Context) -> StepResult {
+    let mut compared = 0;
+    for (layer, seed) in [("2", "1"), ("2", "2"), ("3", "1"), ("3", "2")] {
+        let trace = || {
+            let mut simulator = context.binary_command(SIMULATOR)?;
+            run::output(simulator.args(["--layer", layer, "--seed", seed, "--trace"])).map_err(Outcome::failed)
+        };
+        let (first, second) = (trace()?, trace()?);
+        if first != second || first.is_empty() {
+            return Err(Outcome::failed(describe_difference(seed, &first, &second)));
+        }
+        compared += 1;
+    }
+    Ok(Outcome::passed(compared))
+}
+
+fn describe_difference(seed: &str, first: &str, second: &str) -> String {
+    match first.lines().zip(second.lines()).enumerate().find(|(_, (one, other))| one != other) {
+        Some((index, (one, other))) => {
+            format!("seed {seed}: the traces differ from line {} on:\n  {one}\n  {other}", index + 1)
+        }
+        None if first.is_empty() => format!("seed {seed} prints no trace"),
+        None => format!(
+            "seed {seed}: one trace ends after {} lines, the other after {}",
+            first.lines().count(),
+            second.lines().count()
+        ),
+    }
+}
+
+/// Checks that the simulator detects each bug that it can inject.
+pub(crate) fn injected_bugs(context: Context) -> StepResult {
+    let help = run::output(context.binary_command(SIMULATOR)?.arg("--help")).map_err(Outcome::failed)?;
+    let mut sum = Outcome::default();
+    for bug in bug_names(&help) {
+        let mut simulator = context.binary_command(SIMULATOR)?;
+        sum = sum.and(context.logging_to(&format!("sim-bug-{bug}")).check(simulator.args(["--canary", bug])));
+    }
+    Ok(sum.require_tests())
+}
+
+/// Extracts the names of the injected bugs from the simulator's help.
+fn bug_names(help: &str) -> Vec<&str> {
+    let option = help.split_once("--canary").map_or("", |(_, rest)| rest);
+    let values = option.split_once("[possible values:").and_then(|(_, rest)| rest.split_once(']'));
+    values.map_or("", |(values, _)| values).split(',').map(str::trim).filter(|value| !value.is_empty()).collect()
+}
+
+pub(crate) fn fleet(context: Context) -> StepResult {
+    Ok(context.check(context.binary_command(SIMULATOR)?.args(FLEET)))
+}
+
+pub(crate) fn fuzz(context: Context) -> StepResult {
+    let mut fuzzer = context.binary_command(FUZZER)?;
+    fuzzer.args(["--iterations", FUZZ_ITERATIONS]).args(context.seed.map(|seed| format!("--seed={seed}")));
+    Ok(context.tests(&mut fuzzer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bug_names_are_read_from_the_help() {
+        let help = "  --layer <N>  [possible values: 2, 3]\n  --canary <NAME>  Turn it on\n          [possible values: ack-before-sync,\n          forget-brake]\n";
+        assert_eq!(bug_names(help), ["ack-before-sync", "forget-brake"]);
+        assert!(bug_names("nothing").is_empty());
+    }
+
+    #[test]
+    fn difference_names_the_first_differing_line() {
+        let describe = |first, second| describe_difference("7", first, second);
+        assert_eq!(describe("a\nb\n", "a\nc\n"), "seed 7: the traces differ from line 2 on:\n  b\n  c");
+        assert_eq!(describe("a\n", "a\nc\n"), "seed 7: one trace ends after 1 lines, the other after 2");
+        assert_eq!(describe("", ""), "seed 7 prints no trace");
+    }
+}
