@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: builds the product and the harness for release, and lets the harness measure.
 
-use crate::{docker, run, tools};
+use crate::{docker, end_to_end, run};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -38,7 +38,7 @@ const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
 
 /// Our part of the arguments.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Request {
+struct Options {
     /// Measured instead of a fresh build.
     binary: Option<PathBuf>,
     /// Whether these rows need the scheduler's benchmark, which is no business of the harness.
@@ -50,7 +50,7 @@ struct Request {
     /// Whether anything needs a Docker Engine.
     engines: bool,
     /// For the harness.
-    rest: Vec<String>,
+    harness_args: Vec<String>,
 }
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
@@ -58,53 +58,53 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
         print!("{USAGE}");
         return Ok(());
     }
-    let request = Request::parse(args)?;
+    let options = Options::parse(args)?;
     eprintln!("building for release (minutes the first time) …");
-    let unsealed = if request.unsealed { Some(without_sealing()?) } else { None };
-    let mut build = match &request.binary {
+    let unsealed = if options.unsealed { Some(build_unencrypted()?) } else { None };
+    let mut build = match &options.binary {
         None => run::cargo(&["build", "--release", "--package", "swarmlite", "--package", "swarmlite-tests", "--bins"]),
         Some(_) => run::cargo(&["build", "--release", "--package", "swarmlite-tests", "--bin", "swarmlite-bench"]),
     };
     run::show(&mut build)?;
-    if request.engines && run::is_root() && !run::found("dockerd") {
+    if options.engines && run::is_root() && !run::is_installed("dockerd") {
         // Going on without: the harness says in the table what it could not measure.
         if let Err(reason) = docker::install("docker.io", &[]) {
             eprintln!("{reason}");
         }
     }
     let mut bench = Command::new(run::target().join("release/swarmlite-bench"));
-    tools::equip(bench.args(&request.rest), std::env::var("DOCKER_HOST").ok().as_deref(), true);
-    if let Some(binary) = &request.binary {
-        bench.env(tools::ENV_BINARY, binary);
+    end_to_end::set_test_env(bench.args(&options.harness_args), std::env::var("DOCKER_HOST").ok().as_deref(), true);
+    if let Some(binary) = &options.binary {
+        bench.env(end_to_end::ENV_BINARY, binary);
     }
     if let Some(binary) = unsealed {
         bench.env(ENV_UNSEALED, binary);
     }
-    if request.schedule {
-        bench.env(ENV_SCHEDULE, schedule_figures()?);
+    if options.schedule {
+        bench.env(ENV_SCHEDULE, run_scheduler_benchmark()?);
     }
-    if request.fleet {
-        bench.env(ENV_FLEET, fleet_figures()?);
+    if options.fleet {
+        bench.env(ENV_FLEET, run_fleet_benchmark()?);
     }
     run::show(&mut bench)
 }
 
 /// Builds the product without sealing, and keeps it beside the real one.
-fn without_sealing() -> Result<PathBuf, String> {
+fn build_unencrypted() -> Result<PathBuf, String> {
     run::show(&mut run::cargo(&["build", "--release", "--package", "swarmlite", "--features", "unsealed"]))?;
-    let (built, kept) = (run::target().join("release/swarmlite"), run::target().join("release/swarmlite-unsealed"));
-    std::fs::copy(&built, &kept).map_err(|error| format!("cannot copy {}: {error}", built.display()))?;
-    Ok(kept)
+    let (built, copy) = (run::target().join("release/swarmlite"), run::target().join("release/swarmlite-unsealed"));
+    std::fs::copy(&built, &copy).map_err(|error| format!("cannot copy {}: {error}", built.display()))?;
+    Ok(copy)
 }
 
 /// What the scheduler's own benchmark prints.
-fn schedule_figures() -> Result<String, String> {
+fn run_scheduler_benchmark() -> Result<String, String> {
     eprintln!("the scheduler's benchmark …");
     run::output(&mut run::cargo(&["bench", "--quiet", "--package", "swarmlite-control", "--bench", "schedule"]))
 }
 
 /// What the simulator measures on a fleet of a thousand machines.
-fn fleet_figures() -> Result<String, String> {
+fn run_fleet_benchmark() -> Result<String, String> {
     eprintln!("the fleet (some minutes) …");
     run::show(&mut run::cargo(&["build", "--quiet", "--release", "--package", "swarmlite-simulation", "--bins"]))?;
     run::output(Command::new(run::target().join("release/swarmlite-sim")).args(["fleet", "--json"]))
@@ -112,41 +112,41 @@ fn fleet_figures() -> Result<String, String> {
 
 // === impl Request ===
 
-impl Request {
+impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
-        let mut request = Self { schedule: true, fleet: true, unsealed: true, engines: true, ..Self::default() };
+        let mut options = Self { schedule: true, fleet: true, unsealed: true, engines: true, ..Self::default() };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let (name, attached) =
                 arg.split_once('=').map_or((arg.as_str(), None), |(name, value)| (name, Some(value)));
             if !["--binary", "--rows", "--format"].contains(&name) {
-                request.schedule &= name != "--no-lite";
-                request.fleet &= name != "--no-lite";
-                request.unsealed &= name != "--no-lite";
-                request.rest.push(arg.clone());
+                options.schedule &= name != "--no-lite";
+                options.fleet &= name != "--no-lite";
+                options.unsealed &= name != "--no-lite";
+                options.harness_args.push(arg.clone());
                 continue;
             }
             let value = attached.map(String::from).or_else(|| args.next().cloned());
             let value = value.ok_or_else(|| format!("{name} needs a value\n\n{USAGE}"))?;
             match name {
-                "--binary" => request.binary = Some(existing(&value)?),
+                "--binary" => options.binary = Some(absolute_path(&value)?),
                 "--rows" => {
                     let rows: Vec<&str> = value.split(',').map(str::trim).collect();
-                    request.schedule &= rows.contains(&"8");
-                    request.fleet &= rows.contains(&"14");
-                    request.unsealed &= rows.contains(&"11");
-                    request.engines = rows.iter().any(|row| !["8", "10", "11", "14"].contains(row));
-                    request.rest.extend([name.to_string(), value]);
+                    options.schedule &= rows.contains(&"8");
+                    options.fleet &= rows.contains(&"14");
+                    options.unsealed &= rows.contains(&"11");
+                    options.engines = rows.iter().any(|row| !["8", "10", "11", "14"].contains(row));
+                    options.harness_args.extend([name.to_string(), value]);
                 }
-                _ => request.rest.extend([name.to_string(), value]),
+                _ => options.harness_args.extend([name.to_string(), value]),
             }
         }
-        Ok(request)
+        Ok(options)
     }
 }
 
 /// The harness runs daemons from elsewhere: an absolute path.
-fn existing(path: &str) -> Result<PathBuf, String> {
+fn absolute_path(path: &str) -> Result<PathBuf, String> {
     std::fs::canonicalize(path).map_err(|error| format!("--binary {path}: {error}"))
 }
 
@@ -154,25 +154,25 @@ fn existing(path: &str) -> Result<PathBuf, String> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Request, String> {
-        Request::parse(&line.split_whitespace().map(String::from).collect::<Vec<_>>())
+    fn parse(line: &str) -> Result<Options, String> {
+        Options::parse(&line.split_whitespace().map(String::from).collect::<Vec<_>>())
     }
 
     #[test]
-    fn what_is_ours_and_what_the_harness_gets() {
-        let request = parse("--quick --rows=1,8 --format json").expect("they are good");
-        assert_eq!(request.rest, ["--quick", "--rows", "1,8", "--format", "json"]);
-        assert!(request.schedule && request.engines && request.binary.is_none());
-        let request = parse("--rows 10 --binary /bin/sh").expect("they are good");
-        assert_eq!(request.rest, ["--rows", "10"]);
-        assert!(!request.schedule && !request.unsealed && !request.engines && request.binary.is_some());
+    fn options_are_split_from_harness_args() {
+        let options = parse("--quick --rows=1,8 --format json").expect("they are good");
+        assert_eq!(options.harness_args, ["--quick", "--rows", "1,8", "--format", "json"]);
+        assert!(options.schedule && options.engines && options.binary.is_none());
+        let options = parse("--rows 10 --binary /bin/sh").expect("they are good");
+        assert_eq!(options.harness_args, ["--rows", "10"]);
+        assert!(!options.schedule && !options.unsealed && !options.engines && options.binary.is_some());
         assert!(parse("--rows 11").expect("it is good").unsealed && parse("").expect("it is good").unsealed);
         assert!(!parse("--no-lite").expect("it is good").schedule);
         assert!(parse("--rows 12,14").expect("it is good").fleet && !parse("--rows 8").expect("it is good").fleet);
     }
 
     #[test]
-    fn what_is_missing_is_said() {
+    fn missing_value_or_binary_is_reported() {
         assert!(parse("--rows").expect_err("no value").starts_with("--rows needs a value"));
         assert!(parse("--binary /nonexistent/x").expect_err("no file").contains("/nonexistent/x"));
     }

@@ -10,17 +10,17 @@ use std::time::Duration;
 /// Pinned, so that a new release of the tool never breaks an old commit.
 const VERSION: &str = "0.20.2";
 /// Compiling it takes minutes, once for a target directory.
-const INSTALL_MAX: Duration = Duration::from_secs(900);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// For downloading what Cargo.lock names.
-const FETCH_MAX: Duration = Duration::from_secs(600);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 /// For fetching the advisory database, and looking.
-const CHECK_MAX: Duration = Duration::from_secs(120);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// Where the advisories are.
 const DATABASE: &str = "https://github.com/rustsec/advisory-db";
 /// For the question whether they can be reached.
-const REACH_MAX: Duration = Duration::from_secs(15);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// What cargo-deny says when it cannot get the database, as opposed to when it found something.
-const UNREACHABLE: [&str; 4] =
+const UNREACHABLE_MESSAGES: [&str; 4] =
     ["failed to fetch advisory database", "failed to load advisory database", "Could not resolve host", "IO error"];
 
 /// What is known of advisories.
@@ -48,10 +48,10 @@ pub(crate) fn advisories_command() -> Result<(), String> {
             println!("deny: no advisory concerns what Cargo.lock names");
             Ok(())
         }
-        Advisories::Found(what) => Err(what),
-        Advisories::Unknown(why) => Err(format!(
+        Advisories::Found(report) => Err(report),
+        Advisories::Unknown(reason) => Err(format!(
             "advisories were NOT CHECKED: the database ({DATABASE}) is out of reach from here; \
-             run `cargo xtask advisories` where it is not\n{why}"
+             run `cargo xtask advisories` where it is not\n{reason}"
         )),
     }
 }
@@ -60,35 +60,39 @@ pub(crate) fn advisories_command() -> Result<(), String> {
 /// build has downloaded.
 pub(crate) fn check() -> Result<(), String> {
     let tool = install()?;
-    let fetched = run::logged(&mut run::cargo(&["fetch", "--locked"]), "deny-fetch", FETCH_MAX)?;
+    let fetched = run::logged(&mut run::cargo(&["fetch", "--locked"]), "deny-fetch", FETCH_TIMEOUT)?;
     if !fetched.ok {
         return Err(format!("the crates that Cargo.lock names cannot be fetched:\n{}", run::tail(&fetched.log, 20)));
     }
-    let logged =
-        run::logged(deny(&tool).args(["--offline", "check", "bans", "licenses", "sources"]), "deny-check", CHECK_MAX)?;
+    let logged = run::logged(
+        deny(&tool).args(["--offline", "check", "bans", "licenses", "sources"]),
+        "deny-check",
+        CHECK_TIMEOUT,
+    )?;
     if logged.ok { Ok(()) } else { Err(run::tail(&logged.log, 60)) }
 }
 
 /// What needs no tool: that all crates come from one registry, and that none is banned.
 pub(crate) fn check_lock() -> Result<(), String> {
     let read = |name: &str| fs::read_to_string(run::root().join(name)).map_err(|error| format!("{name}: {error}"));
-    let offences = of_lock(&read("Cargo.lock")?, &read("deny.toml")?);
-    if offences.is_empty() { Ok(()) } else { Err(offences.join("\n")) }
+    let violations = lock_violations(&read("Cargo.lock")?, &read("deny.toml")?);
+    if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) }
 }
 
-fn of_lock(lock: &str, rules: &str) -> Vec<String> {
-    let quoted = |line: &str| line.split('"').nth(1).unwrap_or_default().to_owned();
-    let banned: Vec<String> = rules.lines().filter(|line| line.trim().starts_with("{ crate = ")).map(quoted).collect();
+fn lock_violations(lock: &str, rules: &str) -> Vec<String> {
+    let quoted_value = |line: &str| line.split('"').nth(1).unwrap_or_default().to_owned();
+    let banned: Vec<String> =
+        rules.lines().filter(|line| line.trim().starts_with("{ crate = ")).map(quoted_value).collect();
     let mut found = Vec::new();
     let (mut name, mut registry) = (String::new(), None);
     for line in lock.lines() {
         if line.starts_with("name = ") {
-            name = quoted(line);
+            name = quoted_value(line);
             if banned.contains(&name) {
                 found.push(format!("Cargo.lock: `{name}` is banned in deny.toml, which says why"));
             }
         } else if line.starts_with("source = ") {
-            let source = quoted(line);
+            let source = quoted_value(line);
             let first = registry.get_or_insert_with(|| source.clone());
             if !source.starts_with("registry+") || source != *first {
                 found.push(format!("Cargo.lock: `{name}` comes from {source}, and not from the one registry"));
@@ -100,24 +104,24 @@ fn of_lock(lock: &str, rules: &str) -> Vec<String> {
 
 /// Whether the advisories can be had from here: it takes minutes to compile the tool that reads them.
 pub(crate) fn is_database_reachable() -> bool {
-    let mut ask = Command::new("git");
-    ask.args(["ls-remote", "--exit-code", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0");
-    run::logged(&mut ask, "deny-reach", REACH_MAX).is_ok_and(|logged| logged.ok)
+    let mut probe = Command::new("git");
+    probe.args(["ls-remote", "--exit-code", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0");
+    run::logged(&mut probe, "deny-reach", PROBE_TIMEOUT).is_ok_and(|logged| logged.ok)
 }
 
 /// What the advisory database says.
 pub(crate) fn advisories() -> Result<Advisories, String> {
     let tool = install()?;
-    let logged = run::logged(deny(&tool).args(["check", "advisories"]), "deny-advisories", CHECK_MAX)?;
-    Ok(if logged.ok { Advisories::Clean } else { verdict(&logged.log) })
+    let logged = run::logged(deny(&tool).args(["check", "advisories"]), "deny-advisories", CHECK_TIMEOUT)?;
+    Ok(if logged.ok { Advisories::Clean } else { classify_failure(&logged.log) })
 }
 
-fn verdict(log: &str) -> Advisories {
-    let said = run::tail(log, 60);
+fn classify_failure(log: &str) -> Advisories {
+    let report = run::tail(log, 60);
     // Only a report of its own counts as a finding: anything else means that it never came to look.
-    let looked = log.contains("error[") || log.contains("advisories FAILED");
-    if looked && !UNREACHABLE.iter().any(|text| log.contains(text)) {
-        Advisories::Found(said)
+    let has_findings = log.contains("error[") || log.contains("advisories FAILED");
+    if has_findings && !UNREACHABLE_MESSAGES.iter().any(|text| log.contains(text)) {
+        Advisories::Found(report)
     } else {
         Advisories::Unknown(run::tail(log, 5))
     }
@@ -139,7 +143,7 @@ fn install() -> Result<PathBuf, String> {
     println!("        installing cargo-deny {VERSION} (minutes, once)");
     // A debug build checks a lock file within a second or two, and compiles in a third of the time.
     let mut install = run::cargo(&["install", "--locked", "--debug", "--version", VERSION, "cargo-deny", "--root"]);
-    let logged = run::logged(install.arg(&root), "deny-install", INSTALL_MAX)?;
+    let logged = run::logged(install.arg(&root), "deny-install", INSTALL_TIMEOUT)?;
     if logged.ok && tool.exists() {
         return Ok(tool);
     }
@@ -152,12 +156,12 @@ mod tests {
 
     // Promise: house-dependencies
     #[test]
-    fn what_a_lock_file_must_not_hold() {
+    fn banned_crates_and_other_sources_are_reported() {
         let rules = "deny = [\n  { crate = \"bad\", reason = \"it is\" },\n]\n";
         let package = |name: &str, source: &str| format!("[[package]]\nname = \"{name}\"\n{source}\n");
         let (one, git) = ("source = \"registry+https://one\"", "source = \"git+https://two\"");
-        assert_eq!(of_lock(&(package("good", one) + &package("own", "")), rules), Vec::<String>::new());
-        let found = of_lock(&(package("good", one) + &package("bad", one) + &package("odd", git)), rules);
+        assert_eq!(lock_violations(&(package("good", one) + &package("own", "")), rules), Vec::<String>::new());
+        let found = lock_violations(&(package("good", one) + &package("bad", one) + &package("odd", git)), rules);
         assert_eq!(
             found,
             [
@@ -168,15 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_is_told_from_a_database_out_of_reach() {
+    fn unreachable_database_is_not_a_finding() {
         let found = "error[vulnerability]: something\n  advisory: https://rustsec.org/…\nadvisories FAILED\n";
-        assert_eq!(verdict(found), Advisories::Found(run::tail(found, 60)));
+        assert_eq!(classify_failure(found), Advisories::Found(run::tail(found, 60)));
         for unreachable in [
             "[ERROR] failed to fetch advisory database https://github.com/rustsec/advisory-db\n",
             "killed: it had 120 s\n",
             "",
         ] {
-            assert!(matches!(verdict(unreachable), Advisories::Unknown(_)), "{unreachable}");
+            assert!(matches!(classify_failure(unreachable), Advisories::Unknown(_)), "{unreachable}");
         }
     }
 }

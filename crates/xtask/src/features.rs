@@ -9,7 +9,7 @@ const TEST_ONLY: [&str; 3] = ["injected-bugs", "testing", "unsealed"];
 const SAMPLED_PACKAGES: [&str; 4] = ["swarmlite-control", "swarmlite-api", "swarmlite-proxy", "swarmlite"];
 
 /// Returns one line for each test-only feature in a release build, and for each dependency that is compiled twice.
-pub(crate) fn offences() -> Vec<String> {
+pub(crate) fn violations() -> Vec<String> {
     let check = || -> Result<Vec<String>, String> {
         let mut found = test_only_features(&tree(&["--package", "swarmlite", "--edges", "normal"])?);
         let workspace = tree(&["--workspace"])?;

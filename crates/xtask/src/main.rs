@@ -9,29 +9,29 @@
 // A build tool runs on the real machine only; the seams are for what the simulation must reach.
 #![allow(clippy::disallowed_methods)]
 
-mod arrows;
 mod artifacts;
 mod bench;
 mod circles;
+mod cited_tests;
+mod compatibility_table;
 mod context;
 mod deny;
 mod docker;
+mod end_to_end;
+mod failure_summary;
 mod features;
-mod licences;
-mod matrix;
-mod named;
+mod layers;
+mod licenses;
 mod newer_engine;
 mod outcome;
 mod package;
-mod reasons;
 mod run;
-mod security;
+mod security_table;
 mod simulation;
 mod specification;
 mod steps;
 mod test;
 mod tidy;
-mod tools;
 mod unit;
 mod upgrade;
 
@@ -64,25 +64,25 @@ cargo xtask docker up|down newer  one of today's beside it, for tests by hand
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let (verb, rest) = match args.split_first() {
-        Some((verb, rest)) => (verb.as_str(), rest),
+    let (command, rest) = match args.split_first() {
+        Some((command, rest)) => (command.as_str(), rest),
         None => ("help", &[][..]),
     };
-    let outcome = match verb {
+    let outcome = match command {
         "test" => test::run(rest),
         "tidy" => tidy::command(),
-        "licences" | "licenses" => licences::command(),
-        "sim" => tools::build_and_run(simulation::SIMULATOR, rest),
-        "fuzz" => tools::build_and_run(simulation::FUZZER, rest),
+        "licences" | "licenses" => licenses::command(),
+        "sim" => end_to_end::build_and_run(simulation::SIMULATOR, rest),
+        "fuzz" => end_to_end::build_and_run(simulation::FUZZER, rest),
         "deny" => deny::command(),
         "advisories" => deny::advisories_command(),
-        "demo" => tools::demo(rest),
-        "chaos" => tools::chaos(rest),
-        "conformance" => tools::conformance(rest),
-        "ansible" => tools::ansible(),
-        "compare" => tools::compare(rest),
+        "demo" => end_to_end::demo(rest),
+        "chaos" => end_to_end::chaos(rest),
+        "conformance" => end_to_end::conformance(rest),
+        "ansible" => end_to_end::ansible(),
+        "compare" => end_to_end::compare(rest),
         "bench" => bench::command(rest),
-        "soak" => tools::soak(rest),
+        "soak" => end_to_end::soak(rest),
         "upgrade" => upgrade::command(rest),
         "docker" => docker::command(rest),
         "package" => package::command(rest),

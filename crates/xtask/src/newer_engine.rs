@@ -12,7 +12,7 @@ const SUITE: &str = "sid";
 const PACKAGES: [&str; 2] = ["docker.io", "containerd"];
 
 /// A directory with its `usr/bin` and `usr/sbin`, fetched when it is not there; an error where it cannot be had.
-pub(crate) fn programs() -> Result<PathBuf, String> {
+pub(crate) fn ensure_unpacked() -> Result<PathBuf, String> {
     let directory = run::target().join("xtask/newer-engine");
     let root = directory.join("root");
     if !root.join("usr/sbin/dockerd").is_file() {
@@ -30,7 +30,7 @@ fn fetch(directory: &Path, root: &Path) -> Result<(), String> {
     if !release.lines().any(|line| line == "ID=debian") || codename.is_empty() {
         return Err("this machine's packages are not Debian's".into());
     }
-    let source = sources().iter().find_map(|(name, text)| renamed(name, text, codename));
+    let source = sources().iter().find_map(|(name, text)| with_newest_suite(name, text, codename));
     let (name, source) = source.ok_or_else(|| format!("no source of packages names the suite {codename}"))?;
     let (lists, parts, packages) = (directory.join("lists"), directory.join("parts"), directory.join("packages"));
     for directory in [&lists.join("partial"), &parts, &packages, root] {
@@ -64,18 +64,18 @@ fn sources() -> Vec<(String, String)> {
 
 /// The first source in a file that has the suite `codename`, with the newest in its place: a name for the file, and its text. There are
 /// lines (`deb URI SUITE COMPONENT…`) and, in files that end in `.sources`, paragraphs of fields.
-fn renamed(file: &str, text: &str, codename: &str) -> Option<(&'static str, String)> {
+fn with_newest_suite(file: &str, text: &str, codename: &str) -> Option<(&'static str, String)> {
     if !file.ends_with(".sources") {
         let words = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-        let mut named = words.filter(|words| words.first() == Some(&"deb") && words.contains(&codename));
-        let line = named.next()?.iter().map(|word| if *word == codename { SUITE } else { word }).collect::<Vec<_>>();
+        let mut matching = words.filter(|words| words.first() == Some(&"deb") && words.contains(&codename));
+        let line = matching.next()?.iter().map(|word| if *word == codename { SUITE } else { word }).collect::<Vec<_>>();
         return Some(("newer.list", line.join(" ") + "\n"));
     }
     let suites = |line: &str| line.strip_prefix("Suites:").map(str::to_owned);
-    let has = |paragraph: &&str| {
+    let has_suite = |paragraph: &&str| {
         paragraph.lines().filter_map(suites).any(|suites| suites.split_whitespace().any(|suite| suite == codename))
     };
-    let paragraph = text.split("\n\n").find(has)?;
+    let paragraph = text.split("\n\n").find(has_suite)?;
     let lines = paragraph.lines().map(|line| suites(line).map_or(line.to_owned(), |_| format!("Suites: {SUITE}")));
     Some(("newer.sources", lines.collect::<Vec<_>>().join("\n") + "\n"))
 }
@@ -85,13 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machines_own_source_is_used_with_another_suite() {
+    fn host_apt_source_is_reused_with_newest_suite() {
         let lines = "# deb http://x/debian twelve main\ndeb http://y/other twelve-updates main\ndeb [arch=amd64] http://x/debian twelve main\n";
         let line = "deb [arch=amd64] http://x/debian sid main\n".to_owned();
-        assert_eq!(renamed("sources.list", lines, "twelve"), Some(("newer.list", line)));
+        assert_eq!(with_newest_suite("sources.list", lines, "twelve"), Some(("newer.list", line)));
         let fields = "Types: deb\nURIs: http://x/security\nSuites: twelve-security\n\n# main\nTypes: deb\nURIs: http://x/debian\nSuites: twelve twelve-updates\nSigned-By: /k.gpg\n";
         let paragraph = "# main\nTypes: deb\nURIs: http://x/debian\nSuites: sid\nSigned-By: /k.gpg\n".to_owned();
-        assert_eq!(renamed("debian.sources", fields, "twelve"), Some(("newer.sources", paragraph)));
-        assert_eq!(renamed("debian.sources", fields, "eleven"), None);
+        assert_eq!(with_newest_suite("debian.sources", fields, "twelve"), Some(("newer.sources", paragraph)));
+        assert_eq!(with_newest_suite("debian.sources", fields, "eleven"), None);
     }
 }

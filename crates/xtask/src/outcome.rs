@@ -1,6 +1,6 @@
 //! The result of a test step, and how it is read from a command's output.
 
-use crate::reasons::reasons;
+use crate::failure_summary::summarize;
 use crate::run;
 use std::process::Command;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Outcome {
     }
 
     pub(crate) fn failed(report: String) -> Self {
-        Self { failed: 1, reasons: reasons(&report), report, ..Self::default() }
+        Self { failed: 1, reasons: summarize(&report), report, ..Self::default() }
     }
 
     pub(crate) fn skipped(reason: String) -> Self {
@@ -66,7 +66,7 @@ impl Outcome {
     }
 
     pub(crate) fn from_log(passed: u64, failed: u64, logged: &run::Logged) -> Self {
-        let reasons = reasons(&logged.log);
+        let reasons = summarize(&logged.log);
         let (first, last) = (reasons.join("\n"), run::tail(&logged.log, 60));
         let report = format!("{first}\n…\n{last}\n(full log: {})", logged.path.display());
         Self { passed, failed, reasons, report, ..Self::default() }

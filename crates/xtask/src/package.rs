@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Pinned, so that a new release of the tool never breaks an old commit.
 const VERSION: &str = "3.8.0";
 /// Compiling it takes a minute or two, once for a target directory.
-const INSTALL_MAX: Duration = Duration::from_secs(900);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// What goes into the archive beside the program, and is in the package too.
 const CONTRIB: [&str; 4] = ["swarmlite.service", "swarmlite.socket", "swarmlite-network.service", "daemon.toml"];
 
@@ -23,13 +23,13 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     }
     println!("building a release (ten minutes the first time) …");
     run::show(&mut run::cargo(&["build", "--release", "--package", "swarmlite", "--bin", "swarmlite"]))?;
-    println!("{}", package_of(&run::target().join("release/swarmlite"), "1")?.display());
+    println!("{}", build_deb(&run::target().join("release/swarmlite"), "1")?.display());
     println!("{}", archive()?.display());
     Ok(())
 }
 
 /// The Debian package of a program that is built; of two packages of a version, the one with the higher revision is newer.
-pub(crate) fn package_of(binary: &Path, revision: &str) -> Result<PathBuf, String> {
+pub(crate) fn build_deb(binary: &Path, revision: &str) -> Result<PathBuf, String> {
     let tool = install()?;
     stage(binary)?;
     let deb = run::output(
@@ -38,15 +38,15 @@ pub(crate) fn package_of(binary: &Path, revision: &str) -> Result<PathBuf, Strin
             .arg(packages())
             // cargo-deb takes what it packs from `release` in its target directory.
             .env("CARGO_TARGET_DIR", packages().join("staged"))
-            .env("PATH", with_tool(&tool)),
+            .env("PATH", path_with(&tool)),
     )?;
     Ok(PathBuf::from(deb.trim()))
 }
 
 /// Sees that there is what the test of the package makes its machine with.
-pub(crate) fn ensure_machine_programs() -> Result<(), String> {
+pub(crate) fn ensure_container_tools() -> Result<(), String> {
     for (program, package) in [("debootstrap", "debootstrap"), ("systemd-nspawn", "systemd-container")] {
-        if !run::found(program) {
+        if !run::is_installed(program) {
             docker::install(package, &[])?;
         }
     }
@@ -66,16 +66,16 @@ fn staged() -> PathBuf {
 /// Puts the program, its man pages and its completion scripts where cargo-deb looks for them.
 fn stage(binary: &Path) -> Result<(), String> {
     let staged = staged();
-    let failed = |error: std::io::Error| format!("cannot prepare {}: {error}", staged.display());
+    let prepare_error = |error: std::io::Error| format!("cannot prepare {}: {error}", staged.display());
     if staged.exists() {
-        fs::remove_dir_all(&staged).map_err(failed)?;
+        fs::remove_dir_all(&staged).map_err(prepare_error)?;
     }
-    fs::create_dir_all(staged.join("man")).map_err(failed)?;
+    fs::create_dir_all(staged.join("man")).map_err(prepare_error)?;
     fs::copy(binary, staged.join("swarmlite")).map_err(|error| format!("cannot copy {}: {error}", binary.display()))?;
     run::output(Command::new(binary).arg("man").arg(staged.join("man")))?;
     for shell in ["bash", "zsh", "fish"] {
         let script = run::output(Command::new(binary).args(["completion", shell]))?;
-        fs::write(staged.join(format!("completion.{shell}")), script).map_err(failed)?;
+        fs::write(staged.join(format!("completion.{shell}")), script).map_err(prepare_error)?;
     }
     Ok(())
 }
@@ -84,27 +84,27 @@ fn stage(binary: &Path) -> Result<(), String> {
 fn archive() -> Result<PathBuf, String> {
     let packages = packages();
     let name = format!("swarmlite-{}-{}-linux", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
-    let top = packages.join(&name);
-    let failed = |error: std::io::Error| format!("cannot prepare {}: {error}", top.display());
-    if top.exists() {
-        fs::remove_dir_all(&top).map_err(failed)?;
+    let archive_root = packages.join(&name);
+    let prepare_error = |error: std::io::Error| format!("cannot prepare {}: {error}", archive_root.display());
+    if archive_root.exists() {
+        fs::remove_dir_all(&archive_root).map_err(prepare_error)?;
     }
-    fs::create_dir_all(&top).map_err(failed)?;
-    run::output(Command::new("cp").arg("--recursive").arg(staged().join(".")).arg(&top))?;
-    run::output(Command::new("strip").arg(top.join("swarmlite")))?;
+    fs::create_dir_all(&archive_root).map_err(prepare_error)?;
+    run::output(Command::new("cp").arg("--recursive").arg(staged().join(".")).arg(&archive_root))?;
+    run::output(Command::new("strip").arg(archive_root.join("swarmlite")))?;
     for file in CONTRIB {
-        fs::copy(run::root().join("crates/cli/contrib").join(file), top.join(file)).map_err(failed)?;
+        fs::copy(run::root().join("crates/cli/contrib").join(file), archive_root.join(file)).map_err(prepare_error)?;
     }
-    fs::copy(run::root().join("LICENSE"), top.join("LICENSE")).map_err(failed)?;
+    fs::copy(run::root().join("LICENSE"), archive_root.join("LICENSE")).map_err(prepare_error)?;
     let archive = packages.join(format!("{name}.tar.gz"));
     let owned_by_root = ["--owner=0", "--group=0", "--create", "--gzip"];
     run::output(Command::new("tar").args(owned_by_root).arg("-f").arg(&archive).arg("-C").arg(&packages).arg(&name))?;
-    fs::remove_dir_all(&top).map_err(failed)?;
+    fs::remove_dir_all(&archive_root).map_err(prepare_error)?;
     Ok(archive)
 }
 
 /// cargo finds `cargo deb` on the path.
-fn with_tool(tool: &Path) -> std::ffi::OsString {
+fn path_with(tool: &Path) -> std::ffi::OsString {
     let mut path = tool.as_os_str().to_owned();
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
@@ -114,7 +114,7 @@ fn with_tool(tool: &Path) -> std::ffi::OsString {
 /// The directory with cargo-deb, compiled from the package registry when it is not there yet.
 fn install() -> Result<PathBuf, String> {
     // It asks dpkg which libraries the program needs.
-    if !run::found("dpkg-shlibdeps") {
+    if !run::is_installed("dpkg-shlibdeps") {
         docker::install("dpkg-dev", &[])?;
     }
     let root = run::target().join("xtask/tools").join(format!("cargo-deb-{VERSION}"));
@@ -124,7 +124,7 @@ fn install() -> Result<PathBuf, String> {
     }
     println!("installing cargo-deb {VERSION} (a minute or two, once)");
     let args = ["install", "--locked", "--debug", "--no-default-features", "--version", VERSION, "cargo-deb", "--root"];
-    let logged = run::logged(run::cargo(&args).arg(&root), "package-install", INSTALL_MAX)?;
+    let logged = run::logged(run::cargo(&args).arg(&root), "package-install", INSTALL_TIMEOUT)?;
     match logged.ok && directory.join("cargo-deb").exists() {
         true => Ok(directory),
         false => Err(format!("cargo-deb {VERSION} cannot be installed:\n{}", run::tail(&logged.log, 20))),

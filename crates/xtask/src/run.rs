@@ -8,14 +8,14 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// How often a step in the background says that it is still at it.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(30);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// How often a child in the background is looked at.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The top of the repository.
 pub(crate) fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(2).unwrap_or(here).to_path_buf()
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest_dir.ancestors().nth(2).unwrap_or(manifest_dir).to_path_buf()
 }
 
 /// The file at a path, or the files below it; but for what was built there, and what property tests noted.
@@ -24,8 +24,8 @@ pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
         return vec![path.to_path_buf()];
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-    let ours = entries.filter(|path| !path.ends_with("target") && !path.ends_with("proptest-regressions"));
-    ours.flat_map(|path| files(&path)).collect()
+    let sources = entries.filter(|path| !path.ends_with("target") && !path.ends_with("proptest-regressions"));
+    sources.flat_map(|path| files(&path)).collect()
 }
 
 /// The target directory.
@@ -83,41 +83,41 @@ pub(crate) struct Logged {
 
 /// Runs a command with its output in a log file; says every half minute what it is at; kills it, with its children,
 /// when its time is up.
-pub(crate) fn logged(command: &mut Command, name: &str, limit: Duration) -> Result<Logged, String> {
+pub(crate) fn logged(command: &mut Command, name: &str, timeout: Duration) -> Result<Logged, String> {
     let directory = target().join("xtask");
     fs::create_dir_all(&directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     let path = directory.join(format!("{name}.log"));
-    let failed = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
-    let log = File::create(&path).map_err(failed)?;
-    let errors = log.try_clone().map_err(failed)?;
+    let write_error = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
+    let log = File::create(&path).map_err(write_error)?;
+    let errors = log.try_clone().map_err(write_error)?;
     command.stdin(Stdio::null()).stdout(log).stderr(errors).process_group(0);
     let mut child = command.spawn().map_err(|error| format!("cannot start `{}`: {error}", describe(command)))?;
-    let status = wait(&mut child, &path, limit)?;
-    let mut log = fs::read(&path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(failed)?;
+    let status = wait(&mut child, &path, timeout)?;
+    let mut log = fs::read(&path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(write_error)?;
     if status.is_none() {
-        log.push_str(&format!("\nkilled: it had {} s\n", limit.as_secs()));
+        log.push_str(&format!("\nkilled: it had {} s\n", timeout.as_secs()));
     }
     Ok(Logged { ok: status.is_some_and(|status| status.success()), log, path })
 }
 
-fn wait(child: &mut Child, log: &Path, limit: Duration) -> Result<Option<ExitStatus>, String> {
+fn wait(child: &mut Child, log: &Path, timeout: Duration) -> Result<Option<ExitStatus>, String> {
     let started = Instant::now();
-    let mut said = started;
+    let mut last_progress = started;
     loop {
         if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
             return Ok(Some(status));
         }
-        if started.elapsed() > limit {
+        if started.elapsed() > timeout {
             kill_group(child.id());
             let _ = child.wait();
             return Ok(None);
         }
-        if said.elapsed() >= SIGN_OF_LIFE {
-            said = Instant::now();
+        if last_progress.elapsed() >= PROGRESS_INTERVAL {
+            last_progress = Instant::now();
             let name = log.file_stem().unwrap_or_default().to_string_lossy();
             println!("{name:<18} … {} s: {}", started.elapsed().as_secs(), last_line(log));
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn tail(log: &str, lines: usize) -> String {
 }
 
 /// Whether a program is on the path.
-pub(crate) fn found(program: &str) -> bool {
+pub(crate) fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(["/usr/sbin", "/sbin", "/usr/local/sbin"].map(PathBuf::from))
@@ -163,9 +163,9 @@ pub(crate) fn is_root() -> bool {
 }
 
 fn describe(command: &Command) -> String {
-    let mut words = vec![command.get_program().to_string_lossy().into_owned()];
-    words.extend(command.get_args().map(|word| word.to_string_lossy().into_owned()));
-    words.join(" ")
+    let mut parts = vec![command.get_program().to_string_lossy().into_owned()];
+    parts.extend(command.get_args().map(|arg| arg.to_string_lossy().into_owned()));
+    parts.join(" ")
 }
 
 #[cfg(test)]
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_takes_too_long_is_killed_with_its_children() {
+    fn timeout_kills_the_command_and_its_children() {
         let outcome = logged(
             Command::new("sh").args(["-c", "sleep 600 & echo $!; wait"]),
             "run-test-timeout",
@@ -183,19 +183,19 @@ mod tests {
         assert!(!outcome.ok);
         assert!(outcome.log.contains("killed: it had 0 s"), "{}", outcome.log);
         let child = outcome.log.lines().next().expect("the child's id").to_string();
-        let gone = (0..100).any(|_| {
+        let exited = (0..100).any(|_| {
             std::thread::sleep(Duration::from_millis(20));
-            !alive(&child)
+            !is_alive(&child)
         });
-        assert!(gone, "process {child} is still there");
+        assert!(exited, "process {child} is still there");
     }
 
-    fn alive(pid: &str) -> bool {
+    fn is_alive(pid: &str) -> bool {
         fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
     }
 
     #[test]
-    fn a_log_keeps_both_outputs() {
+    fn log_contains_stdout_and_stderr() {
         let outcome = logged(
             Command::new("sh").args(["-c", "echo one; echo two >&2; exit 3"]),
             "run-test-log",

@@ -3,7 +3,7 @@
 //! A row begins with the promise's id, and a test says in the line above which promises it holds: `// Promise: join-use, S17`.
 //! So do the checks of the simulation, and scenarios in plain text.
 
-use crate::named::quoted;
+use crate::cited_tests::code_spans;
 use crate::run;
 use crate::steps::{DEFAULT, EXTENDED};
 use std::collections::BTreeSet;
@@ -14,9 +14,9 @@ const DOCUMENT: &str = "docs/internals/specification.md";
 /// Where tests are.
 const SOURCES: [&str; 4] = ["crates", "fuzz", "simulation", "tests"];
 /// Tests, and scenarios.
-const KINDS: [&str; 2] = ["rs", "txt"];
+const EXTENSIONS: [&str; 2] = ["rs", "txt"];
 /// Before the ids of the promises that a test holds.
-const MARK: &str = "// Promise: ";
+const TAG_PREFIX: &str = "// Promise: ";
 /// The rows of the bench: the promise `bench-8` is held by row 8.
 const BENCH: &str = "tests/src/bin/bench/lines.rs";
 /// What a row says of a promise, or a part of one, that nothing holds.
@@ -24,51 +24,52 @@ const UNTESTED: &str = "**no test**";
 
 /// What holds a promise, as it says itself.
 #[derive(Debug, PartialEq, Eq)]
-struct Mark {
+struct Tag {
     /// File and line.
-    place: String,
+    location: String,
     /// The promise.
     id: String,
 }
 
 /// Promises without a test, and tests of promises that there are not, a line each.
-pub(crate) fn offences() -> Vec<String> {
+pub(crate) fn violations() -> Vec<String> {
     let read = |name: &str| fs::read_to_string(run::root().join(name)).map_err(|error| format!("{name}: {error}"));
     let (document, bench) = match (read(DOCUMENT), read(BENCH)) {
         (Ok(document), Ok(bench)) => (document, bench),
         (Err(error), _) | (_, Err(error)) => return vec![error],
     };
-    let mut marks = marks_of_bench(&bench);
-    let is_source = |path: &PathBuf| path.extension().is_some_and(|e| KINDS.iter().any(|kind| e == *kind));
+    let mut tags = benchmark_tags(&bench);
+    let is_source =
+        |path: &PathBuf| path.extension().is_some_and(|e| EXTENSIONS.iter().any(|extension| e == *extension));
     for path in SOURCES.iter().flat_map(|directory| run::files(&run::root().join(directory))).filter(is_source) {
         let name = path.strip_prefix(run::root()).unwrap_or(&path).to_string_lossy().into_owned();
-        marks.extend(fs::read_to_string(&path).map(|text| marks_of(&name, &text)).unwrap_or_default());
+        tags.extend(fs::read_to_string(&path).map(|text| parse_tags(&name, &text)).unwrap_or_default());
     }
-    judge(&document, &marks)
+    check_document(&document, &tags)
 }
 
-fn judge(document: &str, marks: &[Mark]) -> Vec<String> {
-    let held: BTreeSet<&str> = marks.iter().map(|mark| mark.id.as_str()).collect();
-    let mut promises = BTreeSet::new();
+fn check_document(document: &str, tags: &[Tag]) -> Vec<String> {
+    let tested: BTreeSet<&str> = tags.iter().map(|tag| tag.id.as_str()).collect();
+    let mut requirements = BTreeSet::new();
     let mut found = Vec::new();
     for (index, row) in document.lines().enumerate() {
-        let mut say = |what: String| found.push(format!("{DOCUMENT}:{}: {what}", index + 1));
+        let mut report = |message: String| found.push(format!("{DOCUMENT}:{}: {message}", index + 1));
         let (steps, unknown): (Vec<&str>, Vec<&str>) =
-            quoted(row).filter_map(|text| text.strip_prefix("step ")).partition(|name| is_step(name));
+            code_spans(row).filter_map(|text| text.strip_prefix("step ")).partition(|name| is_step(name));
         for name in unknown {
-            say(format!("`cargo xtask test` has no step `{name}`"));
+            report(format!("`cargo xtask test` has no step `{name}`"));
         }
         for id in ids(row) {
-            if !promises.insert(id) {
-                say(format!("there is another promise `{id}`"));
+            if !requirements.insert(id) {
+                report(format!("there is another promise `{id}`"));
             }
-            if !held.contains(id) && steps.is_empty() && !row.contains(UNTESTED) {
-                say(format!("no test says `{MARK}{id}`, and the row does not say {UNTESTED}"));
+            if !tested.contains(id) && steps.is_empty() && !row.contains(UNTESTED) {
+                report(format!("no test says `{TAG_PREFIX}{id}`, and the row does not say {UNTESTED}"));
             }
         }
     }
-    for Mark { place, id } in marks.iter().filter(|mark| !promises.contains(mark.id.as_str())) {
-        found.push(format!("{place}: {DOCUMENT} has no promise `{id}`"));
+    for Tag { location, id } in tags.iter().filter(|tag| !requirements.contains(tag.id.as_str())) {
+        found.push(format!("{location}: {DOCUMENT} has no promise `{id}`"));
     }
     found
 }
@@ -89,38 +90,38 @@ fn is_step(name: &str) -> bool {
 }
 
 /// The marks of a file. One above an empty line has lost its test, and counts for nothing.
-fn marks_of(file: &str, text: &str) -> Vec<Mark> {
-    let mut marks = Vec::new();
+fn parse_tags(file: &str, text: &str) -> Vec<Tag> {
+    let mut tags = Vec::new();
     let mut lines = text.lines().enumerate().peekable();
     while let Some((index, line)) = lines.next() {
-        let Some(ids) = line.trim_start().strip_prefix(MARK) else { continue };
+        let Some(ids) = line.trim_start().strip_prefix(TAG_PREFIX) else { continue };
         if lines.peek().is_some_and(|(_, next)| !next.trim().is_empty()) {
-            let place = format!("{file}:{}", index + 1);
-            marks.extend(ids.split(',').map(|id| Mark { place: place.clone(), id: id.trim().to_string() }));
+            let location = format!("{file}:{}", index + 1);
+            tags.extend(ids.split(',').map(|id| Tag { location: location.clone(), id: id.trim().to_string() }));
         }
     }
-    marks
+    tags
 }
 
 /// Lines like `at_most(8, "schedule", …)`: several may be of one row.
-fn marks_of_bench(text: &str) -> Vec<Mark> {
+fn benchmark_tags(text: &str) -> Vec<Tag> {
     let row = |line: &str| line.split_once('(')?.1.split_once(", \"")?.0.parse::<u8>().ok();
     let rows = text.lines().enumerate().filter_map(|(index, line)| Some((index, row(line)?)));
-    rows.map(|(index, row)| Mark { place: format!("{BENCH}:{}", index + 1), id: format!("bench-{row}") }).collect()
+    rows.map(|(index, row)| Tag { location: format!("{BENCH}:{}", index + 1), id: format!("bench-{row}") }).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn marks(ids: &[&str]) -> Vec<Mark> {
-        ids.iter().map(|id| Mark { place: "a.rs:1".into(), id: (*id).into() }).collect()
+    fn tags(ids: &[&str]) -> Vec<Tag> {
+        ids.iter().map(|id| Tag { location: "a.rs:1".into(), id: (*id).into() }).collect()
     }
 
     #[test]
-    fn a_promise_needs_a_test_or_says_that_it_has_none() {
+    fn requirement_needs_a_test_or_a_marker() {
         let none: [&str; 0] = [];
-        for (row, held, expected) in [
+        for (row, tested, expected) in [
             ("| join-use | Once | |", &["join-use"][..], &none[..]),
             ("| join-use | Once (`step fuzz`) | |", &[], &none),
             ("| join-use | Once | 2 (**no test**) |", &[], &none),
@@ -157,23 +158,24 @@ mod tests {
                 &["a.rs:1: docs/internals/specification.md has no promise `join-uze`"],
             ),
         ] {
-            assert_eq!(judge(row, &marks(held)), expected, "{row}");
+            assert_eq!(check_document(row, &tags(tested)), expected, "{row}");
         }
     }
 
     #[test]
-    fn tests_say_which_promises_they_hold() {
-        let text =
-            format!("//! Docs.\n\n    {MARK}join-use, S7\n    #[test]\n    fn a() {{}}\n\n{MARK}lost\n\n{MARK}last");
-        let mark = |id: &str| Mark { place: "a.rs:3".into(), id: id.into() };
-        assert_eq!(marks_of("a.rs", &text), [mark("join-use"), mark("S7")]);
+    fn tags_are_parsed_from_comments() {
+        let text = format!(
+            "//! Docs.\n\n    {TAG_PREFIX}join-use, S7\n    #[test]\n    fn a() {{}}\n\n{TAG_PREFIX}lost\n\n{TAG_PREFIX}last"
+        );
+        let tag = |id: &str| Tag { location: "a.rs:3".into(), id: id.into() };
+        assert_eq!(parse_tags("a.rs", &text), [tag("join-use"), tag("S7")]);
     }
 
     #[test]
-    fn the_bench_says_which_rows_it_has() {
+    fn benchmark_rows_count_as_tags() {
         let text =
             "    at_most(8, \"schedule\", \"schedule 100,000 tasks\", Unit::Seconds, 0.5),\n    line(\n        12,\n";
-        assert_eq!(marks_of_bench(text), [Mark { place: format!("{BENCH}:1"), id: "bench-8".into() }]);
+        assert_eq!(benchmark_tags(text), [Tag { location: format!("{BENCH}:1"), id: "bench-8".into() }]);
         assert!(is_step("sim-canaries") && !is_step("canaries"));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::outcome::Outcome;
-use crate::{artifacts, deny, docker, licences, newer_engine, package, run, simulation, tidy, tools, unit};
+use crate::{artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, tidy, unit};
 use Lane::{Background, Foreground};
 use std::process::Command;
 
@@ -43,7 +43,7 @@ const fn step(
 pub(crate) const DEFAULT: &[Step] = &[
     step("fmt", "formatting", Foreground, 5, fmt),
     step("tidy", "repository rules", Foreground, 3, |_| Ok(Outcome::of(tidy::check()))),
-    step("licences", "licenses of dependencies", Foreground, 5, |_| Ok(Outcome::of(licences::check()))),
+    step("licences", "licenses of dependencies", Foreground, 5, |_| Ok(Outcome::of(licenses::check()))),
     step("deny", "sources of dependencies, and banned crates", Foreground, 5, |_| Ok(Outcome::of(deny::check_lock()))),
     step("pages", "type check of the dashboard's scripts", Foreground, 5, pages),
     step("browser", "the dashboard in a real browser", Foreground, 8, browser),
@@ -107,7 +107,7 @@ fn advisories(_: Context) -> StepResult {
 }
 
 fn pages(context: Context) -> StepResult {
-    if !run::found("tsc") {
+    if !run::is_installed("tsc") {
         docker::install("node-typescript", &[]).map_err(Outcome::failed)?;
     }
     let options = "--allowJs --checkJs --noEmit --strict --noUnusedLocals --target es2022 --module es2022 \
@@ -116,18 +116,18 @@ fn pages(context: Context) -> StepResult {
 }
 
 fn browser(context: Context) -> StepResult {
-    if !run::found("chromedriver") {
+    if !run::is_installed("chromedriver") {
         docker::install("chromium-driver", &["chromium"]).map_err(Outcome::failed)?;
     }
     let mut command = context.test_command("browser")?;
-    Ok(context.tests(tools::equip(command.args(tools::test_args("browser")), None, false)))
+    Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args("browser")), None, false)))
 }
 
 /// Runs a test target that starts real processes on the shared engine.
 fn end_to_end(context: Context, target: &str) -> StepResult {
     let host = context.resources.docker_host()?;
     let mut command = context.test_command(target)?;
-    Ok(context.tests(tools::equip(command.args(tools::test_args(target)), Some(host), false)))
+    Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args(target)), Some(host), false)))
 }
 
 fn unit(context: Context) -> StepResult {
@@ -145,9 +145,10 @@ fn power_cut(context: Context) -> StepResult {
 fn newer_engine(context: Context) -> StepResult {
     let built = context.resources.full_build()?;
     let (mut fields, mut overlay) = (context.test_command("conformance")?, context.test_command("conformance")?);
-    let programs = newer_engine::programs().map_err(|reason| Outcome::skipped(format!("newer-engine: {reason}")))?;
-    docker::ensure_programs().and_then(|()| docker::ensure_busybox()).map_err(Outcome::failed)?;
-    let engine = docker::start_newer(&programs).map_err(Outcome::failed)?;
+    let install_root =
+        newer_engine::ensure_unpacked().map_err(|reason| Outcome::skipped(format!("newer-engine: {reason}")))?;
+    docker::ensure_installed().and_then(|()| docker::ensure_busybox()).map_err(Outcome::failed)?;
+    let engine = docker::start_newer(&install_root).map_err(Outcome::failed)?;
     let mut sum = Outcome::default();
     for test in built.iter().filter(|test| test.target() == "integration") {
         if let Some(package) = ["engine", "agent"].iter().find(|package| test.package_dir.ends_with(package)) {
@@ -156,9 +157,9 @@ fn newer_engine(context: Context) -> StepResult {
             sum = sum.and(context.logging_to(&format!("newer-engine-{package}")).tests(&mut command));
         }
     }
-    overlay.env("PATH", docker::path_with(&programs));
+    overlay.env("PATH", docker::path_with(&install_root));
     for (command, filter) in [(&mut fields, FIELDS_TEST), (&mut overlay, OVERLAY_TESTS)] {
-        tools::equip(command.args(["--test-threads=1", "--nocapture", filter]), Some(&engine.host), false);
+        end_to_end::set_test_env(command.args(["--test-threads=1", "--nocapture", filter]), Some(&engine.host), false);
         sum = sum.and(context.logging_to(&format!("newer-engine-{filter}")).tests(command));
     }
     engine.release();
@@ -167,14 +168,14 @@ fn newer_engine(context: Context) -> StepResult {
 
 fn compare(context: Context) -> StepResult {
     context.resources.full_build()?;
-    Ok(context.tests(&mut tools::compare_command(&[]).map_err(Outcome::failed)?))
+    Ok(context.tests(&mut end_to_end::compare_command(&[]).map_err(Outcome::failed)?))
 }
 
 /// Packages the binary under test twice, because the test upgrades from one revision to the next.
 fn package(context: Context) -> StepResult {
     let mut command = context.test_command("package")?;
-    let build = |revision| package::package_of(&artifacts::binary("swarmlite"), revision).map_err(Outcome::failed);
+    let build = |revision| package::build_deb(&artifacts::binary("swarmlite"), revision).map_err(Outcome::failed);
     let packages = format!("{}:{}", build("1")?.display(), build("2")?.display());
-    package::ensure_machine_programs().map_err(Outcome::failed)?;
+    package::ensure_container_tools().map_err(Outcome::failed)?;
     Ok(context.tests(command.arg("--nocapture").env(package::ENV_PACKAGES, packages)))
 }

@@ -1,13 +1,13 @@
 //! The house rules that neither rustfmt nor clippy knows.
 
-use crate::{arrows, circles, features, matrix, named, run, security, specification};
+use crate::{circles, cited_tests, compatibility_table, features, layers, run, security_table, specification};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A file that grew past this wants to be two.
-const LINES_MAX: usize = 700;
+const MAX_FILE_LINES: usize = 700;
 /// Where the rules apply.
-const WATCHED: &[&str] = &["crates", "fuzz", "simulation", "tests", "docs", "proto", ".ci", ".cargo"];
+const CHECKED_DIRECTORIES: &[&str] = &["crates", "fuzz", "simulation", "tests", "docs", "proto", ".ci", ".cargo"];
 
 pub(crate) fn command() -> Result<(), String> {
     let files = check()?;
@@ -18,28 +18,29 @@ pub(crate) fn command() -> Result<(), String> {
 /// Returns how many files were looked at, or every offence, a line each.
 pub(crate) fn check() -> Result<usize, String> {
     let root = run::root();
-    let alone = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Cargo.toml", "clippy.toml"];
-    let mut files: Vec<PathBuf> = WATCHED.iter().chain(&alone).flat_map(|name| run::files(&root.join(name))).collect();
+    let top_level = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Cargo.toml", "clippy.toml"];
+    let mut files: Vec<PathBuf> =
+        CHECKED_DIRECTORIES.iter().chain(&top_level).flat_map(|name| run::files(&root.join(name))).collect();
     files.sort();
-    let mut offences = arrows::offences();
-    offences.extend(circles::offences());
-    offences.extend(specification::offences());
-    offences.extend(named::offences());
-    offences.extend(security::offences());
-    offences.extend(matrix::offences());
-    offences.extend(features::offences());
-    offences.extend(forgotten_tests(&root, &files));
+    let mut violations = layers::violations();
+    violations.extend(circles::offences());
+    violations.extend(specification::violations());
+    violations.extend(cited_tests::violations());
+    violations.extend(security_table::violations());
+    violations.extend(compatibility_table::violations());
+    violations.extend(features::violations());
+    violations.extend(unreferenced_test_files(&root, &files));
     for path in &files {
         let Ok(bytes) = fs::read(path) else { continue };
         let Ok(text) = String::from_utf8(bytes) else { continue };
         let name = path.strip_prefix(&root).unwrap_or(path).to_string_lossy().into_owned();
         let file = SourceFile { name: &name, text: &text, checkout: &root.to_string_lossy() };
-        offences.extend(file.offences());
+        violations.extend(file.violations());
         if name.ends_with(".md") {
-            offences.extend(broken_links(path, &name, &text));
+            violations.extend(broken_links(path, &name, &text));
         }
     }
-    if offences.is_empty() { Ok(files.len()) } else { Err(offences.join("\n")) }
+    if violations.is_empty() { Ok(files.len()) } else { Err(violations.join("\n")) }
 }
 
 struct SourceFile<'a> {
@@ -52,10 +53,10 @@ struct SourceFile<'a> {
 // === impl SourceFile ===
 
 impl SourceFile<'_> {
-    fn offences(&self) -> Vec<String> {
-        let mut found = self.in_every_file();
+    fn violations(&self) -> Vec<String> {
+        let mut found = self.check_text();
         if self.name.ends_with(".rs") {
-            found.extend(self.in_rust());
+            found.extend(self.check_rust());
             found.extend(self.doctests());
         }
         let is_disabled = |line: &str| line == "test = false" || line.starts_with("required-features");
@@ -71,18 +72,18 @@ impl SourceFile<'_> {
         found
     }
 
-    fn in_every_file(&self) -> Vec<String> {
+    fn check_text(&self) -> Vec<String> {
         let mut found = Vec::new();
         for (index, line) in self.text.lines().enumerate() {
-            let mut say = |what: &str| found.push(format!("{}:{}: {what}", self.name, index + 1));
+            let mut report = |message: &str| found.push(format!("{}:{}: {message}", self.name, index + 1));
             if line.ends_with([' ', '\t']) {
-                say("trailing space");
+                report("trailing space");
             }
             if line.contains(self.checkout) {
-                say("holds the path of this checkout");
+                report("holds the path of this checkout");
             }
-            if ["/home/", "/Users/"].iter().any(|home| line.contains(home)) && !self.names_the_rules() {
-                say("holds a path of someone's machine");
+            if ["/home/", "/Users/"].iter().any(|home| line.contains(home)) && !self.is_tidy_source() {
+                report("holds a path of someone's machine");
             }
         }
         if !self.text.is_empty() && !self.text.ends_with('\n') {
@@ -91,31 +92,31 @@ impl SourceFile<'_> {
         found
     }
 
-    fn in_rust(&self) -> Vec<String> {
+    fn check_rust(&self) -> Vec<String> {
         let mut found = Vec::new();
         if !self.is_documented() {
             found.push(format!("{}:1: begins without `//!`: what is this file for?", self.name));
         }
         let lines = self.text.lines().count();
-        if lines > LINES_MAX {
-            found.push(format!("{}: {lines} lines; more than {LINES_MAX} want to be two files", self.name));
+        if lines > MAX_FILE_LINES {
+            found.push(format!("{}: {lines} lines; more than {MAX_FILE_LINES} want to be two files", self.name));
         }
         let mut rest = self.text.lines().enumerate().peekable();
         while let Some((index, line)) = rest.next() {
-            let mut say = |what: String| found.push(format!("{}:{}: {what}", self.name, index + 1));
-            if !self.names_the_rules() {
-                for word in ["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX"] {
-                    if line.contains(word) {
-                        say(format!("`{word}`"));
+            let mut report = |message: String| found.push(format!("{}:{}: {message}", self.name, index + 1));
+            if !self.is_tidy_source() {
+                for pattern in ["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX"] {
+                    if line.contains(pattern) {
+                        report(format!("`{pattern}`"));
                     }
                 }
                 if line.contains("#[ignore") && !line.contains("#[ignore = \"requires ") {
-                    say("an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`".into());
+                    report("an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`".into());
                 }
             }
             let selects = !line.trim_start().starts_with("//") && line.trim_end().ends_with("select! {");
             if selects && rest.peek().is_none_or(|(_, next)| next.trim() != "biased;") {
-                say("`select!` without `biased;`: its choice would be random".into());
+                report("`select!` without `biased;`: its choice would be random".into());
             }
         }
         found
@@ -153,14 +154,14 @@ impl SourceFile<'_> {
     }
 
     /// This very file has to spell out what it looks for.
-    fn names_the_rules(&self) -> bool {
+    fn is_tidy_source(&self) -> bool {
         self.name == "crates/xtask/src/tidy.rs"
     }
 }
 
 /// Files beside a `tests/main.rs` that are neither a module of it nor a program of their own: their tests would never run, and
 /// nobody would say so.
-fn forgotten_tests(root: &Path, files: &[PathBuf]) -> Vec<String> {
+fn unreferenced_test_files(root: &Path, files: &[PathBuf]) -> Vec<String> {
     let mut found = Vec::new();
     for main in files.iter().filter(|path| path.ends_with("tests/main.rs")) {
         let Some(tests) = main.parent() else { continue };
@@ -197,19 +198,19 @@ fn broken_links(path: &Path, name: &str, text: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn offences(name: &str, text: &str) -> Vec<String> {
-        SourceFile { name, text, checkout: "/a/checkout" }.offences()
+    fn violations(name: &str, text: &str) -> Vec<String> {
+        SourceFile { name, text, checkout: "/a/checkout" }.violations()
     }
 
     #[test]
-    fn a_good_file_has_none() {
-        assert_eq!(offences("crates/a/src/b.rs", "//! Docs.\n\nfn f() {}\n"), Vec::<String>::new());
-        assert_eq!(offences("crates/a/src/b/tests.rs", "use super::*;\n"), Vec::<String>::new());
-        assert_eq!(offences("tests/tests/all.rs", "mod one;\nmod two;\n"), Vec::<String>::new());
+    fn valid_files_have_no_violations() {
+        assert_eq!(violations("crates/a/src/b.rs", "//! Docs.\n\nfn f() {}\n"), Vec::<String>::new());
+        assert_eq!(violations("crates/a/src/b/tests.rs", "use super::*;\n"), Vec::<String>::new());
+        assert_eq!(violations("tests/tests/all.rs", "mod one;\nmod two;\n"), Vec::<String>::new());
     }
 
     #[test]
-    fn each_rule_bites() {
+    fn each_rule_reports_its_violation() {
         for (text, expected) in [
             ("fn f() {}\n", "b.rs:1: begins without `//!`: what is this file for?"),
             ("//! D\nfn f() { todo!() }\n", "b.rs:2: `todo!(`"),
@@ -223,20 +224,20 @@ mod tests {
                 "b.rs:2: `select!` without `biased;`: its choice would be random",
             ),
         ] {
-            assert_eq!(offences("b.rs", text), [expected], "{text}");
+            assert_eq!(violations("b.rs", text), [expected], "{text}");
         }
-        let long = format!("//! D\n{}", "// x\n".repeat(LINES_MAX));
-        assert_eq!(offences("b.rs", &long), ["b.rs: 701 lines; more than 700 want to be two files"]);
+        let long = format!("//! D\n{}", "// x\n".repeat(MAX_FILE_LINES));
+        assert_eq!(violations("b.rs", &long), ["b.rs: 701 lines; more than 700 want to be two files"]);
     }
 
     #[test]
-    fn a_file_of_tests_that_no_program_has() {
+    fn unreferenced_test_file_is_reported() {
         let root = std::env::temp_dir().join(format!("swarmlite-tidy-{}", std::process::id()));
         fs::create_dir_all(root.join("tests")).expect("created");
         fs::write(root.join("Cargo.toml"), "[[test]]\nname = \"apart\"\n").expect("written");
         fs::write(root.join("tests/main.rs"), "mod known;\n").expect("written");
         let files = ["main", "known", "apart", "forgotten"].map(|name| root.join(format!("tests/{name}.rs")));
-        let found = forgotten_tests(&root, &files);
+        let found = unreferenced_test_files(&root, &files);
         fs::remove_dir_all(&root).expect("removed");
         assert_eq!(
             found,
@@ -245,11 +246,11 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_leads_nowhere() {
-        let here = run::root().join("README.md");
+    fn broken_link_is_reported() {
+        let readme = run::root().join("README.md");
         let text = "[a](Cargo.toml) [b](https://example.org/x) [c](#top)\n[d](no/such/file.md#x)\n";
         assert_eq!(
-            broken_links(&here, "README.md", text),
+            broken_links(&readme, "README.md", text),
             ["README.md:2: the link to `no/such/file.md#x` leads nowhere"]
         );
     }

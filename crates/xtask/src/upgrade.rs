@@ -1,13 +1,13 @@
 //! `cargo xtask upgrade`: builds an earlier release from the repository's history, and lets a swarm of it become one of this release.
 
-use crate::{artifacts, docker, run, tools};
+use crate::{artifacts, docker, end_to_end, run};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// The first release. It has no networks, published ports on all nodes or routes.
-const FIRST: &str = "a7a6904";
+const FIRST_RELEASE: &str = "a7a6904";
 /// All releases. Every later commit must open their data and run their scripts.
-const RELEASES: [&str; 2] = [FIRST, "377fb0c"];
+const RELEASES: [&str; 2] = [FIRST_RELEASE, "377fb0c"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {
@@ -18,34 +18,34 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
 }
 
 fn upgrade_from(revision: &str) -> Result<(), String> {
-    let earlier = build(revision)?;
+    let old_binary = build(revision)?;
     artifacts::build_binaries(&["swarmlite", "swarmlite-upgrade"])?;
-    docker::ensure_programs()?;
+    docker::ensure_installed()?;
     let mut upgrade = Command::new(artifacts::binary("swarmlite-upgrade"));
-    upgrade.arg(earlier).args((!revision.starts_with(FIRST)).then_some("--networks"));
-    run::show(tools::equip(&mut upgrade, None, false))
+    upgrade.arg(old_binary).args((!revision.starts_with(FIRST_RELEASE)).then_some("--networks"));
+    run::show(end_to_end::set_test_env(&mut upgrade, None, false))
 }
 
 /// The program of a revision. Its sources and what is built of them stay, for the next time.
 fn build(revision: &str) -> Result<PathBuf, String> {
     let commit = run::output(git().args(["rev-parse", "--verify", "--short=12", &format!("{revision}^{{commit}}")]))?;
-    let place = run::target().join("earlier").join(commit.trim());
-    let built = place.join("target/debug/swarmlite");
-    if built.exists() {
-        return Ok(built);
+    let directory = run::target().join("earlier").join(commit.trim());
+    let binary = directory.join("target/debug/swarmlite");
+    if binary.exists() {
+        return Ok(binary);
     }
     println!("building {revision} (minutes) …");
-    std::fs::create_dir_all(&place).map_err(|error| format!("cannot create {}: {error}", place.display()))?;
+    std::fs::create_dir_all(&directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     let mut archive = git().args(["archive", commit.trim()]).stdout(Stdio::piped()).spawn();
     let sources = archive.as_mut().ok().and_then(|archive| archive.stdout.take()).ok_or("cannot start git")?;
-    run::show(Command::new("tar").arg("-x").arg("-C").arg(&place).stdin(sources))?;
+    run::show(Command::new("tar").arg("-x").arg("-C").arg(&directory).stdin(sources))?;
     let archived = archive.and_then(|mut archive| archive.wait()).map_err(|error| error.to_string())?;
     if !archived.success() {
         return Err(format!("`git archive {revision}` failed: {archived}"));
     }
     let mut cargo = run::cargo(&["build", "--locked", "--package", "swarmlite", "--bins"]);
-    run::show(cargo.current_dir(&place).env("CARGO_TARGET_DIR", place.join("target")))?;
-    Ok(built)
+    run::show(cargo.current_dir(&directory).env("CARGO_TARGET_DIR", directory.join("target")))?;
+    Ok(binary)
 }
 
 fn git() -> Command {

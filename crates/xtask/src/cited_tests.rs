@@ -9,21 +9,21 @@ const DOCUMENTS: [&str; 2] = ["docs/internals/security.md", "docs/reference/comp
 /// Where the scenarios of the control loops are.
 const SCENARIOS: &str = "crates/control/tests/scenarios";
 /// Packages with tests of their own beside the crates.
-const NEIGHBOURS: [&str; 2] = ["fuzz", "simulation"];
+const TOP_LEVEL_PACKAGES: [&str; 2] = ["fuzz", "simulation"];
 
 /// Tests that are named and not there, a line each.
-pub(crate) fn offences() -> Vec<String> {
-    DOCUMENTS.into_iter().flat_map(of_document).collect()
+pub(crate) fn violations() -> Vec<String> {
+    DOCUMENTS.into_iter().flat_map(check_document).collect()
 }
 
-fn of_document(document: &str) -> Vec<String> {
+fn check_document(document: &str) -> Vec<String> {
     let Ok(text) = fs::read_to_string(run::root().join(document)) else { return Vec::new() };
     let mut found = Vec::new();
     for (index, line) in text.lines().enumerate() {
-        for named in quoted(line).filter_map(Named::parse) {
-            if !named.exists() {
-                let (test, place) = (&named.test, named.place.display());
-                found.push(format!("{document}:{}: no test `{test}` in {place}", index + 1));
+        for cited in code_spans(line).filter_map(CitedTest::parse) {
+            if !cited.exists() {
+                let (test, location) = (&cited.test, cited.location.display());
+                found.push(format!("{document}:{}: no test `{test}` in {location}", index + 1));
             }
         }
     }
@@ -31,59 +31,59 @@ fn of_document(document: &str) -> Vec<String> {
 }
 
 /// The pieces of a line between backticks.
-pub(crate) fn quoted(line: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
 /// A test as a document names it.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct CitedTest {
     /// A file or directory, relative to the top of the repository.
-    place: PathBuf,
+    location: PathBuf,
     /// What the file holds of it: a function's name, or a scenario's title.
     test: String,
 }
 
 /// Before the title of a scenario in its file.
-const TITLE: &str = "== ";
+const TITLE_PREFIX: &str = "== ";
 
 // === impl Named ===
 
-impl Named {
+impl CitedTest {
     /// `crate/file::test`, `crate:module::test`, `chaos::test`, `conformance::story::test`, `scenario file: title`; anything
     /// else is no test.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Some((file, title)) = text.strip_prefix("scenario ").and_then(|rest| rest.split_once(": ")) {
-            return Some(Self { place: Path::new(SCENARIOS).join(file), test: format!("{TITLE}{title}") });
+            return Some(Self { location: Path::new(SCENARIOS).join(file), test: format!("{TITLE_PREFIX}{title}") });
         }
         let (path, test) = text.rsplit_once("::")?;
-        let plain = |text: &str| {
+        let is_test_path = |text: &str| {
             !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-/:".contains(&byte))
         };
-        if !plain(text) {
+        if !is_test_path(text) {
             return None;
         }
-        let room = |name: &str| run::root().join("crates").join(name).is_dir();
+        let is_crate = |name: &str| run::root().join("crates").join(name).is_dir();
         let first = path.split("::").next().unwrap_or(path);
-        let place = match (first.split_once('/'), first.split_once(':')) {
+        let location = match (first.split_once('/'), first.split_once(':')) {
             _ if matches!(first, "chaos" | "conformance") => Path::new("tests/tests").join(first),
-            (Some((name, file)), _) if room(name) => Path::new("crates").join(name).join("tests").join(file),
-            (None, Some((name, _))) if room(name) => Path::new("crates").join(name).join("src"),
-            (Some((name, file)), _) if NEIGHBOURS.contains(&name) => Path::new(name).join("tests").join(file),
-            (None, Some((name, _))) if NEIGHBOURS.contains(&name) => Path::new(name).join("src"),
+            (Some((name, file)), _) if is_crate(name) => Path::new("crates").join(name).join("tests").join(file),
+            (None, Some((name, _))) if is_crate(name) => Path::new("crates").join(name).join("src"),
+            (Some((name, file)), _) if TOP_LEVEL_PACKAGES.contains(&name) => Path::new(name).join("tests").join(file),
+            (None, Some((name, _))) if TOP_LEVEL_PACKAGES.contains(&name) => Path::new(name).join("src"),
             _ => return None,
         };
-        Some(Self { place, test: test.to_string() })
+        Some(Self { location, test: test.to_string() })
     }
 
     fn exists(&self) -> bool {
-        let place = run::root().join(&self.place);
-        if self.test.starts_with(TITLE) {
-            let scenarios = fs::read_to_string(place.with_extension("txt")).unwrap_or_default();
+        let location = run::root().join(&self.location);
+        if self.test.starts_with(TITLE_PREFIX) {
+            let scenarios = fs::read_to_string(location.with_extension("txt")).unwrap_or_default();
             return scenarios.lines().any(|line| line == self.test);
         }
         let definition = format!("fn {}(", self.test);
-        let mut files = [place.with_extension("rs"), place].into_iter().flat_map(|path| run::files(&path));
+        let mut files = [location.with_extension("rs"), location].into_iter().flat_map(|path| run::files(&path));
         files.any(|file| fs::read_to_string(file).is_ok_and(|text| text.contains(&definition)))
     }
 }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_tests() {
+    fn citations_are_parsed() {
         for (text, expected) in [
             ("raft/power_cut::nothing_is_lost", Some(("crates/raft/tests/power_cut", "nothing_is_lost"))),
             ("cli:opts::mount::a_test", Some(("crates/cli/src", "a_test"))),
@@ -106,17 +106,17 @@ mod tests {
             ("std::process::Command", None),
             ("swarm init, join", None),
         ] {
-            let expected = expected.map(|(place, test)| Named { place: place.into(), test: test.into() });
-            assert_eq!(Named::parse(text), expected, "{text}");
+            let expected = expected.map(|(location, test)| CitedTest { location: location.into(), test: test.into() });
+            assert_eq!(CitedTest::parse(text), expected, "{text}");
         }
     }
 
     #[test]
-    fn this_very_test_exists_and_another_does_not() {
-        let named = |test: &str| Named { place: "crates/xtask/src".into(), test: test.into() };
-        assert!(named("this_very_test_exists_and_another_does_not").exists());
-        assert!(!named(&["no", "such", "test"].join("_")).exists());
-        let scenario = |title: &str| Named::parse(&format!("scenario replicated: {title}")).expect("a scenario");
+    fn only_defined_tests_exist() {
+        let cited = |test: &str| CitedTest { location: "crates/xtask/src".into(), test: test.into() };
+        assert!(cited("only_defined_tests_exist").exists());
+        assert!(!cited(&["no", "such", "test"].join("_")).exists());
+        let scenario = |title: &str| CitedTest::parse(&format!("scenario replicated: {title}")).expect("a scenario");
         assert!(scenario("Three replicas go to three nodes").exists());
         assert!(!scenario("Three replicas").exists());
     }

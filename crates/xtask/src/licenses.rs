@@ -23,7 +23,7 @@ const ALLOWED: &[&str] = &[
 ];
 
 /// What asks for more, and is in no program of ours: tests alone use it, as it is.
-const IN_TESTS: &[(&str, &str)] = &[("webdriver v", "MPL-2.0")];
+const TEST_ONLY_EXCEPTIONS: &[(&str, &str)] = &[("webdriver v", "MPL-2.0")];
 
 pub(crate) fn command() -> Result<(), String> {
     let checked = check()?;
@@ -37,18 +37,20 @@ pub(crate) fn check() -> Result<usize, String> {
     let args = ["tree", "--workspace", "--all-features", "--edges", "normal,build,dev"];
     let listing = run::output(run::cargo(&args).args(["--prefix", "none", "--format", "{p}\t{l}"]))?;
     let packages = parse(&listing);
-    let refused: Vec<String> = packages
+    let rejected: Vec<String> = packages
         .iter()
-        .filter(|(_, licence)| !allowed(licence))
-        .filter(|(package, licence)| !IN_TESTS.iter().any(|(known, its)| package.starts_with(known) && licence == its))
-        .map(|(package, licence)| {
-            let licence = if licence.is_empty() { "none given" } else { licence };
+        .filter(|(_, license)| !is_allowed(license))
+        .filter(|(package, license)| {
+            !TEST_ONLY_EXCEPTIONS.iter().any(|(known, exception)| package.starts_with(known) && license == exception)
+        })
+        .map(|(package, license)| {
+            let license = if license.is_empty() { "none given" } else { license };
             format!(
-                "{package}: licence `{licence}` is not on the list in crates/xtask/src/licences.rs; use another crate"
+                "{package}: licence `{license}` is not on the list in crates/xtask/src/licenses.rs; use another crate"
             )
         })
         .collect();
-    if refused.is_empty() { Ok(packages.len()) } else { Err(refused.join("\n")) }
+    if rejected.is_empty() { Ok(packages.len()) } else { Err(rejected.join("\n")) }
 }
 
 /// Package → licence expression.
@@ -56,17 +58,17 @@ fn parse(listing: &str) -> BTreeMap<String, String> {
     listing
         .lines()
         .filter_map(|line| line.split_once('\t'))
-        .map(|(package, licence)| (package.trim().to_string(), licence.trim_end_matches("(*)").trim().to_string()))
+        .map(|(package, license)| (package.trim().to_string(), license.trim_end_matches("(*)").trim().to_string()))
         .collect()
 }
 
 /// An SPDX expression that an allowed choice satisfies.
-fn allowed(expression: &str) -> bool {
+fn is_allowed(expression: &str) -> bool {
     // Old manifests say `MIT/Apache-2.0` for `OR`.
     let expression = expression.replace('/', " OR ").replace(['(', ')'], " ");
     // Without precedence: for AND every part must be allowed, for OR one of each AND's alternatives. That is stricter
     // than the grammar for `A OR B AND C`, never more lenient.
-    expression.split(" AND ").all(|part| part.split(" OR ").any(|licence| ALLOWED.contains(&licence.trim())))
+    expression.split(" AND ").all(|part| part.split(" OR ").any(|license| ALLOWED.contains(&license.trim())))
 }
 
 #[cfg(test)]
@@ -74,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions() {
+    fn spdx_expressions_are_evaluated() {
         for (expression, expected) in [
             ("MIT", true),
             ("MIT OR Apache-2.0", true),
@@ -88,12 +90,12 @@ mod tests {
             ("LGPL-2.1-or-later", false),
             ("", false),
         ] {
-            assert_eq!(allowed(expression), expected, "{expression}");
+            assert_eq!(is_allowed(expression), expected, "{expression}");
         }
     }
 
     #[test]
-    fn listing() {
+    fn listing_is_parsed_without_duplicates() {
         let packages = parse("a v1.0.0\tMIT\nb v2.0.0 (proc-macro)\tMIT OR Apache-2.0 (*)\n\na v1.0.0\tMIT (*)\n");
         assert_eq!(packages.len(), 2);
         assert_eq!(packages["b v2.0.0 (proc-macro)"], "MIT OR Apache-2.0");

@@ -1,54 +1,54 @@
 //! Why a step failed, in a few lines: what a reader of the end of a long log needs first.
 
 /// Reasons of a step that are told; the log has them all.
-const TOLD_MAX: usize = 10;
+const MAX_FAILURES: usize = 10;
 /// Lines of one.
-const LINES_MAX: usize = 4;
+const MAX_EXCERPT_LINES: usize = 4;
 /// Characters of a line.
-const WIDTH_MAX: usize = 300;
+const MAX_LINE_CHARS: usize = 300;
 
 /// What went wrong, each with the name of its test where the log has one. The last line where nothing says so.
-pub(crate) fn reasons(log: &str) -> Vec<String> {
+pub(crate) fn summarize(log: &str) -> Vec<String> {
     let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
     let (mut found, mut test): (Vec<String>, Option<&str>) = (Vec::new(), None);
-    for (at, line) in lines.iter().enumerate() {
+    for (index, line) in lines.iter().enumerate() {
         if let Some(name) = line.strip_prefix("---- ").and_then(|line| line.strip_suffix(" stdout ----")) {
             test = Some(name);
-        } else if is_reason(line) {
+        } else if starts_failure(line) {
             let name = test.take().map(|name| format!("{name}: ")).unwrap_or_default();
-            found.push(format!("{name}{}", excerpt(&lines[at..])));
+            found.push(format!("{name}{}", excerpt(&lines[index..])));
         }
     }
     if found.is_empty() {
-        found.extend(lines.last().map(|line| shortened(line)));
+        found.extend(lines.last().map(|line| truncate_line(line)));
     }
-    let more = found.len().saturating_sub(TOLD_MAX);
-    found.truncate(TOLD_MAX);
-    if more > 0 {
-        found.push(format!("and {more} more"));
+    let omitted = found.len().saturating_sub(MAX_FAILURES);
+    found.truncate(MAX_FAILURES);
+    if omitted > 0 {
+        found.push(format!("and {omitted} more"));
     }
     found
 }
 
 /// The beginnings of what tests, the compiler, the simulator and the comparison say of a failure.
-fn is_reason(line: &str) -> bool {
-    let says = ["Error: ", "error: ", "error[", "section ", "rule ", "killed: "];
-    says.iter().any(|start| line.starts_with(start)) && !line.starts_with("error: test failed")
+fn starts_failure(line: &str) -> bool {
+    let prefixes = ["Error: ", "error: ", "error[", "section ", "rule ", "killed: "];
+    prefixes.iter().any(|prefix| line.starts_with(prefix)) && !line.starts_with("error: test failed")
         || line.contains(" panicked at ")
         || line.contains(" FAILED: ")
 }
 
 /// The first of these lines, and what belongs to it.
 fn excerpt(lines: &[&str]) -> String {
-    let is_other = |line: &&str| is_reason(line) || line.starts_with("---- ") || line.starts_with("failures:");
-    let rest = lines[1..].iter().take_while(|line| !is_other(line));
+    let ends_excerpt = |line: &&str| starts_failure(line) || line.starts_with("---- ") || line.starts_with("failures:");
+    let rest = lines[1..].iter().take_while(|line| !ends_excerpt(line));
     // Errors of tests are printed as their program would write them.
     let text = lines[..1].iter().chain(rest).flat_map(|line| line.split("\\n"));
-    text.take(LINES_MAX).map(shortened).collect::<Vec<_>>().join("\n  ")
+    text.take(MAX_EXCERPT_LINES).map(truncate_line).collect::<Vec<_>>().join("\n  ")
 }
 
-fn shortened(line: &str) -> String {
-    let short: String = line.trim_end().chars().take(WIDTH_MAX).collect();
+fn truncate_line(line: &str) -> String {
+    let short: String = line.trim_end().chars().take(MAX_LINE_CHARS).collect();
     if short.len() < line.trim_end().len() { format!("{short}…") } else { short }
 }
 
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tests_are_told_with_their_names() {
+    fn test_failures_include_the_test_name() {
         let log = "\
 test a::b ... FAILED
 test c ... ok
@@ -85,27 +85,30 @@ error: test failed, to rerun pass `--lib`
             "a::b: Error: \"host: 2 requests failed:\n  after 3 s: refused\n  log one\n  log two",
             "d: thread 'd' (71) panicked at src/lib.rs:7:5:\n  assertion failed: x\n  note: run with RUST_BACKTRACE=1",
         ];
-        assert_eq!(reasons(log), expected);
+        assert_eq!(summarize(log), expected);
     }
 
     #[test]
-    fn others_say_it_in_their_own_words() {
+    fn failures_of_other_tools_are_recognized() {
         let compare =
             "  scale (1.0 s)\nsection a, `b`, stdout:\n    Docker Swarm: 1\n    Swarmlite:    2\n83 passed, 1 failed\n";
         assert_eq!(
-            reasons(compare),
+            summarize(compare),
             ["section a, `b`, stdout:\n      Docker Swarm: 1\n      Swarmlite:    2\n  83 passed, 1 failed"]
         );
-        assert_eq!(reasons("2 of 40 seeds FAILED: [3, 7]; see one\n"), ["2 of 40 seeds FAILED: [3, 7]; see one"]);
-        assert_eq!(reasons("cannot reach it\n\n"), ["cannot reach it"]);
-        assert!(reasons("").is_empty());
+        assert_eq!(summarize("2 of 40 seeds FAILED: [3, 7]; see one\n"), ["2 of 40 seeds FAILED: [3, 7]; see one"]);
+        assert_eq!(summarize("cannot reach it\n\n"), ["cannot reach it"]);
+        assert!(summarize("").is_empty());
     }
 
     #[test]
-    fn a_flood_is_cut() {
-        let log = "error: no\n".repeat(TOLD_MAX + 3);
-        let told = reasons(&log);
-        assert!(told.len() == TOLD_MAX + 1 && told.last().is_some_and(|last| last == "and 3 more"), "{told:?}");
-        assert_eq!(reasons(&"x".repeat(WIDTH_MAX + 1))[0].chars().count(), WIDTH_MAX + 1);
+    fn long_output_is_truncated() {
+        let log = "error: no\n".repeat(MAX_FAILURES + 3);
+        let summary = summarize(&log);
+        assert!(
+            summary.len() == MAX_FAILURES + 1 && summary.last().is_some_and(|last| last == "and 3 more"),
+            "{summary:?}"
+        );
+        assert_eq!(summarize(&"x".repeat(MAX_LINE_CHARS + 1))[0].chars().count(), MAX_LINE_CHARS + 1);
     }
 }

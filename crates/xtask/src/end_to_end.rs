@@ -9,10 +9,10 @@ pub(crate) const ENV_DOCKER_HOST: &str = "SWARMLITE_TEST_DOCKER_HOST";
 pub(crate) const ENV_BINARY: &str = "SWARMLITE_TEST_BINARY";
 
 /// Where the record of the comparison with Docker Swarm is kept: beside the program that makes it.
-const COMPARISON: &str = "tests/src/bin/compare/record.md";
+const COMPARISON_RECORD: &str = "tests/src/bin/compare/record.md";
 
 /// Tells a child where the product and the engine are.
-pub(crate) fn equip<'a>(command: &'a mut Command, host: Option<&str>, release: bool) -> &'a mut Command {
+pub(crate) fn set_test_env<'a>(command: &'a mut Command, host: Option<&str>, release: bool) -> &'a mut Command {
     let profile = if release { "release" } else { "debug" };
     command.env(ENV_BINARY, run::target().join(profile).join("swarmlite"));
     match host {
@@ -35,7 +35,7 @@ pub(crate) fn demo(args: &[String]) -> Result<(), String> {
     };
     let host = engine.as_ref().map(|engine| engine.host.clone());
     let mut demo = Command::new(artifacts::binary("swarmlite-demo"));
-    let outcome = run::show(equip(demo.args(args), host.as_deref(), false));
+    let outcome = run::show(set_test_env(demo.args(args), host.as_deref(), false));
     if let Some(engine) = engine {
         engine.release();
     }
@@ -43,23 +43,25 @@ pub(crate) fn demo(args: &[String]) -> Result<(), String> {
 }
 
 pub(crate) fn chaos(args: &[String]) -> Result<(), String> {
-    one_test("chaos", args)
+    run_test_target("chaos", args)
 }
 
 pub(crate) fn conformance(args: &[String]) -> Result<(), String> {
-    one_test("conformance", args)
+    run_test_target("conformance", args)
 }
 
 pub(crate) fn ansible() -> Result<(), String> {
     artifacts::build_binaries(&["swarmlite", "swarmlite-ansible"])?;
-    with_engine(|host| run::show(equip(&mut Command::new(artifacts::binary("swarmlite-ansible")), Some(host), false)))
+    with_engine(|host| {
+        run::show(set_test_env(&mut Command::new(artifacts::binary("swarmlite-ansible")), Some(host), false))
+    })
 }
 
 /// Its machines have engines of their own: only the programs must be there.
 pub(crate) fn soak(args: &[String]) -> Result<(), String> {
     artifacts::build_binaries(&["swarmlite", "swarmlite-soak"])?;
-    docker::ensure_programs()?;
-    run::show(equip(Command::new(artifacts::binary("swarmlite-soak")).args(args), None, false))
+    docker::ensure_installed()?;
+    run::show(set_test_env(Command::new(artifacts::binary("swarmlite-soak")).args(args), None, false))
 }
 
 /// The same commands to a real Docker Swarm and to Swarmlite. `--write` alone writes the record where it is kept.
@@ -70,22 +72,22 @@ pub(crate) fn compare(args: &[String]) -> Result<(), String> {
 
 /// [`compare`], once everything is built. Both sides have engines of their own: only the programs must be there.
 pub(crate) fn compare_command(args: &[String]) -> Result<Command, String> {
-    docker::ensure_programs()?;
+    docker::ensure_installed()?;
     let mut compare = Command::new(artifacts::binary("swarmlite-compare"));
     for arg in args {
         compare.arg(arg);
         if arg == "--write" {
-            compare.arg(run::root().join(COMPARISON));
+            compare.arg(run::root().join(COMPARISON_RECORD));
         }
     }
-    equip(&mut compare, None, false);
+    set_test_env(&mut compare, None, false);
     Ok(compare)
 }
 
-fn one_test(name: &str, args: &[String]) -> Result<(), String> {
+fn run_test_target(name: &str, args: &[String]) -> Result<(), String> {
     artifacts::build_binaries(&["swarmlite"])?;
     let mut test = run::cargo(&["test", "--workspace", "--test", name, "--", "--include-ignored"]);
-    with_engine(|host| run::show(equip(test.args(test_args(name)).args(args), Some(host), false)))
+    with_engine(|host| run::show(set_test_env(test.args(test_args(name)).args(args), Some(host), false)))
 }
 
 /// Returns the libtest arguments for an end-to-end test target. Conformance tests run two at a time. The others have
@@ -103,9 +105,9 @@ pub(crate) fn build_and_run(name: &str, args: &[String]) -> Result<(), String> {
     run::show(Command::new(artifacts::binary(name)).args(args))
 }
 
-fn with_engine(work: impl FnOnce(&str) -> Result<(), String>) -> Result<(), String> {
+fn with_engine(action: impl FnOnce(&str) -> Result<(), String>) -> Result<(), String> {
     let engine = docker::ensure()?;
-    let outcome = work(&engine.host);
+    let outcome = action(&engine.host);
     engine.release();
     outcome
 }
