@@ -1,55 +1,55 @@
-//! `cargo xtask bench`: builds the product and the harness for release, and lets the harness measure.
+//! `cargo xtask bench`: builds Swarmlite and the benchmark harness in release mode, and runs the harness.
 
 use crate::{docker, end_to_end, run};
 use std::path::PathBuf;
 use std::process::Command;
 
 const USAGE: &str = "\
-cargo xtask bench [OPTION…]     speed and size, beside Docker Swarm's in the same run
+cargo xtask bench [OPTION…]     measure speed and size, and compare them with Docker Swarm
 
---rows 1,2,…       these rows only:
+--rows 1,2,…       run only these rows:
                     1 leader killed → next write              6 committed writes per second
                     2 leader stopped or demoted → next write  7 GET /services per second
-                    3 worker killed → its replicas elsewhere  8 the scheduler, in memory
+                    3 worker killed → replicas rescheduled    8 the scheduler, in memory
                     4 tasks restarted by a leader change      9 an idle manager's memory and CPU
                     5 service create until running           10 size of the binary
-                    11 what encryption at rest costs         12 a rolling update
+                    11 cost of encryption at rest            12 a rolling update
                     13 scale 10 → 60 until running           14 a fleet of 1,000 nodes, simulated
                     15 networks between two hosts
-                    16 a stack of 50 services                17 HTTPS beside Traefik and nginx
---quick            fewer rounds
---no-swarm         Swarmlite only
---no-lite          Docker Swarm only
+                    16 a stack of 50 services                17 HTTPS compared with Traefik and nginx
+--quick            run fewer rounds
+--no-swarm         measure only Swarmlite
+--no-lite          measure only Docker Swarm
 --format FORMAT    `table` (default) or `json`
 --binary PATH      measure this binary instead of building one
 
-Docker Swarm, and rows 3 to 5, 12, 13, 15 and 16, need root: engines of their own are started in network namespaces, and are gone
-afterwards. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
+Docker Swarm, and rows 3 to 5, 12, 13, 15 and 16, require root: they start temporary engines in network
+namespaces. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
 
-/// What the harness takes from us: the lines of the scheduler's own benchmark.
+/// The variable that passes the output of the scheduler benchmark to the harness.
 const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
 
-/// And what the simulator says of a fleet.
+/// The variable that passes the results of the fleet simulation to the harness.
 const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
 
-/// And a build that does not seal what it writes to the disk.
+/// The variable that passes the path of a build without encryption at rest to the harness.
 const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
 
-/// Our part of the arguments.
+/// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
-    /// Measured instead of a fresh build.
+    /// The binary to measure instead of a new build.
     binary: Option<PathBuf>,
-    /// Whether these rows need the scheduler's benchmark, which is no business of the harness.
+    /// Whether the selected rows need the scheduler benchmark, which runs outside the harness.
     schedule: bool,
-    /// Whether these rows need the simulator's fleet.
+    /// Whether the selected rows need the fleet simulation.
     fleet: bool,
-    /// Whether these rows need a build without sealing.
+    /// Whether the selected rows need a build without encryption at rest.
     unsealed: bool,
-    /// Whether anything needs a Docker Engine.
+    /// Whether the selected rows need a Docker Engine.
     engines: bool,
-    /// For the harness.
+    /// The arguments to pass to the harness.
     harness_args: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
         return Ok(());
     }
     let options = Options::parse(args)?;
-    eprintln!("building for release (minutes the first time) …");
+    eprintln!("building in release mode (the first build takes several minutes) …");
     let unsealed = if options.unsealed { Some(build_unencrypted()?) } else { None };
     let mut build = match &options.binary {
         None => run::cargo(&["build", "--release", "--package", "swarmlite", "--package", "swarmlite-tests", "--bins"]),
@@ -67,7 +67,7 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     };
     run::show(&mut build)?;
     if options.engines && run::is_root() && !run::is_installed("dockerd") {
-        // Going on without: the harness says in the table what it could not measure.
+        // Not fatal: the harness reports the rows that it could not measure.
         if let Err(reason) = docker::install("docker.io", &[]) {
             eprintln!("{reason}");
         }
@@ -89,23 +89,23 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     run::show(&mut bench)
 }
 
-/// Builds the product without sealing, and keeps it beside the real one.
+/// Builds Swarmlite without encryption at rest, and copies the binary so that the normal build does not overwrite it.
 fn build_unencrypted() -> Result<PathBuf, String> {
     run::show(&mut run::cargo(&["build", "--release", "--package", "swarmlite", "--features", "unsealed"]))?;
     let (built, copy) = (run::target().join("release/swarmlite"), run::target().join("release/swarmlite-unsealed"));
-    std::fs::copy(&built, &copy).map_err(|error| format!("cannot copy {}: {error}", built.display()))?;
+    std::fs::copy(&built, &copy).map_err(|error| format!("failed to copy {}: {error}", built.display()))?;
     Ok(copy)
 }
 
-/// What the scheduler's own benchmark prints.
+/// Runs the scheduler benchmark and returns its output.
 fn run_scheduler_benchmark() -> Result<String, String> {
-    eprintln!("the scheduler's benchmark …");
+    eprintln!("running the scheduler benchmark …");
     run::output(&mut run::cargo(&["bench", "--quiet", "--package", "swarmlite-control", "--bench", "schedule"]))
 }
 
-/// What the simulator measures on a fleet of a thousand machines.
+/// Simulates a fleet of 1,000 nodes and returns the results as JSON.
 fn run_fleet_benchmark() -> Result<String, String> {
-    eprintln!("the fleet (some minutes) …");
+    eprintln!("running the fleet simulation (this takes minutes) …");
     run::show(&mut run::cargo(&["build", "--quiet", "--release", "--package", "swarmlite-simulation", "--bins"]))?;
     run::output(Command::new(run::target().join("release/swarmlite-sim")).args(["fleet", "--json"]))
 }
@@ -127,7 +127,7 @@ impl Options {
                 continue;
             }
             let value = attached.map(String::from).or_else(|| args.next().cloned());
-            let value = value.ok_or_else(|| format!("{name} needs a value\n\n{USAGE}"))?;
+            let value = value.ok_or_else(|| format!("{name} requires a value\n\n{USAGE}"))?;
             match name {
                 "--binary" => options.binary = Some(absolute_path(&value)?),
                 "--rows" => {
@@ -145,7 +145,7 @@ impl Options {
     }
 }
 
-/// The harness runs daemons from elsewhere: an absolute path.
+/// Makes a path absolute, because the harness starts daemons in other directories. Fails if the file does not exist.
 fn absolute_path(path: &str) -> Result<PathBuf, String> {
     std::fs::canonicalize(path).map_err(|error| format!("--binary {path}: {error}"))
 }
@@ -160,20 +160,22 @@ mod tests {
 
     #[test]
     fn options_are_split_from_harness_args() {
-        let options = parse("--quick --rows=1,8 --format json").expect("they are good");
+        let options = parse("--quick --rows=1,8 --format json").expect("valid arguments");
         assert_eq!(options.harness_args, ["--quick", "--rows", "1,8", "--format", "json"]);
         assert!(options.schedule && options.engines && options.binary.is_none());
-        let options = parse("--rows 10 --binary /bin/sh").expect("they are good");
+        let options = parse("--rows 10 --binary /bin/sh").expect("valid arguments");
         assert_eq!(options.harness_args, ["--rows", "10"]);
         assert!(!options.schedule && !options.unsealed && !options.engines && options.binary.is_some());
-        assert!(parse("--rows 11").expect("it is good").unsealed && parse("").expect("it is good").unsealed);
-        assert!(!parse("--no-lite").expect("it is good").schedule);
-        assert!(parse("--rows 12,14").expect("it is good").fleet && !parse("--rows 8").expect("it is good").fleet);
+        assert!(parse("--rows 11").expect("valid arguments").unsealed && parse("").expect("valid arguments").unsealed);
+        assert!(!parse("--no-lite").expect("valid arguments").schedule);
+        assert!(
+            parse("--rows 12,14").expect("valid arguments").fleet && !parse("--rows 8").expect("valid arguments").fleet
+        );
     }
 
     #[test]
     fn missing_value_or_binary_is_reported() {
-        assert!(parse("--rows").expect_err("no value").starts_with("--rows needs a value"));
+        assert!(parse("--rows").expect_err("no value").starts_with("--rows requires a value"));
         assert!(parse("--binary /nonexistent/x").expect_err("no file").contains("/nonexistent/x"));
     }
 }

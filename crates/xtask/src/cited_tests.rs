@@ -1,17 +1,17 @@
-//! Every test that `docs/internals/security.md` or `docs/reference/compatibility.md` names must exist: what was shown by a test that was renamed away is
-//! shown no more.
+//! Checks that every test cited in the security and compatibility pages exists, so that renaming or deleting a test
+//! cannot leave a claim unverified.
 
 use crate::run;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const DOCUMENTS: [&str; 2] = ["docs/internals/security.md", "docs/reference/compatibility.md"];
-/// Where the scenarios of the control loops are.
+/// The directory of the control loops' scenarios.
 const SCENARIOS: &str = "crates/control/tests/scenarios";
-/// Packages with tests of their own beside the crates.
+/// Packages outside `crates/` whose tests can be cited.
 const TOP_LEVEL_PACKAGES: [&str; 2] = ["fuzz", "simulation"];
 
-/// Tests that are named and not there, a line each.
+/// Returns one line for each cited test that does not exist.
 pub(crate) fn violations() -> Vec<String> {
     DOCUMENTS.into_iter().flat_map(check_document).collect()
 }
@@ -30,28 +30,28 @@ fn check_document(document: &str) -> Vec<String> {
     found
 }
 
-/// The pieces of a line between backticks.
+/// Returns the parts of a line that are enclosed in backticks.
 pub(crate) fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
-/// A test as a document names it.
+/// A document's reference to a test.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CitedTest {
-    /// A file or directory, relative to the top of the repository.
+    /// A file or directory, relative to the repository root.
     location: PathBuf,
-    /// What the file holds of it: a function's name, or a scenario's title.
+    /// The name of the test function, or the title line of the scenario.
     test: String,
 }
 
-/// Before the title of a scenario in its file.
+/// The text that precedes a scenario's title in its file.
 const TITLE_PREFIX: &str = "== ";
 
 // === impl Named ===
 
 impl CitedTest {
-    /// `crate/file::test`, `crate:module::test`, `chaos::test`, `conformance::story::test`, `scenario file: title`; anything
-    /// else is no test.
+    /// Parses `crate/file::test`, `crate:module::test`, `chaos::test`, `conformance::module::test` or `scenario file:
+    /// title`. Returns `None` for any other text.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Some((file, title)) = text.strip_prefix("scenario ").and_then(|rest| rest.split_once(": ")) {
             return Some(Self { location: Path::new(SCENARIOS).join(file), test: format!("{TITLE_PREFIX}{title}") });

@@ -1,5 +1,5 @@
-//! `docs/reference/compatibility.md` has a row for every feature of Docker's swarm on the list, and each says whether it works and names a test
-//! that there is.
+//! Checks that `docs/reference/compatibility.md` has a row for every listed Docker Swarm feature, and that each row has
+//! a status and cites a test.
 
 use crate::cited_tests::{CitedTest, code_spans};
 use crate::run;
@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fs;
 
 const DOCUMENT: &str = "docs/reference/compatibility.md";
-/// What comes before the number of a row, and how many rows there are of it: of the cluster, of nodes, of services.
+/// The ID prefix and the number of rows for cluster, node and service features.
 const ROWS: [(char, u32); 3] = [('C', 10), ('N', 6), ('S', 20)];
-/// What a row may say of itself in its third column.
+/// The statuses that the third column may start with.
 const STATES: [&str; 3] = ["works", "refused", "kept"];
 
-/// What is wrong with the table, a line each.
+/// Returns one line for each problem in the table.
 pub(crate) fn violations() -> Vec<String> {
     match fs::read_to_string(run::root().join(DOCUMENT)) {
         Ok(text) => check_table(&text),
@@ -20,7 +20,7 @@ pub(crate) fn violations() -> Vec<String> {
     }
 }
 
-/// A row begins with its name: `| C7 | what it is | works | tests |`.
+/// Parses the ID that starts a row: `| C7 | feature | works | tests |`.
 fn feature_id(line: &str) -> Option<(char, u32)> {
     let name = line.strip_prefix("| ")?.split(' ').next()?;
     let (kind, number) = (name.chars().next()?, name.get(1..)?.parse().ok()?);
@@ -33,14 +33,17 @@ fn check_table(text: &str) -> Vec<String> {
     let expected = ROWS.iter().flat_map(|(kind, count)| (1..=*count).map(|number| (*kind, number)));
     let missing = expected.filter(|name| !rows.contains_key(name));
     let mut found: Vec<String> =
-        missing.map(|(kind, number)| format!("{DOCUMENT}: the feature {kind}{number} has no row")).collect();
+        missing.map(|(kind, number)| format!("{DOCUMENT}: feature {kind}{number} has no row")).collect();
     for ((kind, number), (line, row)) in &rows {
         let state = row.split(" | ").nth(2).unwrap_or_default();
         if !STATES.iter().any(|known| state.starts_with(known)) {
-            found.push(format!("{DOCUMENT}:{line}: {kind}{number} does not begin with one of: {}", STATES.join(", ")));
+            found.push(format!(
+                "{DOCUMENT}:{line}: the status of {kind}{number} must start with one of: {}",
+                STATES.join(", ")
+            ));
         }
         if !code_spans(row).any(|text| CitedTest::parse(text).is_some()) {
-            found.push(format!("{DOCUMENT}:{line}: {kind}{number} names no test"));
+            found.push(format!("{DOCUMENT}:{line}: {kind}{number} cites no test"));
         }
     }
     found
@@ -60,15 +63,15 @@ mod tests {
             check_table(&format!("{}\n{replacement}\n", rows.join("\n")))
         };
         assert_eq!(check_replacing(('x', 0), ""), Vec::<String>::new());
-        assert_eq!(check_replacing(('N', 6), ""), ["docs/reference/compatibility.md: the feature N6 has no row"]);
+        assert_eq!(check_replacing(('N', 6), ""), ["docs/reference/compatibility.md: feature N6 has no row"]);
         let bare = "| S20 | something | works | `of course` |";
-        assert_eq!(check_replacing(('S', 20), bare), ["docs/reference/compatibility.md:36: S20 names no test"]);
+        assert_eq!(check_replacing(('S', 20), bare), ["docs/reference/compatibility.md:36: S20 cites no test"]);
         let unknown_state = "| C1 | something | perhaps | `ca:token::a_test` |";
         assert_eq!(
             check_replacing(('C', 1), unknown_state),
-            ["docs/reference/compatibility.md:36: C1 does not begin with one of: works, refused, kept"]
+            ["docs/reference/compatibility.md:36: the status of C1 must start with one of: works, refused, kept"]
         );
-        // Invariants of the simulation have names like these, and no row here.
+        // The simulation's invariants have similar IDs, which must be ignored.
         assert_eq!(check_replacing(('x', 0), "| S21 | something | 1, 2 | no test |"), Vec::<String>::new());
     }
 }

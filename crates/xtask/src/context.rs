@@ -19,7 +19,7 @@ pub(crate) struct Resources {
     engine: OnceLock<Result<Docker, String>>,
 }
 
-/// What a running step can use.
+/// The shared resources and the settings of a running step.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) resources: &'a Resources,

@@ -1,5 +1,5 @@
-//! `cargo deny`: where dependencies come from, which are banned, under which licences they are, and what is known to be
-//! wrong with them. deny.toml says what is allowed; docs/internals/adr/ says why it is done this way.
+//! Checks the sources, bans, licenses and security advisories of dependencies with cargo-deny. `deny.toml` holds the
+//! policy, and ADR 5 explains the approach.
 
 use crate::run;
 use std::fs;
@@ -7,62 +7,62 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-/// Pinned, so that a new release of the tool never breaks an old commit.
+/// The version of cargo-deny. It is pinned so that a new release cannot break an old commit.
 const VERSION: &str = "0.20.2";
-/// Compiling it takes minutes, once for a target directory.
+/// The time limit for compiling cargo-deny, which happens once per target directory.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
-/// For downloading what Cargo.lock names.
+/// The time limit for downloading the crates in `Cargo.lock`.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
-/// For fetching the advisory database, and looking.
+/// The time limit for a check, including the download of the advisory database.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
-/// Where the advisories are.
+/// The URL of the RustSec advisory database.
 const DATABASE: &str = "https://github.com/rustsec/advisory-db";
-/// For the question whether they can be reached.
+/// The time limit for testing whether the database is reachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// What cargo-deny says when it cannot get the database, as opposed to when it found something.
+/// Messages of cargo-deny that mean that it could not load the database.
 const UNREACHABLE_MESSAGES: [&str; 4] =
     ["failed to fetch advisory database", "failed to load advisory database", "Could not resolve host", "IO error"];
 
-/// What is known of advisories.
+/// The result of the advisory check.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Advisories {
-    /// The database was read, and nothing in it concerns us.
+    /// No advisory affects a dependency.
     Clean,
-    /// Something concerns us.
+    /// At least one advisory affects a dependency. Holds the report.
     Found(String),
-    /// Nobody knows: the database is out of reach.
+    /// The database is unreachable. Holds the reason.
     Unknown(String),
 }
 
-/// `cargo xtask deny`: everything, advisories included.
+/// Runs `cargo xtask deny`: all checks, including advisories.
 pub(crate) fn command() -> Result<(), String> {
     check()?;
-    println!("deny: sources, bans and licences are in order");
+    println!("deny: sources, bans and licenses are ok");
     advisories_command()
 }
 
-/// `cargo xtask advisories`: fails when something is known, and when nothing could be known.
+/// Runs `cargo xtask advisories`. Fails if an advisory applies or the database is unreachable.
 pub(crate) fn advisories_command() -> Result<(), String> {
     match advisories()? {
         Advisories::Clean => {
-            println!("deny: no advisory concerns what Cargo.lock names");
+            println!("deny: no advisory affects the crates in Cargo.lock");
             Ok(())
         }
         Advisories::Found(report) => Err(report),
         Advisories::Unknown(reason) => Err(format!(
-            "advisories were NOT CHECKED: the database ({DATABASE}) is out of reach from here; \
-             run `cargo xtask advisories` where it is not\n{reason}"
+            "advisories were NOT CHECKED: the database ({DATABASE}) is unreachable; \
+             run `cargo xtask advisories` on a host that can reach it\n{reason}"
         )),
     }
 }
 
-/// Sources, bans and licences, from Cargo.lock and the manifests of all crates that it names: those of other platforms too, which no
-/// build has downloaded.
+/// Checks sources, bans and licenses. This needs the manifest of every crate in `Cargo.lock`, including crates for
+/// other platforms that no build has downloaded.
 pub(crate) fn check() -> Result<(), String> {
     let tool = install()?;
     let fetched = run::logged(&mut run::cargo(&["fetch", "--locked"]), "deny-fetch", FETCH_TIMEOUT)?;
     if !fetched.ok {
-        return Err(format!("the crates that Cargo.lock names cannot be fetched:\n{}", run::tail(&fetched.log, 20)));
+        return Err(format!("failed to fetch the crates in Cargo.lock:\n{}", run::tail(&fetched.log, 20)));
     }
     let logged = run::logged(
         deny(&tool).args(["--offline", "check", "bans", "licenses", "sources"]),
@@ -72,7 +72,7 @@ pub(crate) fn check() -> Result<(), String> {
     if logged.ok { Ok(()) } else { Err(run::tail(&logged.log, 60)) }
 }
 
-/// What needs no tool: that all crates come from one registry, and that none is banned.
+/// Checks, without cargo-deny, that all crates come from one registry and that none is banned.
 pub(crate) fn check_lock() -> Result<(), String> {
     let read = |name: &str| fs::read_to_string(run::root().join(name)).map_err(|error| format!("{name}: {error}"));
     let violations = lock_violations(&read("Cargo.lock")?, &read("deny.toml")?);
@@ -89,27 +89,30 @@ fn lock_violations(lock: &str, rules: &str) -> Vec<String> {
         if line.starts_with("name = ") {
             name = quoted_value(line);
             if banned.contains(&name) {
-                found.push(format!("Cargo.lock: `{name}` is banned in deny.toml, which says why"));
+                found.push(format!("Cargo.lock: `{name}` is banned; see deny.toml for the reason"));
             }
         } else if line.starts_with("source = ") {
             let source = quoted_value(line);
             let first = registry.get_or_insert_with(|| source.clone());
             if !source.starts_with("registry+") || source != *first {
-                found.push(format!("Cargo.lock: `{name}` comes from {source}, and not from the one registry"));
+                found.push(format!(
+                    "Cargo.lock: `{name}` comes from {source}; all crates must come from the same registry"
+                ));
             }
         }
     }
     found
 }
 
-/// Whether the advisories can be had from here: it takes minutes to compile the tool that reads them.
+/// Returns whether the advisory database is reachable. This does not require cargo-deny, which takes minutes to
+/// compile.
 pub(crate) fn is_database_reachable() -> bool {
     let mut probe = Command::new("git");
     probe.args(["ls-remote", "--exit-code", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0");
     run::logged(&mut probe, "deny-reach", PROBE_TIMEOUT).is_ok_and(|logged| logged.ok)
 }
 
-/// What the advisory database says.
+/// Checks the dependencies against the advisory database.
 pub(crate) fn advisories() -> Result<Advisories, String> {
     let tool = install()?;
     let logged = run::logged(deny(&tool).args(["check", "advisories"]), "deny-advisories", CHECK_TIMEOUT)?;
@@ -118,7 +121,7 @@ pub(crate) fn advisories() -> Result<Advisories, String> {
 
 fn classify_failure(log: &str) -> Advisories {
     let report = run::tail(log, 60);
-    // Only a report of its own counts as a finding: anything else means that it never came to look.
+    // Only a diagnostic from cargo-deny is a finding. Any other failure means that the check did not run.
     let has_findings = log.contains("error[") || log.contains("advisories FAILED");
     if has_findings && !UNREACHABLE_MESSAGES.iter().any(|text| log.contains(text)) {
         Advisories::Found(report)
@@ -133,21 +136,21 @@ fn deny(tool: &PathBuf) -> Command {
     command
 }
 
-/// The tool, compiled from the package registry when it is not there yet.
+/// Returns the path of cargo-deny, and compiles it from the registry if necessary.
 fn install() -> Result<PathBuf, String> {
     let root = run::target().join("xtask/tools").join(format!("cargo-deny-{VERSION}"));
     let tool = root.join("bin/cargo-deny");
     if tool.exists() {
         return Ok(tool);
     }
-    println!("        installing cargo-deny {VERSION} (minutes, once)");
-    // A debug build checks a lock file within a second or two, and compiles in a third of the time.
+    println!("        installing cargo-deny {VERSION} (this takes minutes, once per target directory)");
+    // A debug build compiles in a third of the time and still checks a lock file within seconds.
     let mut install = run::cargo(&["install", "--locked", "--debug", "--version", VERSION, "cargo-deny", "--root"]);
     let logged = run::logged(install.arg(&root), "deny-install", INSTALL_TIMEOUT)?;
     if logged.ok && tool.exists() {
         return Ok(tool);
     }
-    Err(format!("cargo-deny {VERSION} cannot be installed:\n{}", run::tail(&logged.log, 20)))
+    Err(format!("failed to install cargo-deny {VERSION}:\n{}", run::tail(&logged.log, 20)))
 }
 
 #[cfg(test)]
@@ -165,8 +168,8 @@ mod tests {
         assert_eq!(
             found,
             [
-                "Cargo.lock: `bad` is banned in deny.toml, which says why",
-                "Cargo.lock: `odd` comes from git+https://two, and not from the one registry",
+                "Cargo.lock: `bad` is banned; see deny.toml for the reason",
+                "Cargo.lock: `odd` comes from git+https://two; all crates must come from the same registry",
             ]
         );
     }
@@ -177,7 +180,7 @@ mod tests {
         assert_eq!(classify_failure(found), Advisories::Found(run::tail(found, 60)));
         for unreachable in [
             "[ERROR] failed to fetch advisory database https://github.com/rustsec/advisory-db\n",
-            "killed: it had 120 s\n",
+            "killed: timed out after 120 s\n",
             "",
         ] {
             assert!(matches!(classify_failure(unreachable), Advisories::Unknown(_)), "{unreachable}");

@@ -1,5 +1,7 @@
-//! A Docker Engine for tests, demo and bench: the machine's own when it runs one, else a private one, started by hand
-//! (no service manager needed) after installing Debian's `docker.io` when there is no `dockerd`.
+//! Provides a Docker Engine for the tests, the demo and the benchmarks.
+//!
+//! If the host runs no engine, this module starts a private one without a service manager. It installs Debian's
+//! `docker.io` first if `dockerd` is missing.
 
 use crate::{newer_engine, run};
 use std::fs;
@@ -11,38 +13,38 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const SYSTEM_SOCKET: &str = "/var/run/docker.sock";
-/// The private engine.
+/// The private engine that runs the installed `dockerd`.
 const PRIVATE: EngineConfig = EngineConfig {
     run_dir: "/run/swarmlite-xtask",
     data_dir: "/var/lib/swarmlite-xtask",
     bridge: "slxtask0",
     bridge_address: "172.31.213.1/24",
 };
-/// The one that is newer than the machine's.
+/// The private engine that runs a newer release than the host's.
 const NEWER: EngineConfig = EngineConfig {
     run_dir: "/run/swarmlite-xtask-newer",
     data_dir: "/var/lib/swarmlite-xtask-newer",
     bridge: "slxtask1",
     bridge_address: "172.31.214.1/24",
 };
-/// An engine is up within a second; a slow disk takes longer.
+/// An engine usually starts within a second, but takes longer on a slow disk.
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A Docker Engine that answers.
+/// A running Docker Engine.
 pub(crate) struct Docker {
-    /// Its address, as `DOCKER_HOST` takes it.
+    /// The engine's address, in the format of `DOCKER_HOST`.
     pub(crate) host: String,
     started_here: Option<EngineConfig>,
 }
 
-/// Where an engine of ours has its things.
+/// The directories and the network of a private engine.
 #[derive(Clone, Copy)]
 struct EngineConfig {
-    /// For its sockets: short, because a Unix socket's path has at most 107 bytes.
+    /// Holds the sockets. The path is short because a Unix socket's path is limited to 107 bytes.
     run_dir: &'static str,
-    /// For images and containers.
+    /// Holds images and containers.
     data_dir: &'static str,
-    /// Not `docker0`, which another engine on the machine may own.
+    /// The bridge interface. It is not `docker0`, which another engine on the host may own.
     bridge: &'static str,
     bridge_address: &'static str,
 }
@@ -74,7 +76,7 @@ impl Docker {
     }
 }
 
-/// `cargo xtask docker up|down [newer]`.
+/// Runs `cargo xtask docker up|down [newer]`.
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let docker = match args[..] {
@@ -88,21 +90,21 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// Finds an engine, or makes one; with what the tests use beside it.
+/// Finds or starts an engine, and installs the other tools that the tests use.
 pub(crate) fn ensure() -> Result<Docker, String> {
     let engine = find_or_start()?;
     install_test_tools();
     Ok(engine)
 }
 
-/// Starts an engine from these programs, beside the machine's own.
+/// Starts the engine that is unpacked in `install_root`, alongside the host's engine.
 pub(crate) fn start_newer(install_root: &Path) -> Result<Docker, String> {
-    // What a run that was killed has left.
+    // A killed run may have left its engine running.
     let _ = stop(NEWER);
     start(NEWER, Some(install_root))
 }
 
-/// Sees that there is what engines of the tests' own are made with, where none has to run before.
+/// Installs Docker and the test tools, for tests that start their own engines.
 pub(crate) fn ensure_installed() -> Result<(), String> {
     if !run::is_installed("dockerd") {
         install("docker.io", &[])?;
@@ -121,11 +123,11 @@ fn install_test_tools() {
         ("openssl", "openssl"),
         ("pip", "python3-pip"),
     ] {
-        // Without them some tests fail, and say what they miss; everything else goes on.
+        // Not fatal: only the tests that need this tool fail, and they report it.
         if !run::is_installed(program)
             && let Err(reason) = install(package, &[])
         {
-            eprintln!("docker: no `{program}`: {reason}");
+            eprintln!("docker: failed to install `{program}`: {reason}");
         }
     }
 }
@@ -141,15 +143,15 @@ fn find_or_start() -> Result<Docker, String> {
     }
     if let Some(host) = configured {
         return Err(format!(
-            "DOCKER_HOST={host} does not answer (only unix:// addresses are used); start it or unset the variable"
+            "DOCKER_HOST={host} is not responding (only unix:// is supported); start the engine or unset the variable"
         ));
     }
     if !run::is_root() {
-        return Err("no Docker Engine answers, and starting one needs root: start Docker, or run this as root".into());
+        return Err("no Docker Engine is running, and starting one requires root; start Docker or run as root".into());
     }
     if !run::is_installed("dockerd") {
         install("docker.io", &[])?;
-        // Where there is a service manager, the package has started an engine.
+        // With systemd, installing the package also starts the engine.
         if Path::new("/run/systemd/system").exists() && wait_until_ready(SYSTEM_SOCKET) {
             return Ok(Docker { host: format!("unix://{SYSTEM_SOCKET}"), started_here: None });
         }
@@ -157,21 +159,23 @@ fn find_or_start() -> Result<Docker, String> {
     start(PRIVATE, None)
 }
 
-/// Sees that there is a static busybox, from which tests make their image.
+/// Installs a static busybox if the host has no busybox. The tests build their image from it.
 pub(crate) fn ensure_busybox() -> Result<(), String> {
     let exists = ["/bin/busybox", "/usr/bin/busybox"].iter().any(|path| std::path::Path::new(path).exists());
     if exists { Ok(()) } else { install("busybox-static", &[]) }
 }
 
-/// Installs Debian packages, saying so.
+/// Installs Debian packages and prints a notice.
 pub(crate) fn install(package: &str, extra_packages: &[&str]) -> Result<(), String> {
     if !run::is_installed("apt-get") {
-        return Err(format!("`{package}` is missing, and this is no Debian or Ubuntu: install it and try again"));
+        return Err(format!("`{package}` is missing, and this host has no apt-get; install it and try again"));
     }
     if !run::is_root() {
-        return Err(format!("`{package}` is missing, and installing it needs root: apt-get install {package}"));
+        return Err(format!(
+            "`{package}` is missing, and installing it requires root; run `apt-get install {package}`"
+        ));
     }
-    eprintln!("docker: installing the Debian package `{package}` (apt-get), which this machine lacks");
+    eprintln!("installing the missing Debian package `{package}` with apt-get");
     let apt = |args: &[&str]| {
         let mut command = Command::new("apt-get");
         command.args(args).env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null());
@@ -186,14 +190,14 @@ pub(crate) fn install(package: &str, extra_packages: &[&str]) -> Result<(), Stri
     Ok(())
 }
 
-/// Starts an engine: the installed one, or that of these `programs`.
+/// Starts the engine that is unpacked in `install_root`, or the installed one.
 fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, String> {
     let (socket, log_file) = (config.socket(), config.log_file());
     for directory in [config.run_dir, config.data_dir] {
-        fs::create_dir_all(directory).map_err(|error| format!("cannot create {directory}: {error}"))?;
+        fs::create_dir_all(directory).map_err(|error| format!("failed to create {directory}: {error}"))?;
     }
     create_bridge(config)?;
-    let log = fs::File::create(&log_file).map_err(|error| format!("cannot write {log_file}: {error}"))?;
+    let log = fs::File::create(&log_file).map_err(|error| format!("failed to write {log_file}: {error}"))?;
     let errors = log.try_clone().map_err(|error| error.to_string())?;
     let (mut dockerd, path) = match install_root {
         Some(root) => (Command::new(root.join("usr/sbin/dockerd")), path_with(root)),
@@ -207,20 +211,20 @@ fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, St
             &format!("{}/exec", config.run_dir),
         ])
         .args(["--pidfile", &config.pid_file(), "--host", &format!("unix://{socket}")])
-        // It leaves the machine's firewall alone: its containers talk to this machine only.
+        // The containers only connect to this host, so the firewall can stay unchanged.
         .args(["--bridge", config.bridge, "--iptables=false", "--ip-masq=false"])
         .env("PATH", path)
         .stdin(Stdio::null())
         .stdout(log)
         .stderr(errors)
         .process_group(0);
-    let mut child = dockerd.spawn().map_err(|error| format!("cannot start dockerd: {error}"))?;
+    let mut child = dockerd.spawn().map_err(|error| format!("failed to start dockerd: {error}"))?;
     let started = Instant::now();
     while !responds_to_ping(&socket) {
         let exit_status = child.try_wait().map_err(|error| error.to_string())?;
         if exit_status.is_some() || started.elapsed() > START_STOP_TIMEOUT {
             let log = fs::read_to_string(&log_file).unwrap_or_default();
-            return Err(format!("dockerd does not come up; its log ({log_file}) ends with:\n{}", run::tail(&log, 15)));
+            return Err(format!("dockerd failed to start; its log ({log_file}) ends with:\n{}", run::tail(&log, 15)));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -228,7 +232,7 @@ fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, St
     Ok(Docker { host: format!("unix://{socket}"), started_here: Some(config) })
 }
 
-/// Waits until an engine answers; false when it does not come.
+/// Waits until the engine responds. Returns `false` on timeout.
 fn wait_until_ready(socket: &str) -> bool {
     let started = Instant::now();
     while !responds_to_ping(socket) {
@@ -257,23 +261,23 @@ fn create_bridge(config: EngineConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Stops a private engine, and with it its containers, and removes its files.
+/// Stops a private engine and its containers, and removes its files.
 fn stop(config: EngineConfig) -> Result<(), String> {
     let Ok(pid) = fs::read_to_string(config.pid_file()) else {
-        return Err("the private engine does not run".into());
+        return Err("the private engine is not running".into());
     };
     let pid = pid.trim().to_string();
     let _ = Command::new("kill").arg(&pid).status();
     let started = Instant::now();
     while Path::new("/proc").join(&pid).join("exe").exists() && !is_zombie(&pid) {
         if started.elapsed() > START_STOP_TIMEOUT {
-            return Err(format!("the private engine (process {pid}) does not stop"));
+            return Err(format!("the private engine (process {pid}) did not stop in time"));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
     run::output(Command::new("ip").args(["link", "del", config.bridge]).env("PATH", path_with_sbin()))?;
     for directory in [config.run_dir, config.data_dir] {
-        fs::remove_dir_all(directory).map_err(|error| format!("cannot remove {directory}: {error}"))?;
+        fs::remove_dir_all(directory).map_err(|error| format!("failed to remove {directory}: {error}"))?;
     }
     eprintln!("docker: stopped the private engine");
     Ok(())
@@ -295,13 +299,13 @@ fn responds_to_ping(socket: &str) -> bool {
     ping().is_ok_and(|reply| reply.lines().next().is_some_and(|status| status.contains(" 200 ")))
 }
 
-/// The search path with the programs of an unpacked engine before those that are installed.
+/// Returns a `PATH` in which the binaries of an unpacked engine precede the installed ones.
 pub(crate) fn path_with(install_root: &Path) -> String {
     let usr = install_root.join("usr");
     format!("{0}/sbin:{0}/bin:{1}", usr.display(), path_with_sbin())
 }
 
-/// dockerd looks for containerd, runc and iptables on its path.
+/// Returns a `PATH` that includes the `sbin` directories, where dockerd may find containerd, runc and iptables.
 fn path_with_sbin() -> String {
     let path = std::env::var("PATH").unwrap_or_default();
     format!("{path}:/usr/local/sbin:/usr/sbin:/sbin")

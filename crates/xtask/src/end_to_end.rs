@@ -1,17 +1,17 @@
-//! Demo, chaos and conformance: binaries and tests of `swarmlite-tests`, given a product binary and an engine.
+//! Commands that run the binaries and tests of `swarmlite-tests` with a `swarmlite` binary and a Docker Engine.
 
 use crate::{artifacts, docker, run};
 use std::process::Command;
 
-/// Where the tests find the Docker Engine.
+/// The variable that passes the Docker Engine's address to the tests.
 pub(crate) const ENV_DOCKER_HOST: &str = "SWARMLITE_TEST_DOCKER_HOST";
-/// Where the tests find the `swarmlite` binary.
+/// The variable that passes the path of the `swarmlite` binary to the tests.
 pub(crate) const ENV_BINARY: &str = "SWARMLITE_TEST_BINARY";
 
-/// Where the record of the comparison with Docker Swarm is kept: beside the program that makes it.
+/// The file that records the comparison with Docker Swarm.
 const COMPARISON_RECORD: &str = "tests/src/bin/compare/record.md";
 
-/// Tells a child where the product and the engine are.
+/// Passes the path of the `swarmlite` binary and the engine's address to a command.
 pub(crate) fn set_test_env<'a>(command: &'a mut Command, host: Option<&str>, release: bool) -> &'a mut Command {
     let profile = if release { "release" } else { "debug" };
     command.env(ENV_BINARY, run::target().join(profile).join("swarmlite"));
@@ -22,13 +22,13 @@ pub(crate) fn set_test_env<'a>(command: &'a mut Command, host: Option<&str>, rel
 }
 
 pub(crate) fn demo(args: &[String]) -> Result<(), String> {
-    println!("building (a few minutes the first time) …");
+    println!("building (the first build takes several minutes) …");
     artifacts::build_binaries(&["swarmlite", "swarmlite-demo"])?;
     let engine = match docker::ensure() {
         Ok(engine) => Some(engine),
         Err(reason) => {
             println!(
-                "\nno Docker Engine: {reason}\ngoing on with the EMBEDDED engine: it keeps containers in memory and runs nothing\n"
+                "\nno Docker Engine: {reason}\nusing the EMBEDDED engine, which simulates containers in memory and runs no processes\n"
             );
             None
         }
@@ -57,20 +57,20 @@ pub(crate) fn ansible() -> Result<(), String> {
     })
 }
 
-/// Its machines have engines of their own: only the programs must be there.
+/// Runs the soak test. Its nodes start their own engines, so Docker only has to be installed.
 pub(crate) fn soak(args: &[String]) -> Result<(), String> {
     artifacts::build_binaries(&["swarmlite", "swarmlite-soak"])?;
     docker::ensure_installed()?;
     run::show(set_test_env(Command::new(artifacts::binary("swarmlite-soak")).args(args), None, false))
 }
 
-/// The same commands to a real Docker Swarm and to Swarmlite. `--write` alone writes the record where it is kept.
+/// Sends the same commands to Docker Swarm and Swarmlite. `--write` updates [`COMPARISON_RECORD`].
 pub(crate) fn compare(args: &[String]) -> Result<(), String> {
     artifacts::build_binaries(&["swarmlite", "swarmlite-compare"])?;
     run::show(&mut compare_command(args)?)
 }
 
-/// [`compare`], once everything is built. Both sides have engines of their own: only the programs must be there.
+/// Returns the command for [`compare`] without building it. Both sides start their own engines.
 pub(crate) fn compare_command(args: &[String]) -> Result<Command, String> {
     docker::ensure_installed()?;
     let mut compare = Command::new(artifacts::binary("swarmlite-compare"));

@@ -1,13 +1,14 @@
-//! Why a step failed, in a few lines: what a reader of the end of a long log needs first.
+//! Extracts a short summary of the failures from a step's log.
 
-/// Reasons of a step that are told; the log has them all.
+/// The maximum number of failures in the summary of one step. The log contains all of them.
 const MAX_FAILURES: usize = 10;
-/// Lines of one.
+/// The maximum number of lines for one failure.
 const MAX_EXCERPT_LINES: usize = 4;
-/// Characters of a line.
+/// The length at which a line is truncated.
 const MAX_LINE_CHARS: usize = 300;
 
-/// What went wrong, each with the name of its test where the log has one. The last line where nothing says so.
+/// Returns an excerpt for each failure, with the test's name if the log has it. If no failure is recognized, returns
+/// the last line.
 pub(crate) fn summarize(log: &str) -> Vec<String> {
     let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
     let (mut found, mut test): (Vec<String>, Option<&str>) = (Vec::new(), None);
@@ -30,7 +31,8 @@ pub(crate) fn summarize(log: &str) -> Vec<String> {
     found
 }
 
-/// The beginnings of what tests, the compiler, the simulator and the comparison say of a failure.
+/// Returns whether a line starts a failure message of a test, the compiler, the simulator or the comparison with
+/// Docker.
 fn starts_failure(line: &str) -> bool {
     let prefixes = ["Error: ", "error: ", "error[", "section ", "rule ", "killed: "];
     prefixes.iter().any(|prefix| line.starts_with(prefix)) && !line.starts_with("error: test failed")
@@ -38,11 +40,11 @@ fn starts_failure(line: &str) -> bool {
         || line.contains(" FAILED: ")
 }
 
-/// The first of these lines, and what belongs to it.
+/// Returns the first line and the following lines that belong to the same failure.
 fn excerpt(lines: &[&str]) -> String {
     let ends_excerpt = |line: &&str| starts_failure(line) || line.starts_with("---- ") || line.starts_with("failures:");
     let rest = lines[1..].iter().take_while(|line| !ends_excerpt(line));
-    // Errors of tests are printed as their program would write them.
+    // libtest prints a returned error in its `Debug` format, which escapes newlines.
     let text = lines[..1].iter().chain(rest).flat_map(|line| line.split("\\n"));
     text.take(MAX_EXCERPT_LINES).map(truncate_line).collect::<Vec<_>>().join("\n  ")
 }

@@ -1,9 +1,10 @@
-//! A crate uses only those above it in the list of rooms in `docs/internals/architecture.md`.
+//! Checks the layering of the crates: a crate may depend only on those listed before it in
+//! `docs/internals/architecture.md`.
 
 use crate::run;
 use std::fs;
 
-/// The rooms, each allowed to use those before it.
+/// The crates, from the lowest layer to the highest. Each may depend on those before it.
 const LAYERS: &[&str] = &[
     "seams",
     "text",
@@ -33,10 +34,10 @@ const LAYERS: &[&str] = &[
     "node",
     "cli",
 ];
-/// The core: no I/O, and so no use for these.
+/// The crates that perform no I/O. They must not depend on [`IO_LIBRARIES`].
 const PURE_CRATES: &[&str] = &["model", "routes", "store", "control", "invariants"];
 const IO_LIBRARIES: &[&str] = &["hyper", "tonic", "axum", "bollard", "sled", "chitchat", "openraft", "libc", "rustix"];
-/// Libraries that one room alone may name, so that they can be replaced there.
+/// Libraries that only one crate may depend on, so that replacing them affects only that crate.
 const CONFINED_LIBRARIES: &[(&str, &str)] = &[
     ("openraft", "raft"),
     ("sled", "raft"),
@@ -46,15 +47,14 @@ const CONFINED_LIBRARIES: &[(&str, &str)] = &[
     ("instant-acme", "acme"),
 ];
 
-/// Every arrow that points the wrong way, a line each.
+/// Returns one line for each forbidden dependency.
 pub(crate) fn violations() -> Vec<String> {
     let mut found = Vec::new();
     for name in LAYERS {
         let manifest = run::root().join("crates").join(name).join("Cargo.toml");
         let Ok(text) = fs::read_to_string(&manifest) else {
-            found.push(format!(
-                "crates/{name}: there is no such room; is the list in crates/xtask/src/layers.rs right?"
-            ));
+            found
+                .push(format!("crates/{name}: no such crate; update the list of layers in crates/xtask/src/layers.rs"));
             continue;
         };
         found.extend(check_manifest(name, &text));
@@ -66,27 +66,28 @@ fn check_manifest(name: &str, manifest: &str) -> Vec<String> {
     let allowed = &LAYERS[..LAYERS.iter().position(|other| *other == name).unwrap_or_default()];
     let mut found = Vec::new();
     for dependency in dependencies(manifest) {
-        let mut report =
-            |reason: String| found.push(format!("crates/{name}/Cargo.toml: uses `{dependency}`: {reason}"));
+        let mut report = |reason: String| {
+            found.push(format!("crates/{name}/Cargo.toml: must not depend on `{dependency}`: {reason}"))
+        };
         if LAYERS.contains(&dependency) && !allowed.contains(&dependency) {
-            report("it stands below it in the list in docs/internals/architecture.md".into());
+            report("it is in a higher layer (see docs/internals/architecture.md)".into());
         }
         if PURE_CRATES.contains(&name) && IO_LIBRARIES.contains(&dependency) {
-            report("the core does no I/O".into());
+            report("the core crates perform no I/O".into());
         }
         if let Some((_, owner)) =
             CONFINED_LIBRARIES.iter().find(|(library, owner)| *library == dependency && *owner != name)
         {
-            report(format!("only `{owner}` names it"));
+            report(format!("only `{owner}` may use it"));
         }
     }
     if dependency_lines(manifest).any(|line| line.contains("\"testing\"")) {
-        found.push(format!("crates/{name}/Cargo.toml: the feature `testing` is for `[dev-dependencies]`"));
+        found.push(format!("crates/{name}/Cargo.toml: enable the feature `testing` only in `[dev-dependencies]`"));
     }
     found
 }
 
-/// The names in `[dependencies]`; what tests need is their own business.
+/// Returns the names in `[dependencies]`. Dev-dependencies are not restricted.
 fn dependencies(manifest: &str) -> impl Iterator<Item = &str> {
     dependency_lines(manifest).filter_map(|line| {
         let name = line.split(['.', '=', ' ']).next()?.trim();
@@ -109,9 +110,9 @@ mod tests {
         assert_eq!(dependencies(manifest).collect::<Vec<_>>(), ["model", "node", "bollard"]);
         let found = check_manifest("store", manifest);
         assert_eq!(found.len(), 3, "{found:?}");
-        assert!(found[0].contains("uses `node`: it stands below"));
-        assert!(found[1].contains("uses `bollard`: the core does no I/O"));
-        assert!(found[2].contains("only `engine` names it"));
+        assert!(found[0].contains("`node`: it is in a higher layer"));
+        assert!(found[1].contains("`bollard`: the core crates perform no I/O"));
+        assert!(found[2].contains("only `engine` may use it"));
         let test_dependency = "model = { workspace = true, features = [\"testing\"] }\n";
         assert_eq!(check_manifest("node", &format!("[dependencies]\n{test_dependency}")).len(), 1);
         let good = format!("[dependencies]\nmodel.workspace = true\n\n[dev-dependencies]\n{test_dependency}");

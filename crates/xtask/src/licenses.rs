@@ -1,9 +1,9 @@
-//! Only permissive licences, in all dependencies of all crates (dev and build dependencies too).
+//! Checks that all dependencies, including dev and build dependencies, have permissive licenses.
 
 use crate::run;
 use std::collections::BTreeMap;
 
-/// Licences that ask for no more than attribution.
+/// Licenses that require at most attribution.
 const ALLOWED: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -22,7 +22,7 @@ const ALLOWED: &[&str] = &[
     "Zlib",
 ];
 
-/// What asks for more, and is in no program of ours: tests alone use it, as it is.
+/// Packages with stricter licenses that only tests use, unmodified. They are not part of any released binary.
 const TEST_ONLY_EXCEPTIONS: &[(&str, &str)] = &[("webdriver v", "MPL-2.0")];
 
 pub(crate) fn command() -> Result<(), String> {
@@ -31,9 +31,9 @@ pub(crate) fn command() -> Result<(), String> {
     Ok(())
 }
 
-/// Returns how many packages were looked at.
+/// Returns the number of checked packages, or an error with one line for each rejected license.
 pub(crate) fn check() -> Result<usize, String> {
-    // For this platform (Linux, the only one there is a Swarmlite for).
+    // Lists the dependencies for the host platform only, because Swarmlite supports only Linux.
     let args = ["tree", "--workspace", "--all-features", "--edges", "normal,build,dev"];
     let listing = run::output(run::cargo(&args).args(["--prefix", "none", "--format", "{p}\t{l}"]))?;
     let packages = parse(&listing);
@@ -44,16 +44,14 @@ pub(crate) fn check() -> Result<usize, String> {
             !TEST_ONLY_EXCEPTIONS.iter().any(|(known, exception)| package.starts_with(known) && license == exception)
         })
         .map(|(package, license)| {
-            let license = if license.is_empty() { "none given" } else { license };
-            format!(
-                "{package}: licence `{license}` is not on the list in crates/xtask/src/licenses.rs; use another crate"
-            )
+            let license = if license.is_empty() { "unspecified" } else { license };
+            format!("{package}: license `{license}` is not allowed by crates/xtask/src/licenses.rs; use another crate")
         })
         .collect();
     if rejected.is_empty() { Ok(packages.len()) } else { Err(rejected.join("\n")) }
 }
 
-/// Package → licence expression.
+/// Maps each package to its license expression.
 fn parse(listing: &str) -> BTreeMap<String, String> {
     listing
         .lines()
@@ -62,12 +60,12 @@ fn parse(listing: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// An SPDX expression that an allowed choice satisfies.
+/// Returns whether the allowed licenses satisfy an SPDX expression.
 fn is_allowed(expression: &str) -> bool {
-    // Old manifests say `MIT/Apache-2.0` for `OR`.
+    // Old manifests write `MIT/Apache-2.0` for `MIT OR Apache-2.0`.
     let expression = expression.replace('/', " OR ").replace(['(', ')'], " ");
-    // Without precedence: for AND every part must be allowed, for OR one of each AND's alternatives. That is stricter
-    // than the grammar for `A OR B AND C`, never more lenient.
+    // Precedence is ignored: every operand of `AND` must contain an allowed alternative. For `A OR B AND C`, this is
+    // stricter than the SPDX grammar.
     expression.split(" AND ").all(|part| part.split(" OR ").any(|license| ALLOWED.contains(&license.trim())))
 }
 

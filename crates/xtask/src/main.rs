@@ -1,12 +1,11 @@
-//! `cargo xtask …`: everything one does with this repository besides writing code.
+//! Development tasks for this repository, run as `cargo xtask COMMAND`.
 //!
-//! **Owns** the order of the checks, the house rules that no compiler knows ([`tidy`], [`licences`]), and the private
-//! Docker Engine that tests and demo run on ([`docker`]).
-//!
-//! **Must never** hold product logic, or need a dependency.
+//! This crate contains the test runner ([`test`]), the repository checks that the compiler cannot make ([`tidy`],
+//! [`licenses`]), and the private Docker Engine for the tests and the demo ([`docker`]). It must not contain product
+//! logic or have dependencies.
 
 #![forbid(unsafe_code)]
-// A build tool runs on the real machine only; the seams are for what the simulation must reach.
+// This tool is never simulated, so it may use time, files and sockets directly.
 #![allow(clippy::disallowed_methods)]
 
 mod artifacts;
@@ -38,28 +37,28 @@ mod upgrade;
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-cargo xtask demo                a cluster on this machine: see a service survive the death of its leader
-cargo xtask test [STEP…]        run the default checks and tests; ends with `N passed, N failed`
-cargo xtask test --all [--seed N]   also run the slow steps, and use a random seed
-cargo xtask test --list         the steps
-cargo xtask tidy                the house rules
-cargo xtask licences            the licences of all dependencies
-cargo xtask sim --seeds A..B    simulate a range of seeds
-cargo xtask sim --seed N --trace   replay one, and print what happened
-cargo xtask fuzz [--seconds N] [--target T] [--seed S]   bent inputs at every parser; --list says which
-cargo xtask deny                sources, bans, licences and advisories of all dependencies
-cargo xtask advisories          the advisories alone: needs a way to github.com, and says when it has none
-cargo xtask chaos [SCENARIO…]   the chaos tests, on real processes and a real Docker Engine
-cargo xtask conformance [TEST…] the unmodified docker CLI against a cluster
-cargo xtask ansible             Ansible's modules against a cluster; fetches half a gigabyte
-cargo xtask compare [--write]   the same commands to a real Docker Swarm: what differs without an explanation fails
-cargo xtask bench [--quick] [--rows 1,2]   speed and size, beside Docker Swarm's in the same run
-cargo xtask bench --help        what else it can do
-cargo xtask soak [--minutes N]  a day of a swarm in two hours: what holds more afterwards than before
-cargo xtask upgrade [REVISION]  a swarm of an earlier release becomes one of this, node by node
-cargo xtask package             a Debian package and an archive, to install
-cargo xtask docker up|down      the private Docker Engine that the tests use when the machine runs none
-cargo xtask docker up|down newer  one of today's beside it, for tests by hand
+cargo xtask demo                          start a local cluster and show a service surviving the loss of the leader
+cargo xtask test [STEP…]                  run the default checks and tests; ends with `N passed, N failed`
+cargo xtask test --all [--seed N]         also run the slow steps, with a random seed or seed N
+cargo xtask test --list                   list the steps
+cargo xtask tidy                          check the repository rules
+cargo xtask licences                      check the licenses of all dependencies
+cargo xtask sim --seeds A..B              simulate a range of seeds
+cargo xtask sim --seed N --trace          replay one seed and print its trace
+cargo xtask fuzz [OPTION…]                send malformed input to every parser; see --help and --list
+cargo xtask deny                          check the sources, bans, licenses and advisories of all dependencies
+cargo xtask advisories                    check only the advisories; fails without access to github.com
+cargo xtask chaos [SCENARIO…]             run the chaos tests on real processes and a real Docker Engine
+cargo xtask conformance [TEST…]           run the unmodified docker CLI against a cluster
+cargo xtask ansible                       run Ansible's modules against a cluster; downloads about 500 MB
+cargo xtask compare [--write]             compare responses with a real Docker Swarm; fails on unexplained differences
+cargo xtask bench [--quick] [--rows 1,2]  measure speed and size, and compare them with Docker Swarm
+cargo xtask bench --help                  list the benchmark options
+cargo xtask soak [--minutes N]            run mixed operations and faults for two hours to detect leaks
+cargo xtask upgrade [REVISION]            upgrade a swarm from an earlier release, node by node
+cargo xtask package                       build a Debian package and an archive
+cargo xtask docker up|down                start or stop the private Docker Engine for hosts that run none
+cargo xtask docker up|down newer          start or stop a current Docker Engine release for manual tests
 ";
 
 fn main() -> ExitCode {
@@ -95,7 +94,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
-            // Empty when everything has been said.
+            // The message is empty if the command has already printed its errors.
             if !message.is_empty() {
                 eprintln!("{message}");
             }

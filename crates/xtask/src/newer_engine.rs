@@ -1,5 +1,7 @@
-//! The programs of a Docker Engine of today. A stable Debian has one that is years old, and most users do not: so Debian's newest is
-//! unpacked beside it, from the machine's own source of packages with the suite renamed.
+//! Downloads a current Docker Engine release.
+//!
+//! The engine in Debian stable is years older than the one that most users run. This module unpacks the packages of
+//! Debian unstable in the target directory, using the host's APT source with a different suite.
 
 use crate::run;
 use std::fs;
@@ -8,10 +10,10 @@ use std::process::Command;
 
 /// The suite with Debian's newest packages.
 const SUITE: &str = "sid";
-/// `runc` stays the installed one: a newer one needs a newer C library.
+/// The packages to unpack. The installed `runc` is kept, because a newer one needs a newer C library.
 const PACKAGES: [&str; 2] = ["docker.io", "containerd"];
 
-/// A directory with its `usr/bin` and `usr/sbin`, fetched when it is not there; an error where it cannot be had.
+/// Returns the directory that contains the engine's `usr/bin` and `usr/sbin`, and downloads the engine if necessary.
 pub(crate) fn ensure_unpacked() -> Result<PathBuf, String> {
     let directory = run::target().join("xtask/newer-engine");
     let root = directory.join("root");
@@ -23,36 +25,36 @@ pub(crate) fn ensure_unpacked() -> Result<PathBuf, String> {
 
 fn fetch(directory: &Path, root: &Path) -> Result<(), String> {
     if !run::is_root() {
-        return Err("starting one needs root".into());
+        return Err("starting a Docker Engine requires root".into());
     }
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let codename = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME=")).unwrap_or_default();
     if !release.lines().any(|line| line == "ID=debian") || codename.is_empty() {
-        return Err("this machine's packages are not Debian's".into());
+        return Err("this host does not run Debian".into());
     }
     let source = sources().iter().find_map(|(name, text)| with_newest_suite(name, text, codename));
-    let (name, source) = source.ok_or_else(|| format!("no source of packages names the suite {codename}"))?;
+    let (name, source) = source.ok_or_else(|| format!("no APT source has the suite {codename}"))?;
     let (lists, parts, packages) = (directory.join("lists"), directory.join("parts"), directory.join("packages"));
     for directory in [&lists.join("partial"), &parts, &packages, root] {
-        fs::create_dir_all(directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+        fs::create_dir_all(directory).map_err(|error| format!("failed to create {}: {error}", directory.display()))?;
     }
-    fs::write(parts.join(name), source).map_err(|error| format!("cannot write to {}: {error}", parts.display()))?;
+    fs::write(parts.join(name), source).map_err(|error| format!("failed to write to {}: {error}", parts.display()))?;
     let apt = |args: &[&str]| {
         let mut command = Command::new("apt-get");
-        // With lists of its own: what the machine knows of packages stays as it is.
+        // Separate package lists leave the host's APT state unchanged.
         command.arg("-o").arg(format!("Dir::State::Lists={}", lists.display()));
         command.arg("-o").arg(format!("Dir::Etc::sourceparts={}", parts.display()));
         command.args(["-o", "Dir::Etc::sourcelist=/dev/null", "-q"]).args(args).current_dir(&packages);
         run::output(&mut command)
     };
-    eprintln!("docker: fetching Debian's newest {} (apt-get), to be unpacked in target/", PACKAGES.join(" and "));
+    eprintln!("docker: downloading Debian's newest {} into the target directory", PACKAGES.join(" and "));
     apt(&["update"])?;
     apt(&[&["download"][..], &PACKAGES[..]].concat())?;
     let unpack = "for package in *.deb; do dpkg -x \"$package\" \"$1\" || exit; done";
     run::output(Command::new("sh").args(["-c", unpack, "sh"]).arg(root).current_dir(&packages)).map(drop)
 }
 
-/// The machine's sources of packages: name and text of each file.
+/// Returns the name and content of each of the host's APT source files.
 fn sources() -> Vec<(String, String)> {
     let parts = fs::read_dir("/etc/apt/sources.list.d").into_iter().flatten().flatten().map(|entry| entry.path());
     let mut files: Vec<PathBuf> = parts.chain([PathBuf::from("/etc/apt/sources.list")]).collect();
@@ -62,8 +64,9 @@ fn sources() -> Vec<(String, String)> {
     files.iter().filter_map(read).collect()
 }
 
-/// The first source in a file that has the suite `codename`, with the newest in its place: a name for the file, and its text. There are
-/// lines (`deb URI SUITE COMPONENT…`) and, in files that end in `.sources`, paragraphs of fields.
+/// Finds the first source for the suite `codename` in a file, and returns the name and content of a file that has
+/// [`SUITE`] instead. Supports the one-line format (`deb URI SUITE COMPONENT…`) and the deb822 format of `.sources`
+/// files.
 fn with_newest_suite(file: &str, text: &str, codename: &str) -> Option<(&'static str, String)> {
     if !file.ends_with(".sources") {
         let words = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());

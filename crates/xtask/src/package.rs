@@ -1,4 +1,4 @@
-//! `cargo xtask package`: what one installs: a Debian package, and an archive with the same files.
+//! `cargo xtask package`: builds a Debian package and an archive with the same files.
 
 use crate::{docker, run};
 use std::fs;
@@ -6,29 +6,29 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Pinned, so that a new release of the tool never breaks an old commit.
+/// The version of cargo-deb. It is pinned so that a new release cannot break an old commit.
 const VERSION: &str = "3.8.0";
-/// Compiling it takes a minute or two, once for a target directory.
+/// The time limit for compiling cargo-deb, which happens once per target directory.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
-/// What goes into the archive beside the program, and is in the package too.
+/// Files of the Debian package that the archive also contains.
 const CONTRIB: [&str; 4] = ["swarmlite.service", "swarmlite.socket", "swarmlite-network.service", "daemon.toml"];
 
-/// Where the test of the package finds two of them.
+/// The variable that passes the paths of two package revisions to the package test.
 pub(crate) const ENV_PACKAGES: &str = "SWARMLITE_TEST_PACKAGES";
 
-/// `cargo xtask package`.
+/// Runs `cargo xtask package`.
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     if !args.is_empty() {
         return Err("usage: cargo xtask package".into());
     }
-    println!("building a release (ten minutes the first time) …");
+    println!("building the release binary (the first build takes several minutes) …");
     run::show(&mut run::cargo(&["build", "--release", "--package", "swarmlite", "--bin", "swarmlite"]))?;
     println!("{}", build_deb(&run::target().join("release/swarmlite"), "1")?.display());
     println!("{}", archive()?.display());
     Ok(())
 }
 
-/// The Debian package of a program that is built; of two packages of a version, the one with the higher revision is newer.
+/// Builds a Debian package from `binary`. For the same version, dpkg treats a higher `revision` as newer.
 pub(crate) fn build_deb(binary: &Path, revision: &str) -> Result<PathBuf, String> {
     let tool = install()?;
     stage(binary)?;
@@ -36,14 +36,14 @@ pub(crate) fn build_deb(binary: &Path, revision: &str) -> Result<PathBuf, String
         run::cargo(&["deb", "--no-build", "--quiet", "--fast", "--package", "swarmlite", "--deb-revision", revision])
             .arg("--output")
             .arg(packages())
-            // cargo-deb takes what it packs from `release` in its target directory.
+            // cargo-deb packages the files in the `release` subdirectory of its target directory.
             .env("CARGO_TARGET_DIR", packages().join("staged"))
             .env("PATH", path_with(&tool)),
     )?;
     Ok(PathBuf::from(deb.trim()))
 }
 
-/// Sees that there is what the test of the package makes its machine with.
+/// Installs the tools with which the package test creates its Debian system.
 pub(crate) fn ensure_container_tools() -> Result<(), String> {
     for (program, package) in [("debootstrap", "debootstrap"), ("systemd-nspawn", "systemd-container")] {
         if !run::is_installed(program) {
@@ -53,25 +53,26 @@ pub(crate) fn ensure_container_tools() -> Result<(), String> {
     docker::ensure_busybox()
 }
 
-/// Where packages are put.
+/// Returns the output directory for packages.
 fn packages() -> PathBuf {
     run::target().join("package")
 }
 
-/// Where what is packed lies.
+/// Returns the directory of the files to package.
 fn staged() -> PathBuf {
     packages().join("staged/release")
 }
 
-/// Puts the program, its man pages and its completion scripts where cargo-deb looks for them.
+/// Puts the binary, its man pages and its completion scripts where cargo-deb expects them.
 fn stage(binary: &Path) -> Result<(), String> {
     let staged = staged();
-    let prepare_error = |error: std::io::Error| format!("cannot prepare {}: {error}", staged.display());
+    let prepare_error = |error: std::io::Error| format!("failed to prepare {}: {error}", staged.display());
     if staged.exists() {
         fs::remove_dir_all(&staged).map_err(prepare_error)?;
     }
     fs::create_dir_all(staged.join("man")).map_err(prepare_error)?;
-    fs::copy(binary, staged.join("swarmlite")).map_err(|error| format!("cannot copy {}: {error}", binary.display()))?;
+    fs::copy(binary, staged.join("swarmlite"))
+        .map_err(|error| format!("failed to copy {}: {error}", binary.display()))?;
     run::output(Command::new(binary).arg("man").arg(staged.join("man")))?;
     for shell in ["bash", "zsh", "fish"] {
         let script = run::output(Command::new(binary).args(["completion", shell]))?;
@@ -80,12 +81,12 @@ fn stage(binary: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// What was packed last, for machines that are no Debian: unpack it, and copy what one wants.
+/// Archives the most recently staged files, for manual installation on other distributions.
 fn archive() -> Result<PathBuf, String> {
     let packages = packages();
     let name = format!("swarmlite-{}-{}-linux", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     let archive_root = packages.join(&name);
-    let prepare_error = |error: std::io::Error| format!("cannot prepare {}: {error}", archive_root.display());
+    let prepare_error = |error: std::io::Error| format!("failed to prepare {}: {error}", archive_root.display());
     if archive_root.exists() {
         fs::remove_dir_all(&archive_root).map_err(prepare_error)?;
     }
@@ -103,7 +104,7 @@ fn archive() -> Result<PathBuf, String> {
     Ok(archive)
 }
 
-/// cargo finds `cargo deb` on the path.
+/// Returns `PATH` with `tool` prepended, so that cargo finds `cargo deb`.
 fn path_with(tool: &Path) -> std::ffi::OsString {
     let mut path = tool.as_os_str().to_owned();
     path.push(":");
@@ -111,9 +112,9 @@ fn path_with(tool: &Path) -> std::ffi::OsString {
     path
 }
 
-/// The directory with cargo-deb, compiled from the package registry when it is not there yet.
+/// Returns the directory that contains cargo-deb, and compiles it from the registry if necessary.
 fn install() -> Result<PathBuf, String> {
-    // It asks dpkg which libraries the program needs.
+    // cargo-deb uses dpkg-shlibdeps to find the binary's shared library dependencies.
     if !run::is_installed("dpkg-shlibdeps") {
         docker::install("dpkg-dev", &[])?;
     }
@@ -122,11 +123,11 @@ fn install() -> Result<PathBuf, String> {
     if directory.join("cargo-deb").exists() {
         return Ok(directory);
     }
-    println!("installing cargo-deb {VERSION} (a minute or two, once)");
+    println!("installing cargo-deb {VERSION} (this takes minutes, once per target directory)");
     let args = ["install", "--locked", "--debug", "--no-default-features", "--version", VERSION, "cargo-deb", "--root"];
     let logged = run::logged(run::cargo(&args).arg(&root), "package-install", INSTALL_TIMEOUT)?;
     match logged.ok && directory.join("cargo-deb").exists() {
         true => Ok(directory),
-        false => Err(format!("cargo-deb {VERSION} cannot be installed:\n{}", run::tail(&logged.log, 20))),
+        false => Err(format!("failed to install cargo-deb {VERSION}:\n{}", run::tail(&logged.log, 20))),
     }
 }

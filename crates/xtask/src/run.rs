@@ -1,4 +1,4 @@
-//! Child processes: with their output on the terminal, or in a log file with signs of life.
+//! Runs child processes, with their output on the terminal or in a log file, and locates the repository's files.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How often a step in the background says that it is still at it.
+/// How often the progress of a logged command is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-/// How often a child in the background is looked at.
+/// How often a logged command is checked for exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The top of the repository.
+/// Returns the root directory of the repository.
 pub(crate) fn root() -> PathBuf {
     let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
     manifest_dir.ancestors().nth(2).unwrap_or(manifest_dir).to_path_buf()
 }
 
-/// The file at a path, or the files below it; but for what was built there, and what property tests noted.
+/// Lists the files at or below `path`, except build output and proptest regression directories.
 pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
     if path.is_file() {
         return vec![path.to_path_buf()];
@@ -28,13 +28,13 @@ pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
     sources.flat_map(|path| files(&path)).collect()
 }
 
-/// The target directory.
+/// Returns cargo's target directory.
 pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// `cargo`, at the top of the repository, with no standard input. It calls itself as plain `cargo` does: the variables
-/// that the outer cargo sets would make it build everything anew.
+/// Returns a `cargo` command that runs in the repository root without standard input. The package variables that the
+/// outer cargo set are removed, because they would trigger a full rebuild.
 pub(crate) fn cargo<S: AsRef<str>>(args: &[S]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     for (name, _) in std::env::vars_os() {
@@ -50,20 +50,20 @@ pub(crate) fn cargo<S: AsRef<str>>(args: &[S]) -> Command {
     command
 }
 
-/// Runs a command with its output where ours goes.
+/// Runs a command that inherits this process's standard output and standard error.
 pub(crate) fn show(command: &mut Command) -> Result<(), String> {
     let name = describe(command);
     match command.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("`{name}` failed: {status}")),
-        Err(error) => Err(format!("cannot start `{name}`: {error}")),
+        Err(error) => Err(format!("failed to start `{name}`: {error}")),
     }
 }
 
 /// Runs a command and returns its standard output.
 pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     let name = describe(command);
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("cannot start `{name}`: {error}"))?;
+    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("failed to start `{name}`: {error}"))?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
@@ -71,31 +71,31 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     }
 }
 
-/// What a command in the background left behind.
+/// The result of a command that wrote to a log file.
 pub(crate) struct Logged {
-    /// Whether it succeeded in time.
+    /// Whether the command succeeded before the timeout.
     pub(crate) ok: bool,
-    /// Everything it said.
+    /// The standard output and standard error of the command.
     pub(crate) log: String,
-    /// Where that is kept.
+    /// The path of the log file.
     pub(crate) path: PathBuf,
 }
 
-/// Runs a command with its output in a log file; says every half minute what it is at; kills it, with its children,
-/// when its time is up.
+/// Runs a command with its output in a log file, and prints its progress periodically. Kills the command and its
+/// children after `timeout`.
 pub(crate) fn logged(command: &mut Command, name: &str, timeout: Duration) -> Result<Logged, String> {
     let directory = target().join("xtask");
-    fs::create_dir_all(&directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+    fs::create_dir_all(&directory).map_err(|error| format!("failed to create {}: {error}", directory.display()))?;
     let path = directory.join(format!("{name}.log"));
-    let write_error = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
+    let write_error = |error: std::io::Error| format!("failed to write {}: {error}", path.display());
     let log = File::create(&path).map_err(write_error)?;
     let errors = log.try_clone().map_err(write_error)?;
     command.stdin(Stdio::null()).stdout(log).stderr(errors).process_group(0);
-    let mut child = command.spawn().map_err(|error| format!("cannot start `{}`: {error}", describe(command)))?;
+    let mut child = command.spawn().map_err(|error| format!("failed to start `{}`: {error}", describe(command)))?;
     let status = wait(&mut child, &path, timeout)?;
     let mut log = fs::read(&path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(write_error)?;
     if status.is_none() {
-        log.push_str(&format!("\nkilled: it had {} s\n", timeout.as_secs()));
+        log.push_str(&format!("\nkilled: timed out after {} s\n", timeout.as_secs()));
     }
     Ok(Logged { ok: status.is_some_and(|status| status.success()), log, path })
 }
@@ -138,18 +138,18 @@ fn last_line(path: &Path) -> String {
         .lines()
         .rev()
         .find(|line| !line.trim().is_empty() && !line.starts_with('{'))
-        .unwrap_or("(nothing yet)")
+        .unwrap_or("(no output yet)")
         .trim();
     line.chars().take(100).collect()
 }
 
-/// The last lines of a log, for a report.
+/// Returns the last lines of a log.
 pub(crate) fn tail(log: &str, lines: usize) -> String {
     let all: Vec<&str> = log.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Whether a program is on the path.
+/// Returns whether a binary is in `PATH` or in an `sbin` directory.
 pub(crate) fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
@@ -157,7 +157,7 @@ pub(crate) fn is_installed(program: &str) -> bool {
         .any(|directory| directory.join(program).is_file())
 }
 
-/// Whether we are root.
+/// Returns whether this process runs as root.
 pub(crate) fn is_root() -> bool {
     output(Command::new("id").arg("-u")).is_ok_and(|id| id.trim() == "0")
 }
@@ -179,9 +179,9 @@ mod tests {
             "run-test-timeout",
             Duration::from_millis(300),
         )
-        .expect("starts");
+        .expect("the command starts");
         assert!(!outcome.ok);
-        assert!(outcome.log.contains("killed: it had 0 s"), "{}", outcome.log);
+        assert!(outcome.log.contains("killed: timed out after 0 s"), "{}", outcome.log);
         let child = outcome.log.lines().next().expect("the child's id").to_string();
         let exited = (0..100).any(|_| {
             std::thread::sleep(Duration::from_millis(20));
@@ -201,7 +201,7 @@ mod tests {
             "run-test-log",
             Duration::from_secs(10),
         )
-        .expect("starts");
+        .expect("the command starts");
         assert!(!outcome.ok);
         assert_eq!(tail(&outcome.log, 1), "two");
         assert!(outcome.log.starts_with("one\n"));

@@ -1,5 +1,5 @@
-//! `docs/internals/security.md` has a row for every point of the attack list, and every row names a test that there is, or says what it
-//! waits for.
+//! Checks that `docs/internals/security.md` has a row for every listed attack, and that each row cites a test or states
+//! that it has none.
 
 use crate::cited_tests::{CitedTest, code_spans};
 use crate::run;
@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fs;
 
 const DOCUMENT: &str = "docs/internals/security.md";
-/// How many points the list has.
+/// The number of attacks in the list.
 const ATTACK_COUNT: u32 = 37;
-/// The words of a row without a test.
+/// Phrases that mark a row as having no test.
 const UNTESTED_MARKERS: [&str; 2] = ["waits for", "no test"];
 
-/// What is wrong with the table, a line each.
+/// Returns one line for each problem in the table.
 pub(crate) fn violations() -> Vec<String> {
     match fs::read_to_string(run::root().join(DOCUMENT)) {
         Ok(text) => check_table(&text),
@@ -21,17 +21,16 @@ pub(crate) fn violations() -> Vec<String> {
 }
 
 fn check_table(text: &str) -> Vec<String> {
-    // A row begins with its number: `| 7 | what is tried | tests | result |`.
+    // A row starts with its number: `| 7 | attack | result | tests |`.
     let number = |line: &str| line.strip_prefix("| ")?.split(' ').next()?.parse::<u32>().ok();
     let rows: BTreeMap<u32, (usize, &str)> =
         text.lines().enumerate().filter_map(|(index, line)| Some((number(line)?, (index + 1, line)))).collect();
     let missing = (1..=ATTACK_COUNT).filter(|attack| !rows.contains_key(attack));
-    let mut found: Vec<String> =
-        missing.map(|attack| format!("{DOCUMENT}: point {attack} of the attack list has no row")).collect();
+    let mut found: Vec<String> = missing.map(|attack| format!("{DOCUMENT}: attack {attack} has no row")).collect();
     for (attack, (line, row)) in &rows {
         let tested = code_spans(row).any(|text| CitedTest::parse(text).is_some());
         if !tested && !UNTESTED_MARKERS.iter().any(|marker| row.contains(marker)) {
-            found.push(format!("{DOCUMENT}:{line}: point {attack} names no test and does not say what it waits for"));
+            found.push(format!("{DOCUMENT}:{line}: attack {attack} cites no test; cite one or write `no test`"));
         }
     }
     found
@@ -49,13 +48,13 @@ mod tests {
             (1..=ATTACK_COUNT).filter(|n| *n != omitted).map(row).collect::<Vec<_>>().join("\n")
         };
         assert_eq!(check_table(&rows(0)), Vec::<String>::new());
-        assert_eq!(check_table(&rows(4)), ["docs/internals/security.md: point 4 of the attack list has no row"]);
+        assert_eq!(check_table(&rows(4)), ["docs/internals/security.md: attack 4 has no row"]);
         let waiting = format!("{}\n| 4 | something | waits for the network | |", rows(4));
         assert_eq!(check_table(&waiting), Vec::<String>::new());
         let bare = format!("{}\n| 4 | something | `of course` | |", rows(4));
         assert_eq!(
             check_table(&bare),
-            ["docs/internals/security.md:37: point 4 names no test and does not say what it waits for"]
+            ["docs/internals/security.md:37: attack 4 cites no test; cite one or write `no test`"]
         );
     }
 }

@@ -1,7 +1,7 @@
-//! Each promise of `docs/internals/specification.md` has a test, or its row says what else holds it, or that nothing does.
+//! Checks that each requirement in `docs/internals/specification.md` has a test, a step or a "no test" marker.
 //!
-//! A row begins with the promise's id, and a test says in the line above which promises it holds: `// Promise: join-use, S17`.
-//! So do the checks of the simulation, and scenarios in plain text.
+//! A row starts with the requirement's ID. A tag in the line above a test, a simulation check or a scenario lists the
+//! requirements that it verifies: `// Promise: join-use, S17`.
 
 use crate::cited_tests::code_spans;
 use crate::run;
@@ -11,27 +11,27 @@ use std::fs;
 use std::path::PathBuf;
 
 const DOCUMENT: &str = "docs/internals/specification.md";
-/// Where tests are.
+/// The directories that contain tests.
 const SOURCES: [&str; 4] = ["crates", "fuzz", "simulation", "tests"];
-/// Tests, and scenarios.
+/// The file extensions of tests and scenarios.
 const EXTENSIONS: [&str; 2] = ["rs", "txt"];
-/// Before the ids of the promises that a test holds.
+/// The text that precedes the requirement IDs in a tag.
 const TAG_PREFIX: &str = "// Promise: ";
-/// The rows of the bench: the promise `bench-8` is held by row 8.
+/// The file that defines the benchmark rows. Row 8 verifies the requirement `bench-8`.
 const BENCH: &str = "tests/src/bin/bench/lines.rs";
-/// What a row says of a promise, or a part of one, that nothing holds.
+/// Marks a requirement, or a part of one, that has no test.
 const UNTESTED: &str = "**no test**";
 
-/// What holds a promise, as it says itself.
+/// A reference from a test to a requirement that it verifies.
 #[derive(Debug, PartialEq, Eq)]
 struct Tag {
-    /// File and line.
+    /// The file and line of the tag.
     location: String,
-    /// The promise.
+    /// The ID of the requirement.
     id: String,
 }
 
-/// Promises without a test, and tests of promises that there are not, a line each.
+/// Returns one line for each untested requirement and for each tag with an unknown ID.
 pub(crate) fn violations() -> Vec<String> {
     let read = |name: &str| fs::read_to_string(run::root().join(name)).map_err(|error| format!("{name}: {error}"));
     let (document, bench) = match (read(DOCUMENT), read(BENCH)) {
@@ -61,20 +61,21 @@ fn check_document(document: &str, tags: &[Tag]) -> Vec<String> {
         }
         for id in ids(row) {
             if !requirements.insert(id) {
-                report(format!("there is another promise `{id}`"));
+                report(format!("duplicate requirement `{id}`"));
             }
             if !tested.contains(id) && steps.is_empty() && !row.contains(UNTESTED) {
-                report(format!("no test says `{TAG_PREFIX}{id}`, and the row does not say {UNTESTED}"));
+                report(format!("no test is tagged `{TAG_PREFIX}{id}`, and the row is not marked {UNTESTED}"));
             }
         }
     }
     for Tag { location, id } in tags.iter().filter(|tag| !requirements.contains(tag.id.as_str())) {
-        found.push(format!("{location}: {DOCUMENT} has no promise `{id}`"));
+        found.push(format!("{location}: {DOCUMENT} has no requirement `{id}`"));
     }
     found
 }
 
-/// The ids at the beginning of a row: `| join-use | …`, or `| S7, S8 | …`. Headings, and rows of other tables, have none.
+/// Returns the IDs that start a row, as in `| join-use | …` or `| S7, S8 | …`. Headers and rows of other tables have
+/// none.
 fn ids(row: &str) -> Vec<&str> {
     let is_id = |text: &&str| {
         text.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -89,7 +90,7 @@ fn is_step(name: &str) -> bool {
     DEFAULT.iter().chain(EXTENDED).any(|step| step.name == name)
 }
 
-/// The marks of a file. One above an empty line has lost its test, and counts for nothing.
+/// Returns the tags in a file. A tag above an empty line belongs to no test and is ignored.
 fn parse_tags(file: &str, text: &str) -> Vec<Tag> {
     let mut tags = Vec::new();
     let mut lines = text.lines().enumerate().peekable();
@@ -103,7 +104,7 @@ fn parse_tags(file: &str, text: &str) -> Vec<Tag> {
     tags
 }
 
-/// Lines like `at_most(8, "schedule", …)`: several may be of one row.
+/// Returns a tag for each line like `at_most(8, "schedule", …)`. Several lines may belong to the same row.
 fn benchmark_tags(text: &str) -> Vec<Tag> {
     let row = |line: &str| line.split_once('(')?.1.split_once(", \"")?.0.parse::<u8>().ok();
     let rows = text.lines().enumerate().filter_map(|(index, line)| Some((index, row(line)?)));
@@ -132,14 +133,14 @@ mod tests {
                 "| join-use | Once | `step` |",
                 &[],
                 &[
-                    "docs/internals/specification.md:1: no test says `// Promise: join-use`, and the row does not say **no test**",
+                    "docs/internals/specification.md:1: no test is tagged `// Promise: join-use`, and the row is not marked **no test**",
                 ],
             ),
             (
                 "| S7, S8 | In order | 2, 3 |",
                 &["S7"],
                 &[
-                    "docs/internals/specification.md:1: no test says `// Promise: S8`, and the row does not say **no test**",
+                    "docs/internals/specification.md:1: no test is tagged `// Promise: S8`, and the row is not marked **no test**",
                 ],
             ),
             (
@@ -150,12 +151,12 @@ mod tests {
             (
                 "| join-use | Once | |\n| join-use | Twice | |",
                 &["join-use"],
-                &["docs/internals/specification.md:2: there is another promise `join-use`"],
+                &["docs/internals/specification.md:2: duplicate requirement `join-use`"],
             ),
             (
                 "| join-use | Once | |",
                 &["join-use", "join-uze"],
-                &["a.rs:1: docs/internals/specification.md has no promise `join-uze`"],
+                &["a.rs:1: docs/internals/specification.md has no requirement `join-uze`"],
             ),
         ] {
             assert_eq!(check_document(row, &tags(tested)), expected, "{row}");

@@ -1,12 +1,12 @@
-//! The house rules that neither rustfmt nor clippy knows.
+//! `cargo xtask tidy`: repository rules that rustfmt and clippy do not check.
 
 use crate::{circles, cited_tests, compatibility_table, features, layers, run, security_table, specification};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A file that grew past this wants to be two.
+/// A longer source file must be split.
 const MAX_FILE_LINES: usize = 700;
-/// Where the rules apply.
+/// The directories that the rules apply to.
 const CHECKED_DIRECTORIES: &[&str] = &["crates", "fuzz", "simulation", "tests", "docs", "proto", ".ci", ".cargo"];
 
 pub(crate) fn command() -> Result<(), String> {
@@ -15,7 +15,7 @@ pub(crate) fn command() -> Result<(), String> {
     Ok(())
 }
 
-/// Returns how many files were looked at, or every offence, a line each.
+/// Returns the number of checked files, or an error with one line for each violation.
 pub(crate) fn check() -> Result<usize, String> {
     let root = run::root();
     let top_level = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Cargo.toml", "clippy.toml"];
@@ -46,7 +46,7 @@ pub(crate) fn check() -> Result<usize, String> {
 struct SourceFile<'a> {
     name: &'a str,
     text: &'a str,
-    /// The absolute path of the checkout, which no file may hold.
+    /// The absolute path of the checkout, which must not appear in any file.
     checkout: &'a str,
 }
 
@@ -80,14 +80,14 @@ impl SourceFile<'_> {
                 report("trailing space");
             }
             if line.contains(self.checkout) {
-                report("holds the path of this checkout");
+                report("contains the path of this checkout");
             }
             if ["/home/", "/Users/"].iter().any(|home| line.contains(home)) && !self.is_tidy_source() {
-                report("holds a path of someone's machine");
+                report("contains a path in a home directory");
             }
         }
         if !self.text.is_empty() && !self.text.ends_with('\n') {
-            found.push(format!("{}: no newline at the end", self.name));
+            found.push(format!("{}: missing final newline", self.name));
         }
         found
     }
@@ -95,11 +95,11 @@ impl SourceFile<'_> {
     fn check_rust(&self) -> Vec<String> {
         let mut found = Vec::new();
         if !self.is_documented() {
-            found.push(format!("{}:1: begins without `//!`: what is this file for?", self.name));
+            found.push(format!("{}:1: missing `//!` comment that describes the file", self.name));
         }
         let lines = self.text.lines().count();
         if lines > MAX_FILE_LINES {
-            found.push(format!("{}: {lines} lines; more than {MAX_FILE_LINES} want to be two files", self.name));
+            found.push(format!("{}: {lines} lines exceed the limit of {MAX_FILE_LINES}; split the file", self.name));
         }
         let mut rest = self.text.lines().enumerate().peekable();
         while let Some((index, line)) = rest.next() {
@@ -107,7 +107,7 @@ impl SourceFile<'_> {
             if !self.is_tidy_source() {
                 for pattern in ["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX"] {
                     if line.contains(pattern) {
-                        report(format!("`{pattern}`"));
+                        report(format!("`{pattern}` is not allowed"));
                     }
                 }
                 if line.contains("#[ignore") && !line.contains("#[ignore = \"requires ") {
@@ -116,7 +116,7 @@ impl SourceFile<'_> {
             }
             let selects = !line.trim_start().starts_with("//") && line.trim_end().ends_with("select! {");
             if selects && rest.peek().is_none_or(|(_, next)| next.trim() != "biased;") {
-                report("`select!` without `biased;`: its choice would be random".into());
+                report("`select!` without `biased;` polls its branches in random order".into());
             }
         }
         found
@@ -153,14 +153,14 @@ impl SourceFile<'_> {
         }
     }
 
-    /// This very file has to spell out what it looks for.
+    /// Returns whether this is the source of `tidy`, which has to contain the patterns that it forbids.
     fn is_tidy_source(&self) -> bool {
         self.name == "crates/xtask/src/tidy.rs"
     }
 }
 
-/// Files beside a `tests/main.rs` that are neither a module of it nor a program of their own: their tests would never run, and
-/// nobody would say so.
+/// Reports files next to a `tests/main.rs` that are neither its modules nor separate test targets. Cargo silently
+/// ignores such files.
 fn unreferenced_test_files(root: &Path, files: &[PathBuf]) -> Vec<String> {
     let mut found = Vec::new();
     for main in files.iter().filter(|path| path.ends_with("tests/main.rs")) {
@@ -171,14 +171,14 @@ fn unreferenced_test_files(root: &Path, files: &[PathBuf]) -> Vec<String> {
             let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".rs")) else { continue };
             if !modules.contains(&format!("mod {name};")) && !manifest.contains(&format!("name = \"{name}\"")) {
                 let path = path.strip_prefix(root).unwrap_or(path).display();
-                found.push(format!("{path}: its tests never run: `mod {name};` is missing in the main.rs beside it"));
+                found.push(format!("{path}: these tests never run; add `mod {name};` to tests/main.rs"));
             }
         }
     }
     found
 }
 
-/// Links of a Markdown file to files that are not there.
+/// Reports links in a Markdown file whose target file does not exist.
 fn broken_links(path: &Path, name: &str, text: &str) -> Vec<String> {
     let directory = path.parent().unwrap_or(Path::new("."));
     let mut found = Vec::new();
@@ -187,7 +187,7 @@ fn broken_links(path: &Path, name: &str, text: &str) -> Vec<String> {
             let Some((link, _)) = piece.split_once(')') else { continue };
             let file = link.split('#').next().unwrap_or_default();
             if !file.is_empty() && !file.contains("://") && !directory.join(file).exists() {
-                found.push(format!("{name}:{}: the link to `{link}` leads nowhere", index + 1));
+                found.push(format!("{name}:{}: broken link to `{link}`", index + 1));
             }
         }
     }
@@ -212,22 +212,22 @@ mod tests {
     #[test]
     fn each_rule_reports_its_violation() {
         for (text, expected) in [
-            ("fn f() {}\n", "b.rs:1: begins without `//!`: what is this file for?"),
-            ("//! D\nfn f() { todo!() }\n", "b.rs:2: `todo!(`"),
+            ("fn f() {}\n", "b.rs:1: missing `//!` comment that describes the file"),
+            ("//! D\nfn f() { todo!() }\n", "b.rs:2: `todo!(` is not allowed"),
             ("//! D\n//! ```\n//! f();\n//! ```\n", "b.rs:2: doctests do not run; write a unit test, or use ```text"),
             ("//! D\n#[ignore]\n", "b.rs:2: an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`"),
             ("//! D\nfn f() {} \n", "b.rs:2: trailing space"),
-            ("//! D\nfn f() {}", "b.rs: no newline at the end"),
-            ("//! D\n// see /a/checkout/x\n", "b.rs:2: holds the path of this checkout"),
+            ("//! D\nfn f() {}", "b.rs: missing final newline"),
+            ("//! D\n// see /a/checkout/x\n", "b.rs:2: contains the path of this checkout"),
             (
                 "//! D\n    tokio::select! {\n        a = b => {}\n",
-                "b.rs:2: `select!` without `biased;`: its choice would be random",
+                "b.rs:2: `select!` without `biased;` polls its branches in random order",
             ),
         ] {
             assert_eq!(violations("b.rs", text), [expected], "{text}");
         }
         let long = format!("//! D\n{}", "// x\n".repeat(MAX_FILE_LINES));
-        assert_eq!(violations("b.rs", &long), ["b.rs: 701 lines; more than 700 want to be two files"]);
+        assert_eq!(violations("b.rs", &long), ["b.rs: 701 lines exceed the limit of 700; split the file"]);
     }
 
     #[test]
@@ -239,19 +239,13 @@ mod tests {
         let files = ["main", "known", "apart", "forgotten"].map(|name| root.join(format!("tests/{name}.rs")));
         let found = unreferenced_test_files(&root, &files);
         fs::remove_dir_all(&root).expect("removed");
-        assert_eq!(
-            found,
-            ["tests/forgotten.rs: its tests never run: `mod forgotten;` is missing in the main.rs beside it"]
-        );
+        assert_eq!(found, ["tests/forgotten.rs: these tests never run; add `mod forgotten;` to tests/main.rs"]);
     }
 
     #[test]
     fn broken_link_is_reported() {
         let readme = run::root().join("README.md");
         let text = "[a](Cargo.toml) [b](https://example.org/x) [c](#top)\n[d](no/such/file.md#x)\n";
-        assert_eq!(
-            broken_links(&readme, "README.md", text),
-            ["README.md:2: the link to `no/such/file.md#x` leads nowhere"]
-        );
+        assert_eq!(broken_links(&readme, "README.md", text), ["README.md:2: broken link to `no/such/file.md#x`"]);
     }
 }

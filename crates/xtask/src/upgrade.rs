@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade`: builds an earlier release from the repository's history, and lets a swarm of it become one of this release.
+//! `cargo xtask upgrade`: builds an earlier release from the Git history, and upgrades a swarm from it to this release.
 
 use crate::{artifacts, docker, end_to_end, run};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {
         [] => RELEASES.into_iter().try_for_each(upgrade_from),
         [revision] if !revision.starts_with('-') => upgrade_from(revision),
-        _ => Err("cargo xtask upgrade [REVISION]".into()),
+        _ => Err("usage: cargo xtask upgrade [REVISION]".into()),
     }
 }
 
@@ -26,7 +26,7 @@ fn upgrade_from(revision: &str) -> Result<(), String> {
     run::show(end_to_end::set_test_env(&mut upgrade, None, false))
 }
 
-/// The program of a revision. Its sources and what is built of them stay, for the next time.
+/// Builds `swarmlite` at a revision and returns the binary's path. The sources and the build are cached.
 fn build(revision: &str) -> Result<PathBuf, String> {
     let commit = run::output(git().args(["rev-parse", "--verify", "--short=12", &format!("{revision}^{{commit}}")]))?;
     let directory = run::target().join("earlier").join(commit.trim());
@@ -34,10 +34,11 @@ fn build(revision: &str) -> Result<PathBuf, String> {
     if binary.exists() {
         return Ok(binary);
     }
-    println!("building {revision} (minutes) …");
-    std::fs::create_dir_all(&directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+    println!("building {revision} (this takes minutes) …");
+    std::fs::create_dir_all(&directory)
+        .map_err(|error| format!("failed to create {}: {error}", directory.display()))?;
     let mut archive = git().args(["archive", commit.trim()]).stdout(Stdio::piped()).spawn();
-    let sources = archive.as_mut().ok().and_then(|archive| archive.stdout.take()).ok_or("cannot start git")?;
+    let sources = archive.as_mut().ok().and_then(|archive| archive.stdout.take()).ok_or("failed to start git")?;
     run::show(Command::new("tar").arg("-x").arg("-C").arg(&directory).stdin(sources))?;
     let archived = archive.and_then(|mut archive| archive.wait()).map_err(|error| error.to_string())?;
     if !archived.success() {
