@@ -26,9 +26,14 @@ pub(crate) struct TestExecutable {
 // === impl TestExecutable ===
 
 impl TestExecutable {
+    /// The name of the file, which is unique. A package's library and binary can have the same target name.
+    pub(crate) fn file_name(&self) -> String {
+        self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
     /// The name of the cargo target, such as `integration` or `chaos`.
     pub(crate) fn target(&self) -> String {
-        let file = self.path.file_name().unwrap_or_default().to_string_lossy();
+        let file = self.file_name();
         file.rsplit_once('-').map_or(&*file, |(target, _hash)| target).to_owned()
     }
 

@@ -96,13 +96,18 @@ impl<'a> Context<'a> {
 
     /// Builds the test target with this name and returns a command that runs it.
     pub(crate) fn test_command(&self, target: &str) -> Result<Command, Outcome> {
-        let find =
-            |built: &[TestExecutable]| built.iter().find(|test| test.target() == target).map(TestExecutable::command);
-        match find(self.resources.end_to_end_build()?) {
-            Some(command) => Ok(command),
-            None => find(self.resources.full_build()?)
-                .ok_or_else(|| Outcome::failed(format!("the workspace has no test target named `{target}`"))),
+        let find = |built: &[TestExecutable]| -> Vec<Command> {
+            built.iter().filter(|test| test.target() == target).map(TestExecutable::command).collect()
+        };
+        let mut commands = find(self.resources.end_to_end_build()?);
+        if commands.is_empty() {
+            commands = find(self.resources.full_build()?);
         }
+        // The `unit` step skips every target with this name, so a second one would never run.
+        let [command] = <[Command; 1]>::try_from(commands).map_err(|found| {
+            Outcome::failed(format!("expected one test target named `{target}`, found {}", found.len()))
+        })?;
+        Ok(command)
     }
 
     /// Builds the binary with this name and returns a command that runs it.

@@ -267,7 +267,7 @@ fn stop(config: EngineConfig) -> Result<(), String> {
         return Err("the private engine is not running".into());
     };
     let pid = pid.trim().to_string();
-    let _ = Command::new("kill").arg(&pid).status();
+    run::kill("TERM", &pid);
     let started = Instant::now();
     while Path::new("/proc").join(&pid).join("exe").exists() && !is_zombie(&pid) {
         if started.elapsed() > START_STOP_TIMEOUT {

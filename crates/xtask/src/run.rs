@@ -108,7 +108,7 @@ fn wait(child: &mut Child, log: &Path, timeout: Duration) -> Result<Option<ExitS
             return Ok(Some(status));
         }
         if started.elapsed() > timeout {
-            kill_group(child.id());
+            kill("KILL", &format!("-{}", child.id()));
             let _ = child.wait();
             return Ok(None);
         }
@@ -121,8 +121,10 @@ fn wait(child: &mut Child, log: &Path, timeout: Duration) -> Result<Option<ExitS
     }
 }
 
-fn kill_group(pid: u32) {
-    let _ = Command::new("kill").args(["-KILL", "--", &format!("-{pid}")]).stderr(Stdio::null()).status();
+/// Sends a signal to a process, or to a process group if `pid` is negative. Uses the shell's builtin, because a minimal
+/// Debian has no `kill` binary.
+pub(crate) fn kill(signal: &str, pid: &str) {
+    let _ = output(Command::new("sh").args(["-c", r#"kill -s "$1" -- "$2""#, "sh", signal, pid]));
 }
 
 fn last_line(path: &Path) -> String {
@@ -171,23 +173,29 @@ fn describe(command: &Command) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{BufRead, BufReader};
+
+    #[test]
+    fn timeout_is_a_failure_and_is_logged() {
+        let outcome =
+            logged(Command::new("sleep").arg("600"), "run-test-timeout", Duration::ZERO).expect("the command starts");
+        assert!(!outcome.ok);
+        assert!(outcome.log.contains("killed: timed out after 0 s"), "{}", outcome.log);
+    }
 
     #[test]
     fn timeout_kills_the_command_and_its_children() {
-        let outcome = logged(
-            Command::new("sh").args(["-c", "sleep 600 & echo $!; wait"]),
-            "run-test-timeout",
-            Duration::from_millis(300),
-        )
-        .expect("the command starts");
-        assert!(!outcome.ok);
-        assert!(outcome.log.contains("killed: timed out after 0 s"), "{}", outcome.log);
-        let child = outcome.log.lines().next().expect("the child's id").to_string();
-        let exited = (0..100).any(|_| {
+        let mut command = Command::new("sh");
+        command.args(["-c", "sleep 600 & echo $!; wait"]).stdout(Stdio::piped()).process_group(0);
+        let mut shell = command.spawn().expect("the command starts");
+        let stdout = BufReader::new(shell.stdout.take().expect("stdout is piped"));
+        let child = stdout.lines().next().expect("the shell prints a line").expect("the line is the child's PID");
+        assert_eq!(wait(&mut shell, Path::new("unused.log"), Duration::ZERO), Ok(None));
+        let exited = (0..1500).any(|_| {
             std::thread::sleep(Duration::from_millis(20));
             !is_alive(&child)
         });
-        assert!(exited, "process {child} is still there");
+        assert!(exited, "process {child} is still running");
     }
 
     fn is_alive(pid: &str) -> bool {

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::outcome::Outcome;
 use crate::run;
 use crate::steps::StepResult;
+use std::process::Command;
 
 /// The name of the simulator's binary.
 pub(crate) const SIMULATOR: &str = "swarmlite-sim";
@@ -44,12 +45,15 @@ pub(crate) fn double_run(context: Context) -> StepResult {
     let mut compared = 0;
     for (layer, seed) in [("2", "1"), ("2", "2"), ("3", "1"), ("3", "2")] {
         let trace = || {
-            let mut simulator = context.binary_command(SIMULATOR)?;
-            run::output(simulator.args(["--layer", layer, "--seed", seed, "--trace"])).map_err(Outcome::failed)
+            let simulator = context.binary_command(SIMULATOR)?;
+            // Only standard output is compared, so this cannot use a log file and the timeout that comes with it.
+            let mut command = Command::new("timeout");
+            command.arg(context.timeout.as_secs().to_string()).arg(simulator.get_program());
+            run::output(command.args(["--layer", layer, "--seed", seed, "--trace"])).map_err(Outcome::failed)
         };
         let (first, second) = (trace()?, trace()?);
         if first != second || first.is_empty() {
-            return Err(Outcome::failed(describe_difference(seed, &first, &second)));
+            return Err(Outcome::failed(format!("layer {layer}, {}", describe_difference(seed, &first, &second))));
         }
         compared += 1;
     }

@@ -177,6 +177,6 @@ mod tests {
         let text =
             "    at_most(8, \"schedule\", \"schedule 100,000 tasks\", Unit::Seconds, 0.5),\n    line(\n        12,\n";
         assert_eq!(benchmark_tags(text), [Tag { location: format!("{BENCH}:1"), id: "bench-8".into() }]);
-        assert!(is_step("sim-canaries") && !is_step("canaries"));
+        assert!(is_step("fuzz") && is_step("sim-injected-bugs") && !is_step("injected-bugs"));
     }
 }

@@ -149,13 +149,18 @@ fn newer_engine(context: Context) -> StepResult {
         newer_engine::ensure_unpacked().map_err(|reason| Outcome::skipped(format!("newer-engine: {reason}")))?;
     docker::ensure_installed().and_then(|()| docker::ensure_busybox()).map_err(Outcome::failed)?;
     let engine = docker::start_newer(&install_root).map_err(Outcome::failed)?;
-    let mut sum = Outcome::default();
+    let (mut sum, mut listing) = (Outcome::default(), String::new());
     for test in built.iter().filter(|test| test.target() == "integration") {
         if let Some(package) = ["engine", "agent"].iter().find(|package| test.package_dir.ends_with(package)) {
+            listing.push_str(&run::output(test.command().arg("--list")).unwrap_or_default());
             let mut command = test.command();
             command.args(ENGINE_TEST_MODULES).env("DOCKER_HOST", &engine.host);
             sum = sum.and(context.logging_to(&format!("newer-engine-{package}")).tests(&mut command));
         }
+    }
+    // libtest ignores a filter that matches nothing, so a renamed module would silently stop running here.
+    for module in ENGINE_TEST_MODULES.iter().filter(|module| !listing.lines().any(|test| test.starts_with(**module))) {
+        sum = sum.and(Outcome::failed(format!("no test matches `{module}`; update ENGINE_TEST_MODULES")));
     }
     overlay.env("PATH", docker::path_with(&install_root));
     for (command, filter) in [(&mut fields, FIELDS_TEST), (&mut overlay, OVERLAY_TESTS)] {

@@ -35,7 +35,7 @@ pub(crate) fn run(executables: &[TestExecutable], env: &[(&str, &str)], timeout:
 fn drain(queue: &Mutex<Vec<&TestExecutable>>, env: &[(&str, &str)], deadline: Instant) -> Outcome {
     let run = |executable: &TestExecutable| {
         let package = executable.package_dir.file_name().unwrap_or_default().to_string_lossy();
-        let log_name = format!("unit-{package}-{}", executable.target());
+        let log_name = format!("unit-{package}-{}", executable.file_name());
         let timeout = deadline.saturating_duration_since(Instant::now());
         Outcome::of_tests(executable.command().envs(env.iter().copied()), &log_name, timeout)
     };
