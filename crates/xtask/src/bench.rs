@@ -1,56 +1,56 @@
-//! `cargo xtask bench`: builds the product and the harness for release, and lets the harness measure.
+//! `cargo xtask bench`: builds Swarmlite and the benchmark harness in release mode, and runs the harness.
 
-use crate::{docker, run, tools};
+use crate::{docker, end_to_end, run};
 use std::path::PathBuf;
 use std::process::Command;
 
 const USAGE: &str = "\
-cargo xtask bench [OPTION…]     speed and size, beside Docker Swarm's in the same run
+cargo xtask bench [OPTION…]     measure speed and size, and compare them with Docker Swarm
 
---rows 1,2,…       these rows only:
+--rows 1,2,…       run only these rows:
                     1 leader killed → next write              6 committed writes per second
                     2 leader stopped or demoted → next write  7 GET /services per second
-                    3 worker killed → its replicas elsewhere  8 the scheduler, in memory
+                    3 worker killed → replicas rescheduled    8 the scheduler, in memory
                     4 tasks restarted by a leader change      9 an idle manager's memory and CPU
                     5 service create until running           10 size of the binary
-                    11 what encryption at rest costs         12 a rolling update
+                    11 cost of encryption at rest            12 a rolling update
                     13 scale 10 → 60 until running           14 a fleet of 1,000 nodes, simulated
                     15 networks between two hosts
-                    16 a stack of 50 services                17 HTTPS beside Traefik and nginx
---quick            fewer rounds
---no-swarm         Swarmlite only
---no-lite          Docker Swarm only
+                    16 a stack of 50 services                17 HTTPS compared with Traefik and nginx
+--quick            run fewer rounds
+--no-swarm         measure only Swarmlite
+--no-lite          measure only Docker Swarm
 --format FORMAT    `table` (default) or `json`
 --binary PATH      measure this binary instead of building one
 
-Docker Swarm, and rows 3 to 5, 12, 13, 15 and 16, need root: engines of their own are started in network namespaces, and are gone
-afterwards. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
+Docker Swarm, and rows 3 to 5, 12, 13, 15 and 16, require root: they start temporary engines in network
+namespaces. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
 
-/// What the harness takes from us: the lines of the scheduler's own benchmark.
+/// The variable that passes the output of the scheduler benchmark to the harness.
 const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
 
-/// And what the simulator says of a fleet.
+/// The variable that passes the results of the fleet simulation to the harness.
 const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
 
-/// And a build that does not seal what it writes to the disk.
+/// The variable that passes the path of a build without encryption at rest to the harness.
 const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
 
-/// Our part of the arguments.
+/// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Request {
-    /// Measured instead of a fresh build.
+struct Options {
+    /// The binary to measure instead of a new build.
     binary: Option<PathBuf>,
-    /// Whether these rows need the scheduler's benchmark, which is no business of the harness.
+    /// Whether the selected rows need the scheduler benchmark, which runs outside the harness.
     schedule: bool,
-    /// Whether these rows need the simulator's fleet.
+    /// Whether the selected rows need the fleet simulation.
     fleet: bool,
-    /// Whether these rows need a build without sealing.
+    /// Whether the selected rows need a build without encryption at rest.
     unsealed: bool,
-    /// Whether anything needs a Docker Engine.
+    /// Whether the selected rows need a Docker Engine.
     engines: bool,
-    /// For the harness.
-    rest: Vec<String>,
+    /// The arguments to pass to the harness.
+    harness_args: Vec<String>,
 }
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
@@ -58,95 +58,95 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
         print!("{USAGE}");
         return Ok(());
     }
-    let request = Request::parse(args)?;
-    eprintln!("building for release (minutes the first time) …");
-    let unsealed = if request.unsealed { Some(without_sealing()?) } else { None };
-    let mut build = match &request.binary {
-        None => tools::build(true),
+    let options = Options::parse(args)?;
+    eprintln!("building in release mode (the first build takes several minutes) …");
+    let unsealed = if options.unsealed { Some(build_unencrypted()?) } else { None };
+    let mut build = match &options.binary {
+        None => run::cargo(&["build", "--release", "--package", "swarmlite", "--package", "swarmlite-tests", "--bins"]),
         Some(_) => run::cargo(&["build", "--release", "--package", "swarmlite-tests", "--bin", "swarmlite-bench"]),
     };
     run::show(&mut build)?;
-    if request.engines && run::is_root() && !run::found("dockerd") {
-        // Going on without: the harness says in the table what it could not measure.
+    if options.engines && run::is_root() && !run::is_installed("dockerd") {
+        // Not fatal: the harness reports the rows that it could not measure.
         if let Err(reason) = docker::install("docker.io", &[]) {
             eprintln!("{reason}");
         }
     }
     let mut bench = Command::new(run::target().join("release/swarmlite-bench"));
-    tools::equip(bench.args(&request.rest), std::env::var("DOCKER_HOST").ok().as_deref(), true);
-    if let Some(binary) = &request.binary {
-        bench.env(tools::ENV_BINARY, binary);
+    end_to_end::set_test_env(bench.args(&options.harness_args), std::env::var("DOCKER_HOST").ok().as_deref(), true);
+    if let Some(binary) = &options.binary {
+        bench.env(end_to_end::ENV_BINARY, binary);
     }
     if let Some(binary) = unsealed {
         bench.env(ENV_UNSEALED, binary);
     }
-    if request.schedule {
-        bench.env(ENV_SCHEDULE, schedule_figures()?);
+    if options.schedule {
+        bench.env(ENV_SCHEDULE, run_scheduler_benchmark()?);
     }
-    if request.fleet {
-        bench.env(ENV_FLEET, fleet_figures()?);
+    if options.fleet {
+        bench.env(ENV_FLEET, run_fleet_benchmark()?);
     }
     run::show(&mut bench)
 }
 
-/// Builds the product without sealing, and keeps it beside the real one.
-fn without_sealing() -> Result<PathBuf, String> {
+/// Builds Swarmlite without encryption at rest, and copies the binary so that the normal build does not overwrite it.
+fn build_unencrypted() -> Result<PathBuf, String> {
     run::show(&mut run::cargo(&["build", "--release", "--package", "swarmlite", "--features", "unsealed"]))?;
-    let (built, kept) = (run::target().join("release/swarmlite"), run::target().join("release/swarmlite-unsealed"));
-    std::fs::copy(&built, &kept).map_err(|error| format!("cannot copy {}: {error}", built.display()))?;
-    Ok(kept)
+    let (built, copy) = (run::target().join("release/swarmlite"), run::target().join("release/swarmlite-unsealed"));
+    std::fs::copy(&built, &copy).map_err(|error| format!("failed to copy {}: {error}", built.display()))?;
+    Ok(copy)
 }
 
-/// What the scheduler's own benchmark prints.
-fn schedule_figures() -> Result<String, String> {
-    eprintln!("the scheduler's benchmark …");
+/// Runs the scheduler benchmark and returns its output.
+fn run_scheduler_benchmark() -> Result<String, String> {
+    eprintln!("running the scheduler benchmark …");
     run::output(&mut run::cargo(&["bench", "--quiet", "--package", "swarmlite-control", "--bench", "schedule"]))
 }
 
-/// What the simulator measures on a fleet of a thousand machines.
-fn fleet_figures() -> Result<String, String> {
-    eprintln!("the fleet (some minutes) …");
+/// Simulates a fleet of 1,000 nodes and returns the results as JSON.
+fn run_fleet_benchmark() -> Result<String, String> {
+    eprintln!("running the fleet simulation (this takes minutes) …");
     run::show(&mut run::cargo(&["build", "--quiet", "--release", "--package", "swarmlite-simulation", "--bins"]))?;
     run::output(Command::new(run::target().join("release/swarmlite-sim")).args(["fleet", "--json"]))
 }
 
 // === impl Request ===
 
-impl Request {
+impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
-        let mut request = Self { schedule: true, fleet: true, unsealed: true, engines: true, ..Self::default() };
+        let mut options = Self { schedule: true, fleet: true, unsealed: true, engines: true, ..Self::default() };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let (name, attached) =
                 arg.split_once('=').map_or((arg.as_str(), None), |(name, value)| (name, Some(value)));
             if !["--binary", "--rows", "--format"].contains(&name) {
-                request.schedule &= name != "--no-lite";
-                request.fleet &= name != "--no-lite";
-                request.unsealed &= name != "--no-lite";
-                request.rest.push(arg.clone());
+                options.schedule &= name != "--no-lite";
+                options.fleet &= name != "--no-lite";
+                options.unsealed &= name != "--no-lite";
+                options.harness_args.push(arg.clone());
                 continue;
             }
             let value = attached.map(String::from).or_else(|| args.next().cloned());
-            let value = value.ok_or_else(|| format!("{name} needs a value\n\n{USAGE}"))?;
+            let value = value.ok_or_else(|| format!("{name} requires a value\n\n{USAGE}"))?;
             match name {
-                "--binary" => request.binary = Some(existing(&value)?),
+                "--binary" => options.binary = Some(absolute_path(&value)?),
                 "--rows" => {
                     let rows: Vec<&str> = value.split(',').map(str::trim).collect();
-                    request.schedule &= rows.contains(&"8");
-                    request.fleet &= rows.contains(&"14");
-                    request.unsealed &= rows.contains(&"11");
-                    request.engines = rows.iter().any(|row| !["8", "10", "11", "14"].contains(row));
-                    request.rest.extend([name.to_string(), value]);
+                    options.schedule &= rows.contains(&"8");
+                    options.fleet &= rows.contains(&"14");
+                    options.unsealed &= rows.contains(&"11");
+                    options.engines = rows.iter().any(|row| !["8", "10", "11", "14"].contains(row));
+                    options.harness_args.extend([name.to_string(), value]);
                 }
-                _ => request.rest.extend([name.to_string(), value]),
+                _ => options.harness_args.extend([name.to_string(), value]),
             }
         }
-        Ok(request)
+        Ok(options)
     }
 }
 
-/// The harness runs daemons from elsewhere: an absolute path.
-fn existing(path: &str) -> Result<PathBuf, String> {
+/// Makes a path absolute, because the harness starts daemons in other directories. Fails if the file does not exist.
+fn absolute_path(path: &str) -> Result<PathBuf, String> {
     std::fs::canonicalize(path).map_err(|error| format!("--binary {path}: {error}"))
 }
 
@@ -154,26 +154,28 @@ fn existing(path: &str) -> Result<PathBuf, String> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Request, String> {
-        Request::parse(&line.split_whitespace().map(String::from).collect::<Vec<_>>())
+    fn parse(line: &str) -> Result<Options, String> {
+        Options::parse(&line.split_whitespace().map(String::from).collect::<Vec<_>>())
     }
 
     #[test]
-    fn what_is_ours_and_what_the_harness_gets() {
-        let request = parse("--quick --rows=1,8 --format json").expect("they are good");
-        assert_eq!(request.rest, ["--quick", "--rows", "1,8", "--format", "json"]);
-        assert!(request.schedule && request.engines && request.binary.is_none());
-        let request = parse("--rows 10 --binary /bin/sh").expect("they are good");
-        assert_eq!(request.rest, ["--rows", "10"]);
-        assert!(!request.schedule && !request.unsealed && !request.engines && request.binary.is_some());
-        assert!(parse("--rows 11").expect("it is good").unsealed && parse("").expect("it is good").unsealed);
-        assert!(!parse("--no-lite").expect("it is good").schedule);
-        assert!(parse("--rows 12,14").expect("it is good").fleet && !parse("--rows 8").expect("it is good").fleet);
+    fn options_are_split_from_harness_args() {
+        let options = parse("--quick --rows=1,8 --format json").expect("valid arguments");
+        assert_eq!(options.harness_args, ["--quick", "--rows", "1,8", "--format", "json"]);
+        assert!(options.schedule && options.engines && options.binary.is_none());
+        let options = parse("--rows 10 --binary /bin/sh").expect("valid arguments");
+        assert_eq!(options.harness_args, ["--rows", "10"]);
+        assert!(!options.schedule && !options.unsealed && !options.engines && options.binary.is_some());
+        assert!(parse("--rows 11").expect("valid arguments").unsealed && parse("").expect("valid arguments").unsealed);
+        assert!(!parse("--no-lite").expect("valid arguments").schedule);
+        assert!(
+            parse("--rows 12,14").expect("valid arguments").fleet && !parse("--rows 8").expect("valid arguments").fleet
+        );
     }
 
     #[test]
-    fn what_is_missing_is_said() {
-        assert!(parse("--rows").expect_err("no value").starts_with("--rows needs a value"));
+    fn missing_value_or_binary_is_reported() {
+        assert!(parse("--rows").expect_err("no value").starts_with("--rows requires a value"));
         assert!(parse("--binary /nonexistent/x").expect_err("no file").contains("/nonexistent/x"));
     }
 }

@@ -1,5 +1,5 @@
-//! `cargo deny`: where dependencies come from, which are banned, under which licences they are, and what is known to be
-//! wrong with them. deny.toml says what is allowed; docs/internals/adr/ says why it is done this way.
+//! Checks the sources, bans, licenses and security advisories of dependencies with cargo-deny. `deny.toml` holds the
+//! policy, and ADR 5 explains the approach.
 
 use crate::run;
 use std::fs;
@@ -7,117 +7,124 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-/// Pinned, so that a new release of the tool never breaks an old commit.
+/// The version of cargo-deny. It is pinned so that a new release cannot break an old commit.
 const VERSION: &str = "0.20.2";
-/// Compiling it takes minutes, once for a target directory.
-const INSTALL_MAX: Duration = Duration::from_secs(900);
-/// For downloading what Cargo.lock names.
-const FETCH_MAX: Duration = Duration::from_secs(600);
-/// For fetching the advisory database, and looking.
-const CHECK_MAX: Duration = Duration::from_secs(120);
-/// Where the advisories are.
+/// The time limit for compiling cargo-deny, which happens once per target directory.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
+/// The time limit for downloading the crates in `Cargo.lock`.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time limit for a check, including the download of the advisory database.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+/// The URL of the RustSec advisory database.
 const DATABASE: &str = "https://github.com/rustsec/advisory-db";
-/// For the question whether they can be reached.
-const REACH_MAX: Duration = Duration::from_secs(15);
-/// What cargo-deny says when it cannot get the database, as opposed to when it found something.
-const UNREACHABLE: [&str; 4] =
+/// The time limit for testing whether the database is reachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Messages of cargo-deny that mean that it could not load the database.
+const UNREACHABLE_MESSAGES: [&str; 4] =
     ["failed to fetch advisory database", "failed to load advisory database", "Could not resolve host", "IO error"];
 
-/// What is known of advisories.
+/// The result of the advisory check.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Advisories {
-    /// The database was read, and nothing in it concerns us.
+    /// No advisory affects a dependency.
     Clean,
-    /// Something concerns us.
+    /// At least one advisory affects a dependency. Holds the report.
     Found(String),
-    /// Nobody knows: the database is out of reach.
+    /// The database is unreachable. Holds the reason.
     Unknown(String),
 }
 
-/// `cargo xtask deny`: everything, advisories included.
+/// Runs `cargo xtask deny`: all checks, including advisories.
 pub(crate) fn command() -> Result<(), String> {
     check()?;
-    println!("deny: sources, bans and licences are in order");
+    println!("deny: sources, bans and licenses are ok");
     advisories_command()
 }
 
-/// `cargo xtask advisories`: fails when something is known, and when nothing could be known.
+/// Runs `cargo xtask advisories`. Fails if an advisory applies or the database is unreachable.
 pub(crate) fn advisories_command() -> Result<(), String> {
     match advisories()? {
         Advisories::Clean => {
-            println!("deny: no advisory concerns what Cargo.lock names");
+            println!("deny: no advisory affects the crates in Cargo.lock");
             Ok(())
         }
-        Advisories::Found(what) => Err(what),
-        Advisories::Unknown(why) => Err(format!(
-            "advisories were NOT CHECKED: the database ({DATABASE}) is out of reach from here; \
-             run `cargo xtask advisories` where it is not\n{why}"
+        Advisories::Found(report) => Err(report),
+        Advisories::Unknown(reason) => Err(format!(
+            "advisories were NOT CHECKED: the database ({DATABASE}) is unreachable; \
+             run `cargo xtask advisories` on a host that can reach it\n{reason}"
         )),
     }
 }
 
-/// Sources, bans and licences, from Cargo.lock and the manifests of all crates that it names: those of other platforms too, which no
-/// build has downloaded.
+/// Checks sources, bans and licenses. This needs the manifest of every crate in `Cargo.lock`, including crates for
+/// other platforms that no build has downloaded.
 pub(crate) fn check() -> Result<(), String> {
     let tool = install()?;
-    let fetched = run::logged(&mut run::cargo(&["fetch", "--locked"]), "deny-fetch", FETCH_MAX)?;
+    let fetched = run::logged(&mut run::cargo(&["fetch", "--locked"]), "deny-fetch", FETCH_TIMEOUT)?;
     if !fetched.ok {
-        return Err(format!("the crates that Cargo.lock names cannot be fetched:\n{}", run::tail(&fetched.log, 20)));
+        return Err(format!("failed to fetch the crates in Cargo.lock:\n{}", run::tail(&fetched.log, 20)));
     }
-    let logged =
-        run::logged(deny(&tool).args(["--offline", "check", "bans", "licenses", "sources"]), "deny-check", CHECK_MAX)?;
+    let logged = run::logged(
+        deny(&tool).args(["--offline", "check", "bans", "licenses", "sources"]),
+        "deny-check",
+        CHECK_TIMEOUT,
+    )?;
     if logged.ok { Ok(()) } else { Err(run::tail(&logged.log, 60)) }
 }
 
-/// What needs no tool: that all crates come from one registry, and that none is banned.
+/// Checks, without cargo-deny, that all crates come from one registry and that none is banned.
 pub(crate) fn check_lock() -> Result<(), String> {
     let read = |name: &str| fs::read_to_string(run::root().join(name)).map_err(|error| format!("{name}: {error}"));
-    let offences = of_lock(&read("Cargo.lock")?, &read("deny.toml")?);
-    if offences.is_empty() { Ok(()) } else { Err(offences.join("\n")) }
+    let violations = lock_violations(&read("Cargo.lock")?, &read("deny.toml")?);
+    if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) }
 }
 
-fn of_lock(lock: &str, rules: &str) -> Vec<String> {
-    let quoted = |line: &str| line.split('"').nth(1).unwrap_or_default().to_owned();
-    let banned: Vec<String> = rules.lines().filter(|line| line.trim().starts_with("{ crate = ")).map(quoted).collect();
+fn lock_violations(lock: &str, rules: &str) -> Vec<String> {
+    let quoted_value = |line: &str| line.split('"').nth(1).unwrap_or_default().to_owned();
+    let banned: Vec<String> =
+        rules.lines().filter(|line| line.trim().starts_with("{ crate = ")).map(quoted_value).collect();
     let mut found = Vec::new();
     let (mut name, mut registry) = (String::new(), None);
     for line in lock.lines() {
         if line.starts_with("name = ") {
-            name = quoted(line);
+            name = quoted_value(line);
             if banned.contains(&name) {
-                found.push(format!("Cargo.lock: `{name}` is banned in deny.toml, which says why"));
+                found.push(format!("Cargo.lock: `{name}` is banned; see deny.toml for the reason"));
             }
         } else if line.starts_with("source = ") {
-            let source = quoted(line);
+            let source = quoted_value(line);
             let first = registry.get_or_insert_with(|| source.clone());
             if !source.starts_with("registry+") || source != *first {
-                found.push(format!("Cargo.lock: `{name}` comes from {source}, and not from the one registry"));
+                found.push(format!(
+                    "Cargo.lock: `{name}` comes from {source}; all crates must come from the same registry"
+                ));
             }
         }
     }
     found
 }
 
-/// Whether the advisories can be had from here: it takes minutes to compile the tool that reads them.
+/// Returns whether the advisory database is reachable. This does not require cargo-deny, which takes minutes to
+/// compile.
 pub(crate) fn is_database_reachable() -> bool {
-    let mut ask = Command::new("git");
-    ask.args(["ls-remote", "--exit-code", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0");
-    run::logged(&mut ask, "deny-reach", REACH_MAX).is_ok_and(|logged| logged.ok)
+    let mut probe = Command::new("git");
+    probe.args(["ls-remote", "--exit-code", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0");
+    run::logged(&mut probe, "deny-reach", PROBE_TIMEOUT).is_ok_and(|logged| logged.ok)
 }
 
-/// What the advisory database says.
+/// Checks the dependencies against the advisory database.
 pub(crate) fn advisories() -> Result<Advisories, String> {
     let tool = install()?;
-    let logged = run::logged(deny(&tool).args(["check", "advisories"]), "deny-advisories", CHECK_MAX)?;
-    Ok(if logged.ok { Advisories::Clean } else { verdict(&logged.log) })
+    let logged = run::logged(deny(&tool).args(["check", "advisories"]), "deny-advisories", CHECK_TIMEOUT)?;
+    Ok(if logged.ok { Advisories::Clean } else { classify_failure(&logged.log) })
 }
 
-fn verdict(log: &str) -> Advisories {
-    let said = run::tail(log, 60);
-    // Only a report of its own counts as a finding: anything else means that it never came to look.
-    let looked = log.contains("error[") || log.contains("advisories FAILED");
-    if looked && !UNREACHABLE.iter().any(|text| log.contains(text)) {
-        Advisories::Found(said)
+fn classify_failure(log: &str) -> Advisories {
+    let report = run::tail(log, 60);
+    // Only a diagnostic from cargo-deny is a finding. Any other failure means that the check did not run.
+    let has_findings = log.contains("error[") || log.contains("advisories FAILED");
+    if has_findings && !UNREACHABLE_MESSAGES.iter().any(|text| log.contains(text)) {
+        Advisories::Found(report)
     } else {
         Advisories::Unknown(run::tail(log, 5))
     }
@@ -129,21 +136,21 @@ fn deny(tool: &PathBuf) -> Command {
     command
 }
 
-/// The tool, compiled from the package registry when it is not there yet.
+/// Returns the path of cargo-deny, and compiles it from the registry if necessary.
 fn install() -> Result<PathBuf, String> {
     let root = run::target().join("xtask/tools").join(format!("cargo-deny-{VERSION}"));
     let tool = root.join("bin/cargo-deny");
     if tool.exists() {
         return Ok(tool);
     }
-    println!("        installing cargo-deny {VERSION} (minutes, once)");
-    // A debug build checks a lock file within a second or two, and compiles in a third of the time.
+    println!("        installing cargo-deny {VERSION} (this takes minutes, once per target directory)");
+    // A debug build compiles in a third of the time and still checks a lock file within seconds.
     let mut install = run::cargo(&["install", "--locked", "--debug", "--version", VERSION, "cargo-deny", "--root"]);
-    let logged = run::logged(install.arg(&root), "deny-install", INSTALL_MAX)?;
+    let logged = run::logged(install.arg(&root), "deny-install", INSTALL_TIMEOUT)?;
     if logged.ok && tool.exists() {
         return Ok(tool);
     }
-    Err(format!("cargo-deny {VERSION} cannot be installed:\n{}", run::tail(&logged.log, 20)))
+    Err(format!("failed to install cargo-deny {VERSION}:\n{}", run::tail(&logged.log, 20)))
 }
 
 #[cfg(test)]
@@ -152,31 +159,31 @@ mod tests {
 
     // Promise: house-dependencies
     #[test]
-    fn what_a_lock_file_must_not_hold() {
+    fn banned_crates_and_other_sources_are_reported() {
         let rules = "deny = [\n  { crate = \"bad\", reason = \"it is\" },\n]\n";
         let package = |name: &str, source: &str| format!("[[package]]\nname = \"{name}\"\n{source}\n");
         let (one, git) = ("source = \"registry+https://one\"", "source = \"git+https://two\"");
-        assert_eq!(of_lock(&(package("good", one) + &package("own", "")), rules), Vec::<String>::new());
-        let found = of_lock(&(package("good", one) + &package("bad", one) + &package("odd", git)), rules);
+        assert_eq!(lock_violations(&(package("good", one) + &package("own", "")), rules), Vec::<String>::new());
+        let found = lock_violations(&(package("good", one) + &package("bad", one) + &package("odd", git)), rules);
         assert_eq!(
             found,
             [
-                "Cargo.lock: `bad` is banned in deny.toml, which says why",
-                "Cargo.lock: `odd` comes from git+https://two, and not from the one registry",
+                "Cargo.lock: `bad` is banned; see deny.toml for the reason",
+                "Cargo.lock: `odd` comes from git+https://two; all crates must come from the same registry",
             ]
         );
     }
 
     #[test]
-    fn a_finding_is_told_from_a_database_out_of_reach() {
+    fn unreachable_database_is_not_a_finding() {
         let found = "error[vulnerability]: something\n  advisory: https://rustsec.org/…\nadvisories FAILED\n";
-        assert_eq!(verdict(found), Advisories::Found(run::tail(found, 60)));
+        assert_eq!(classify_failure(found), Advisories::Found(run::tail(found, 60)));
         for unreachable in [
             "[ERROR] failed to fetch advisory database https://github.com/rustsec/advisory-db\n",
-            "killed: it had 120 s\n",
+            "killed: timed out after 120 s\n",
             "",
         ] {
-            assert!(matches!(verdict(unreachable), Advisories::Unknown(_)), "{unreachable}");
+            assert!(matches!(classify_failure(unreachable), Advisories::Unknown(_)), "{unreachable}");
         }
     }
 }

@@ -1,5 +1,7 @@
-//! A Docker Engine for tests, demo and bench: the machine's own when it runs one, else a private one, started by hand
-//! (no service manager needed) after installing Debian's `docker.io` when there is no `dockerd`.
+//! Provides a Docker Engine for the tests, the demo and the benchmarks.
+//!
+//! If the host runs no engine, this module starts a private one without a service manager. It installs Debian's
+//! `docker.io` first if `dockerd` is missing.
 
 use crate::{newer_engine, run};
 use std::fs;
@@ -10,46 +12,46 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-const MACHINES_SOCKET: &str = "/var/run/docker.sock";
-/// The private engine.
-const PRIVATE: Place = Place {
+const SYSTEM_SOCKET: &str = "/var/run/docker.sock";
+/// The private engine that runs the installed `dockerd`.
+const PRIVATE: EngineConfig = EngineConfig {
     run_dir: "/run/swarmlite-xtask",
     data_dir: "/var/lib/swarmlite-xtask",
     bridge: "slxtask0",
     bridge_address: "172.31.213.1/24",
 };
-/// The one that is newer than the machine's.
-const NEWER: Place = Place {
+/// The private engine that runs a newer release than the host's.
+const NEWER: EngineConfig = EngineConfig {
     run_dir: "/run/swarmlite-xtask-newer",
     data_dir: "/var/lib/swarmlite-xtask-newer",
     bridge: "slxtask1",
     bridge_address: "172.31.214.1/24",
 };
-/// An engine is up within a second; a slow disk takes longer.
-const START_LIMIT: Duration = Duration::from_secs(60);
+/// An engine usually starts within a second, but takes longer on a slow disk.
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A Docker Engine that answers.
+/// A running Docker Engine.
 pub(crate) struct Docker {
-    /// Its address, as `DOCKER_HOST` takes it.
+    /// The engine's address, in the format of `DOCKER_HOST`.
     pub(crate) host: String,
-    started_here: Option<Place>,
+    started_here: Option<EngineConfig>,
 }
 
-/// Where an engine of ours has its things.
+/// The directories and the network of a private engine.
 #[derive(Clone, Copy)]
-struct Place {
-    /// For its sockets: short, because a Unix socket's path has at most 107 bytes.
+struct EngineConfig {
+    /// Holds the sockets. The path is short because a Unix socket's path is limited to 107 bytes.
     run_dir: &'static str,
-    /// For images and containers.
+    /// Holds images and containers.
     data_dir: &'static str,
-    /// Not `docker0`, which another engine on the machine may own.
+    /// The bridge interface. It is not `docker0`, which another engine on the host may own.
     bridge: &'static str,
     bridge_address: &'static str,
 }
 
 // === impl Place ===
 
-impl Place {
+impl EngineConfig {
     fn socket(&self) -> String {
         format!("{}/docker.sock", self.run_dir)
     }
@@ -68,50 +70,50 @@ impl Place {
 impl Docker {
     /// Stops the engine if this process started it.
     pub(crate) fn release(self) {
-        if let Some(place) = self.started_here {
-            let _ = down(place);
+        if let Some(config) = self.started_here {
+            let _ = stop(config);
         }
     }
 }
 
-/// `cargo xtask docker up|down [newer]`.
+/// Runs `cargo xtask docker up|down [newer]`.
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
-    let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let docker = match words[..] {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let docker = match args[..] {
         ["up"] => ensure()?,
-        ["up", "newer"] => start_newer(&newer_engine::programs()?)?,
-        ["down"] => return down(PRIVATE),
-        ["down", "newer"] => return down(NEWER),
+        ["up", "newer"] => start_newer(&newer_engine::ensure_unpacked()?)?,
+        ["down"] => return stop(PRIVATE),
+        ["down", "newer"] => return stop(NEWER),
         _ => return Err("usage: cargo xtask docker up|down [newer]".into()),
     };
     println!("{}", docker.host);
     Ok(())
 }
 
-/// Finds an engine, or makes one; with what the tests use beside it.
+/// Finds or starts an engine, and installs the other tools that the tests use.
 pub(crate) fn ensure() -> Result<Docker, String> {
     let engine = find_or_start()?;
-    for_tests();
+    install_test_tools();
     Ok(engine)
 }
 
-/// Starts an engine from these programs, beside the machine's own.
-pub(crate) fn start_newer(programs: &Path) -> Result<Docker, String> {
-    // What a run that was killed has left.
-    let _ = down(NEWER);
-    start(NEWER, Some(programs))
+/// Starts the engine that is unpacked in `install_root`, alongside the host's engine.
+pub(crate) fn start_newer(install_root: &Path) -> Result<Docker, String> {
+    // A killed run may have left its engine running.
+    let _ = stop(NEWER);
+    start(NEWER, Some(install_root))
 }
 
-/// Sees that there is what engines of the tests' own are made with, where none has to run before.
-pub(crate) fn ensure_programs() -> Result<(), String> {
-    if !run::found("dockerd") {
+/// Installs Docker and the test tools, for tests that start their own engines.
+pub(crate) fn ensure_installed() -> Result<(), String> {
+    if !run::is_installed("dockerd") {
         install("docker.io", &[])?;
     }
-    for_tests();
+    install_test_tools();
     Ok(())
 }
 
-fn for_tests() {
+fn install_test_tools() {
     for (program, package) in [
         ("ip", "iproute2"),
         ("nft", "nftables"),
@@ -121,64 +123,66 @@ fn for_tests() {
         ("openssl", "openssl"),
         ("pip", "python3-pip"),
     ] {
-        // Without them some tests fail, and say what they miss; everything else goes on.
-        if !run::found(program)
+        // Not fatal: only the tests that need this tool fail, and they report it.
+        if !run::is_installed(program)
             && let Err(reason) = install(package, &[])
         {
-            eprintln!("docker: no `{program}`: {reason}");
+            eprintln!("docker: failed to install `{program}`: {reason}");
         }
     }
 }
 
 fn find_or_start() -> Result<Docker, String> {
-    let named = std::env::var("DOCKER_HOST").ok();
-    let usual = [MACHINES_SOCKET, &PRIVATE.socket()].map(|socket| format!("unix://{socket}"));
-    for host in named.iter().chain(&usual) {
-        if host.strip_prefix("unix://").is_some_and(answers) {
+    let configured = std::env::var("DOCKER_HOST").ok();
+    let defaults = [SYSTEM_SOCKET, &PRIVATE.socket()].map(|socket| format!("unix://{socket}"));
+    for host in configured.iter().chain(&defaults) {
+        if host.strip_prefix("unix://").is_some_and(responds_to_ping) {
             eprintln!("docker: using the engine at {host}");
             return Ok(Docker { host: host.clone(), started_here: None });
         }
     }
-    if let Some(host) = named {
+    if let Some(host) = configured {
         return Err(format!(
-            "DOCKER_HOST={host} does not answer (only unix:// addresses are used); start it or unset the variable"
+            "DOCKER_HOST={host} is not responding (only unix:// is supported); start the engine or unset the variable"
         ));
     }
     if !run::is_root() {
-        return Err("no Docker Engine answers, and starting one needs root: start Docker, or run this as root".into());
+        return Err("no Docker Engine is running, and starting one requires root; start Docker or run as root".into());
     }
-    if !run::found("dockerd") {
+    if !run::is_installed("dockerd") {
         install("docker.io", &[])?;
-        // Where there is a service manager, the package has started an engine.
-        if Path::new("/run/systemd/system").exists() && wait_for(MACHINES_SOCKET) {
-            return Ok(Docker { host: format!("unix://{MACHINES_SOCKET}"), started_here: None });
+        // With systemd, installing the package also starts the engine.
+        if Path::new("/run/systemd/system").exists() && wait_until_ready(SYSTEM_SOCKET) {
+            return Ok(Docker { host: format!("unix://{SYSTEM_SOCKET}"), started_here: None });
         }
     }
     start(PRIVATE, None)
 }
 
-/// Sees that there is a static busybox, from which tests make their image.
+/// Installs a static busybox if the host has no busybox. The tests build their image from it.
 pub(crate) fn ensure_busybox() -> Result<(), String> {
-    let there = ["/bin/busybox", "/usr/bin/busybox"].iter().any(|path| std::path::Path::new(path).exists());
-    if there { Ok(()) } else { install("busybox-static", &[]) }
+    let exists = ["/bin/busybox", "/usr/bin/busybox"].iter().any(|path| std::path::Path::new(path).exists());
+    if exists { Ok(()) } else { install("busybox-static", &[]) }
 }
 
-/// Installs Debian packages, saying so.
-pub(crate) fn install(package: &str, more: &[&str]) -> Result<(), String> {
-    if !run::found("apt-get") {
-        return Err(format!("`{package}` is missing, and this is no Debian or Ubuntu: install it and try again"));
+/// Installs Debian packages and prints a notice.
+pub(crate) fn install(package: &str, extra_packages: &[&str]) -> Result<(), String> {
+    if !run::is_installed("apt-get") {
+        return Err(format!("`{package}` is missing, and this host has no apt-get; install it and try again"));
     }
     if !run::is_root() {
-        return Err(format!("`{package}` is missing, and installing it needs root: apt-get install {package}"));
+        return Err(format!(
+            "`{package}` is missing, and installing it requires root; run `apt-get install {package}`"
+        ));
     }
-    eprintln!("docker: installing the Debian package `{package}` (apt-get), which this machine lacks");
+    eprintln!("installing the missing Debian package `{package}` with apt-get");
     let apt = |args: &[&str]| {
         let mut command = Command::new("apt-get");
         command.args(args).env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null());
         run::output(&mut command)
     };
     let mut args = vec!["install", "-y", "-q", "--no-install-recommends", package];
-    args.extend(more);
+    args.extend(extra_packages);
     if apt(&args).is_err() {
         apt(&["update", "-q"])?;
         apt(&args)?;
@@ -186,48 +190,53 @@ pub(crate) fn install(package: &str, more: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts an engine: the installed one, or that of these `programs`.
-fn start(place: Place, programs: Option<&Path>) -> Result<Docker, String> {
-    let (socket, log_file) = (place.socket(), place.log_file());
-    for directory in [place.run_dir, place.data_dir] {
-        fs::create_dir_all(directory).map_err(|error| format!("cannot create {directory}: {error}"))?;
+/// Starts the engine that is unpacked in `install_root`, or the installed one.
+fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, String> {
+    let (socket, log_file) = (config.socket(), config.log_file());
+    for directory in [config.run_dir, config.data_dir] {
+        fs::create_dir_all(directory).map_err(|error| format!("failed to create {directory}: {error}"))?;
     }
-    make_bridge(place)?;
-    let log = fs::File::create(&log_file).map_err(|error| format!("cannot write {log_file}: {error}"))?;
+    create_bridge(config)?;
+    let log = fs::File::create(&log_file).map_err(|error| format!("failed to write {log_file}: {error}"))?;
     let errors = log.try_clone().map_err(|error| error.to_string())?;
-    let (mut dockerd, path) = match programs {
+    let (mut dockerd, path) = match install_root {
         Some(root) => (Command::new(root.join("usr/sbin/dockerd")), path_with(root)),
         None => (Command::new("dockerd"), path_with_sbin()),
     };
     dockerd
-        .args(["--data-root", &format!("{}/docker", place.data_dir), "--exec-root", &format!("{}/exec", place.run_dir)])
-        .args(["--pidfile", &place.pid_file(), "--host", &format!("unix://{socket}")])
-        // It leaves the machine's firewall alone: its containers talk to this machine only.
-        .args(["--bridge", place.bridge, "--iptables=false", "--ip-masq=false"])
+        .args([
+            "--data-root",
+            &format!("{}/docker", config.data_dir),
+            "--exec-root",
+            &format!("{}/exec", config.run_dir),
+        ])
+        .args(["--pidfile", &config.pid_file(), "--host", &format!("unix://{socket}")])
+        // The containers only connect to this host, so the firewall can stay unchanged.
+        .args(["--bridge", config.bridge, "--iptables=false", "--ip-masq=false"])
         .env("PATH", path)
         .stdin(Stdio::null())
         .stdout(log)
         .stderr(errors)
         .process_group(0);
-    let mut child = dockerd.spawn().map_err(|error| format!("cannot start dockerd: {error}"))?;
+    let mut child = dockerd.spawn().map_err(|error| format!("failed to start dockerd: {error}"))?;
     let started = Instant::now();
-    while !answers(&socket) {
-        let ended = child.try_wait().map_err(|error| error.to_string())?;
-        if ended.is_some() || started.elapsed() > START_LIMIT {
+    while !responds_to_ping(&socket) {
+        let exit_status = child.try_wait().map_err(|error| error.to_string())?;
+        if exit_status.is_some() || started.elapsed() > START_STOP_TIMEOUT {
             let log = fs::read_to_string(&log_file).unwrap_or_default();
-            return Err(format!("dockerd does not come up; its log ({log_file}) ends with:\n{}", run::tail(&log, 15)));
+            return Err(format!("dockerd failed to start; its log ({log_file}) ends with:\n{}", run::tail(&log, 15)));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
     eprintln!("docker: started a private engine at unix://{socket} ({} ms)", started.elapsed().as_millis());
-    Ok(Docker { host: format!("unix://{socket}"), started_here: Some(place) })
+    Ok(Docker { host: format!("unix://{socket}"), started_here: Some(config) })
 }
 
-/// Waits until an engine answers; false when it does not come.
-fn wait_for(socket: &str) -> bool {
+/// Waits until the engine responds. Returns `false` on timeout.
+fn wait_until_ready(socket: &str) -> bool {
     let started = Instant::now();
-    while !answers(socket) {
-        if started.elapsed() > START_LIMIT {
+    while !responds_to_ping(socket) {
+        if started.elapsed() > START_STOP_TIMEOUT {
             return false;
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -235,40 +244,40 @@ fn wait_for(socket: &str) -> bool {
     true
 }
 
-fn make_bridge(place: Place) -> Result<(), String> {
-    if !run::found("ip") {
+fn create_bridge(config: EngineConfig) -> Result<(), String> {
+    if !run::is_installed("ip") {
         install("iproute2", &[])?;
     }
-    if Path::new("/sys/class/net").join(place.bridge).exists() {
+    if Path::new("/sys/class/net").join(config.bridge).exists() {
         return Ok(());
     }
     for args in [
-        &["link", "add", place.bridge, "type", "bridge"][..],
-        &["addr", "add", place.bridge_address, "dev", place.bridge],
-        &["link", "set", place.bridge, "up"],
+        &["link", "add", config.bridge, "type", "bridge"][..],
+        &["addr", "add", config.bridge_address, "dev", config.bridge],
+        &["link", "set", config.bridge, "up"],
     ] {
         run::output(Command::new("ip").args(args).env("PATH", path_with_sbin()))?;
     }
     Ok(())
 }
 
-/// Stops a private engine, and with it its containers, and removes its files.
-fn down(place: Place) -> Result<(), String> {
-    let Ok(pid) = fs::read_to_string(place.pid_file()) else {
-        return Err("the private engine does not run".into());
+/// Stops a private engine and its containers, and removes its files.
+fn stop(config: EngineConfig) -> Result<(), String> {
+    let Ok(pid) = fs::read_to_string(config.pid_file()) else {
+        return Err("the private engine is not running".into());
     };
     let pid = pid.trim().to_string();
-    let _ = Command::new("kill").arg(&pid).status();
+    run::kill("TERM", &pid);
     let started = Instant::now();
     while Path::new("/proc").join(&pid).join("exe").exists() && !is_zombie(&pid) {
-        if started.elapsed() > START_LIMIT {
-            return Err(format!("the private engine (process {pid}) does not stop"));
+        if started.elapsed() > START_STOP_TIMEOUT {
+            return Err(format!("the private engine (process {pid}) did not stop in time"));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    run::output(Command::new("ip").args(["link", "del", place.bridge]).env("PATH", path_with_sbin()))?;
-    for directory in [place.run_dir, place.data_dir] {
-        fs::remove_dir_all(directory).map_err(|error| format!("cannot remove {directory}: {error}"))?;
+    run::output(Command::new("ip").args(["link", "del", config.bridge]).env("PATH", path_with_sbin()))?;
+    for directory in [config.run_dir, config.data_dir] {
+        fs::remove_dir_all(directory).map_err(|error| format!("failed to remove {directory}: {error}"))?;
     }
     eprintln!("docker: stopped the private engine");
     Ok(())
@@ -278,8 +287,8 @@ fn is_zombie(pid: &str) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, |stat| stat.contains(") Z "))
 }
 
-fn answers(socket: &str) -> bool {
-    let ask = || -> std::io::Result<String> {
+fn responds_to_ping(socket: &str) -> bool {
+    let ping = || -> std::io::Result<String> {
         let mut stream = UnixStream::connect(socket)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         stream.write_all(b"GET /_ping HTTP/1.0\r\nHost: docker\r\n\r\n")?;
@@ -287,16 +296,16 @@ fn answers(socket: &str) -> bool {
         stream.read_to_string(&mut reply)?;
         Ok(reply)
     };
-    ask().is_ok_and(|reply| reply.lines().next().is_some_and(|status| status.contains(" 200 ")))
+    ping().is_ok_and(|reply| reply.lines().next().is_some_and(|status| status.contains(" 200 ")))
 }
 
-/// The search path with the programs of an unpacked engine before those that are installed.
-pub(crate) fn path_with(programs: &Path) -> String {
-    let usr = programs.join("usr");
+/// Returns a `PATH` in which the binaries of an unpacked engine precede the installed ones.
+pub(crate) fn path_with(install_root: &Path) -> String {
+    let usr = install_root.join("usr");
     format!("{0}/sbin:{0}/bin:{1}", usr.display(), path_with_sbin())
 }
 
-/// dockerd looks for containerd, runc and iptables on its path.
+/// Returns a `PATH` that includes the `sbin` directories, where dockerd may find containerd, runc and iptables.
 fn path_with_sbin() -> String {
     let path = std::env::var("PATH").unwrap_or_default();
     format!("{path}:/usr/local/sbin:/usr/sbin:/sbin")

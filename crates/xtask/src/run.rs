@@ -1,4 +1,4 @@
-//! Child processes: with their output on the terminal, or in a log file with signs of life.
+//! Runs child processes, with their output on the terminal or in a log file, and locates the repository's files.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -7,34 +7,34 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How often a step in the background says that it is still at it.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(30);
-/// How often a child in the background is looked at.
-const POLL: Duration = Duration::from_millis(50);
+/// How often the progress of a logged command is printed.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a logged command is checked for exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The top of the repository.
+/// Returns the root directory of the repository.
 pub(crate) fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(2).unwrap_or(here).to_path_buf()
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest_dir.ancestors().nth(2).unwrap_or(manifest_dir).to_path_buf()
 }
 
-/// The file at a path, or the files below it; but for what was built there, and what property tests noted.
+/// Lists the files at or below `path`, except build output and proptest regression directories.
 pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
     if path.is_file() {
         return vec![path.to_path_buf()];
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-    let ours = entries.filter(|path| !path.ends_with("target") && !path.ends_with("proptest-regressions"));
-    ours.flat_map(|path| files(&path)).collect()
+    let sources = entries.filter(|path| !path.ends_with("target") && !path.ends_with("proptest-regressions"));
+    sources.flat_map(|path| files(&path)).collect()
 }
 
-/// The target directory.
+/// Returns cargo's target directory.
 pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// `cargo`, at the top of the repository, with no standard input. It calls itself as plain `cargo` does: the variables
-/// that the outer cargo sets would make it build everything anew.
+/// Returns a `cargo` command that runs in the repository root without standard input. The package variables that the
+/// outer cargo set are removed, because they would trigger a full rebuild.
 pub(crate) fn cargo<S: AsRef<str>>(args: &[S]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     for (name, _) in std::env::vars_os() {
@@ -50,20 +50,20 @@ pub(crate) fn cargo<S: AsRef<str>>(args: &[S]) -> Command {
     command
 }
 
-/// Runs a command with its output where ours goes.
+/// Runs a command that inherits this process's standard output and standard error.
 pub(crate) fn show(command: &mut Command) -> Result<(), String> {
     let name = describe(command);
     match command.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("`{name}` failed: {status}")),
-        Err(error) => Err(format!("cannot start `{name}`: {error}")),
+        Err(error) => Err(format!("failed to start `{name}`: {error}")),
     }
 }
 
 /// Runs a command and returns its standard output.
 pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     let name = describe(command);
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("cannot start `{name}`: {error}"))?;
+    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("failed to start `{name}`: {error}"))?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
@@ -71,57 +71,60 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     }
 }
 
-/// What a command in the background left behind.
+/// The result of a command that wrote to a log file.
 pub(crate) struct Logged {
-    /// Whether it succeeded in time.
+    /// Whether the command succeeded before the timeout.
     pub(crate) ok: bool,
-    /// Everything it said.
+    /// The standard output and standard error of the command.
     pub(crate) log: String,
-    /// Where that is kept.
+    /// The path of the log file.
     pub(crate) path: PathBuf,
 }
 
-/// Runs a command with its output in a log file; says every half minute what it is at; kills it, with its children,
-/// when its time is up.
-pub(crate) fn logged(command: &mut Command, name: &str, limit: Duration) -> Result<Logged, String> {
+/// Runs a command with its output in a log file, and prints its progress periodically. Kills the command and its
+/// children after `timeout`.
+pub(crate) fn logged(command: &mut Command, name: &str, timeout: Duration) -> Result<Logged, String> {
     let directory = target().join("xtask");
-    fs::create_dir_all(&directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+    fs::create_dir_all(&directory).map_err(|error| format!("failed to create {}: {error}", directory.display()))?;
     let path = directory.join(format!("{name}.log"));
-    let failed = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
-    let log = File::create(&path).map_err(failed)?;
-    let errors = log.try_clone().map_err(failed)?;
+    let write_error = |error: std::io::Error| format!("failed to write {}: {error}", path.display());
+    let log = File::create(&path).map_err(write_error)?;
+    let errors = log.try_clone().map_err(write_error)?;
     command.stdin(Stdio::null()).stdout(log).stderr(errors).process_group(0);
-    let mut child = command.spawn().map_err(|error| format!("cannot start `{}`: {error}", describe(command)))?;
-    let status = wait(&mut child, &path, limit)?;
-    let mut log = fs::read(&path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(failed)?;
+    let mut child = command.spawn().map_err(|error| format!("failed to start `{}`: {error}", describe(command)))?;
+    let status = wait(&mut child, &path, timeout)?;
+    let mut log = fs::read(&path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(write_error)?;
     if status.is_none() {
-        log.push_str(&format!("\nkilled: it had {} s\n", limit.as_secs()));
+        log.push_str(&format!("\nkilled: timed out after {} s\n", timeout.as_secs()));
     }
     Ok(Logged { ok: status.is_some_and(|status| status.success()), log, path })
 }
 
-fn wait(child: &mut Child, log: &Path, limit: Duration) -> Result<Option<ExitStatus>, String> {
+fn wait(child: &mut Child, log: &Path, timeout: Duration) -> Result<Option<ExitStatus>, String> {
     let started = Instant::now();
-    let mut said = started;
+    let mut last_progress = started;
     loop {
         if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
             return Ok(Some(status));
         }
-        if started.elapsed() > limit {
-            kill_group(child.id());
+        if started.elapsed() > timeout {
+            kill("KILL", &format!("-{}", child.id()));
             let _ = child.wait();
             return Ok(None);
         }
-        if said.elapsed() >= SIGN_OF_LIFE {
-            said = Instant::now();
-            println!("          … {:4} s: {}", started.elapsed().as_secs(), last_line(log));
+        if last_progress.elapsed() >= PROGRESS_INTERVAL {
+            last_progress = Instant::now();
+            let name = log.file_stem().unwrap_or_default().to_string_lossy();
+            println!("{name:<18} … {} s: {}", started.elapsed().as_secs(), last_line(log));
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn kill_group(pid: u32) {
-    let _ = Command::new("kill").args(["-KILL", "--", &format!("-{pid}")]).stderr(Stdio::null()).status();
+/// Sends a signal to a process, or to a process group if `pid` is negative. Uses the shell's builtin, because a minimal
+/// Debian has no `kill` binary.
+pub(crate) fn kill(signal: &str, pid: &str) {
+    let _ = output(Command::new("sh").args(["-c", r#"kill -s "$1" -- "$2""#, "sh", signal, pid]));
 }
 
 fn last_line(path: &Path) -> String {
@@ -133,69 +136,80 @@ fn last_line(path: &Path) -> String {
         let _ = file.read_to_end(&mut bytes);
         tail = String::from_utf8_lossy(&bytes).into_owned();
     }
-    let line = tail.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("(nothing yet)").trim();
+    let line = tail
+        .lines()
+        .rev()
+        .find(|line| !line.trim().is_empty() && !line.starts_with('{'))
+        .unwrap_or("(no output yet)")
+        .trim();
     line.chars().take(100).collect()
 }
 
-/// The last lines of a log, for a report.
+/// Returns the last lines of a log.
 pub(crate) fn tail(log: &str, lines: usize) -> String {
     let all: Vec<&str> = log.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Whether a program is on the path.
-pub(crate) fn found(program: &str) -> bool {
+/// Returns whether a binary is in `PATH` or in an `sbin` directory.
+pub(crate) fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(["/usr/sbin", "/sbin", "/usr/local/sbin"].map(PathBuf::from))
         .any(|directory| directory.join(program).is_file())
 }
 
-/// Whether we are root.
+/// Returns whether this process runs as root.
 pub(crate) fn is_root() -> bool {
     output(Command::new("id").arg("-u")).is_ok_and(|id| id.trim() == "0")
 }
 
 fn describe(command: &Command) -> String {
-    let mut words = vec![command.get_program().to_string_lossy().into_owned()];
-    words.extend(command.get_args().map(|word| word.to_string_lossy().into_owned()));
-    words.join(" ")
+    let mut parts = vec![command.get_program().to_string_lossy().into_owned()];
+    parts.extend(command.get_args().map(|arg| arg.to_string_lossy().into_owned()));
+    parts.join(" ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{BufRead, BufReader};
 
     #[test]
-    fn a_command_that_takes_too_long_is_killed_with_its_children() {
-        let outcome = logged(
-            Command::new("sh").args(["-c", "sleep 600 & echo $!; wait"]),
-            "run-test-timeout",
-            Duration::from_millis(300),
-        )
-        .expect("starts");
+    fn timeout_is_a_failure_and_is_logged() {
+        let outcome =
+            logged(Command::new("sleep").arg("600"), "run-test-timeout", Duration::ZERO).expect("the command starts");
         assert!(!outcome.ok);
-        assert!(outcome.log.contains("killed: it had 0 s"), "{}", outcome.log);
-        let child = outcome.log.lines().next().expect("the child's id").to_string();
-        let gone = (0..100).any(|_| {
-            std::thread::sleep(Duration::from_millis(20));
-            !alive(&child)
-        });
-        assert!(gone, "process {child} is still there");
+        assert!(outcome.log.contains("killed: timed out after 0 s"), "{}", outcome.log);
     }
 
-    fn alive(pid: &str) -> bool {
+    #[test]
+    fn timeout_kills_the_command_and_its_children() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "sleep 600 & echo $!; wait"]).stdout(Stdio::piped()).process_group(0);
+        let mut shell = command.spawn().expect("the command starts");
+        let stdout = BufReader::new(shell.stdout.take().expect("stdout is piped"));
+        let child = stdout.lines().next().expect("the shell prints a line").expect("the line is the child's PID");
+        assert_eq!(wait(&mut shell, Path::new("unused.log"), Duration::ZERO), Ok(None));
+        let exited = (0..1500).any(|_| {
+            std::thread::sleep(Duration::from_millis(20));
+            !is_alive(&child)
+        });
+        assert!(exited, "process {child} is still running");
+    }
+
+    fn is_alive(pid: &str) -> bool {
         fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
     }
 
     #[test]
-    fn a_log_keeps_both_outputs() {
+    fn log_contains_stdout_and_stderr() {
         let outcome = logged(
             Command::new("sh").args(["-c", "echo one; echo two >&2; exit 3"]),
             "run-test-log",
             Duration::from_secs(10),
         )
-        .expect("starts");
+        .expect("the command starts");
         assert!(!outcome.ok);
         assert_eq!(tail(&outcome.log, 1), "two");
         assert!(outcome.log.starts_with("one\n"));

@@ -1,13 +1,13 @@
-//! The house rules that neither rustfmt nor clippy knows.
+//! `cargo xtask tidy`: repository rules that rustfmt and clippy do not check.
 
-use crate::{arrows, circles, matrix, named, release_features, run, security, specification};
+use crate::{circles, cited_tests, compatibility_table, features, layers, run, security_table, specification};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A file that grew past this wants to be two.
-const LINES_MAX: usize = 700;
-/// Where the rules apply.
-const WATCHED: &[&str] = &["crates", "fuzz", "simulation", "tests", "docs", "proto", ".ci", ".cargo"];
+/// A longer source file must be split.
+const MAX_FILE_LINES: usize = 700;
+/// The directories that the rules apply to.
+const CHECKED_DIRECTORIES: &[&str] = &["crates", "fuzz", "simulation", "tests", "docs", "proto", ".ci", ".cargo"];
 
 pub(crate) fn command() -> Result<(), String> {
     let files = check()?;
@@ -15,96 +15,126 @@ pub(crate) fn command() -> Result<(), String> {
     Ok(())
 }
 
-/// Returns how many files were looked at, or every offence, a line each.
+/// Returns the number of checked files, or an error with one line for each violation.
 pub(crate) fn check() -> Result<usize, String> {
     let root = run::root();
-    let alone = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Cargo.toml", "clippy.toml"];
-    let mut files: Vec<PathBuf> = WATCHED.iter().chain(&alone).flat_map(|name| run::files(&root.join(name))).collect();
+    let top_level = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Cargo.toml", "clippy.toml"];
+    let mut files: Vec<PathBuf> =
+        CHECKED_DIRECTORIES.iter().chain(&top_level).flat_map(|name| run::files(&root.join(name))).collect();
     files.sort();
-    let mut offences = arrows::offences();
-    offences.extend(circles::offences());
-    offences.extend(specification::offences());
-    offences.extend(named::offences());
-    offences.extend(security::offences());
-    offences.extend(matrix::offences());
-    offences.extend(release_features::offences());
-    offences.extend(forgotten_tests(&root, &files));
+    let mut violations = layers::violations();
+    violations.extend(circles::offences());
+    violations.extend(specification::violations());
+    violations.extend(cited_tests::violations());
+    violations.extend(security_table::violations());
+    violations.extend(compatibility_table::violations());
+    violations.extend(features::violations());
+    violations.extend(unreferenced_test_files(&root, &files));
     for path in &files {
         let Ok(bytes) = fs::read(path) else { continue };
         let Ok(text) = String::from_utf8(bytes) else { continue };
         let name = path.strip_prefix(&root).unwrap_or(path).to_string_lossy().into_owned();
         let file = SourceFile { name: &name, text: &text, checkout: &root.to_string_lossy() };
-        offences.extend(file.offences());
+        violations.extend(file.violations());
         if name.ends_with(".md") {
-            offences.extend(broken_links(path, &name, &text));
+            violations.extend(broken_links(path, &name, &text));
         }
     }
-    if offences.is_empty() { Ok(files.len()) } else { Err(offences.join("\n")) }
+    if violations.is_empty() { Ok(files.len()) } else { Err(violations.join("\n")) }
 }
 
 struct SourceFile<'a> {
     name: &'a str,
     text: &'a str,
-    /// The absolute path of the checkout, which no file may hold.
+    /// The absolute path of the checkout, which must not appear in any file.
     checkout: &'a str,
 }
 
 // === impl SourceFile ===
 
 impl SourceFile<'_> {
-    fn offences(&self) -> Vec<String> {
-        let mut found = self.in_every_file();
+    fn violations(&self) -> Vec<String> {
+        let mut found = self.check_text();
         if self.name.ends_with(".rs") {
-            found.extend(self.in_rust());
+            found.extend(self.check_rust());
+            found.extend(self.doctests());
+        }
+        let is_disabled = |line: &str| line == "test = false" || line.starts_with("required-features");
+        if self.name.ends_with("Cargo.toml")
+            && !self.name.contains("workspace-hack")
+            && self.text.lines().any(is_disabled)
+        {
+            found.push(format!(
+                "{}: `cargo xtask test` cannot run a target that is not built with the tests",
+                self.name
+            ));
         }
         found
     }
 
-    fn in_every_file(&self) -> Vec<String> {
+    fn check_text(&self) -> Vec<String> {
         let mut found = Vec::new();
         for (index, line) in self.text.lines().enumerate() {
-            let mut say = |what: &str| found.push(format!("{}:{}: {what}", self.name, index + 1));
+            let mut report = |message: &str| found.push(format!("{}:{}: {message}", self.name, index + 1));
             if line.ends_with([' ', '\t']) {
-                say("trailing space");
+                report("trailing space");
             }
             if line.contains(self.checkout) {
-                say("holds the path of this checkout");
+                report("contains the path of this checkout");
             }
-            if ["/home/", "/Users/"].iter().any(|home| line.contains(home)) && !self.names_the_rules() {
-                say("holds a path of someone's machine");
+            if ["/home/", "/Users/"].iter().any(|home| line.contains(home)) && !self.is_tidy_source() {
+                report("contains a path in a home directory");
             }
         }
         if !self.text.is_empty() && !self.text.ends_with('\n') {
-            found.push(format!("{}: no newline at the end", self.name));
+            found.push(format!("{}: missing final newline", self.name));
         }
         found
     }
 
-    fn in_rust(&self) -> Vec<String> {
+    fn check_rust(&self) -> Vec<String> {
         let mut found = Vec::new();
         if !self.is_documented() {
-            found.push(format!("{}:1: begins without `//!`: what is this file for?", self.name));
+            found.push(format!("{}:1: missing `//!` comment that describes the file", self.name));
         }
         let lines = self.text.lines().count();
-        if lines > LINES_MAX {
-            found.push(format!("{}: {lines} lines; more than {LINES_MAX} want to be two files", self.name));
+        if lines > MAX_FILE_LINES {
+            found.push(format!("{}: {lines} lines exceed the limit of {MAX_FILE_LINES}; split the file", self.name));
         }
         let mut rest = self.text.lines().enumerate().peekable();
         while let Some((index, line)) = rest.next() {
-            let mut say = |what: String| found.push(format!("{}:{}: {what}", self.name, index + 1));
-            if !self.names_the_rules() {
-                for word in ["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX", "#[ignore"] {
-                    if line.contains(word) {
-                        say(format!("`{word}`"));
+            let mut report = |message: String| found.push(format!("{}:{}: {message}", self.name, index + 1));
+            if !self.is_tidy_source() {
+                for pattern in ["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX"] {
+                    if line.contains(pattern) {
+                        report(format!("`{pattern}` is not allowed"));
                     }
+                }
+                if line.contains("#[ignore") && !line.contains("#[ignore = \"requires ") {
+                    report("an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`".into());
                 }
             }
             let selects = !line.trim_start().starts_with("//") && line.trim_end().ends_with("select! {");
             if selects && rest.peek().is_none_or(|(_, next)| next.trim() != "biased;") {
-                say("`select!` without `biased;`: its choice would be random".into());
+                report("`select!` without `biased;` polls its branches in random order".into());
             }
         }
         found
+    }
+
+    /// Reports Rust examples in doc comments. Doctests are disabled, so these would never be compiled or run.
+    fn doctests(&self) -> Vec<String> {
+        let fences = self.text.lines().zip(1..).filter_map(|(line, number)| {
+            let line = line.trim_start();
+            let comment = line.strip_prefix("///").or_else(|| line.strip_prefix("//!"))?;
+            Some((comment.trim().strip_prefix("```")?, number))
+        });
+        let examples = fences.step_by(2).filter(|(language, _)| matches!(*language, "" | "rust"));
+        examples
+            .map(|(_, number)| {
+                format!("{}:{number}: doctests do not run; write a unit test, or use ```text", self.name)
+            })
+            .collect()
     }
 
     fn is_documented(&self) -> bool {
@@ -123,15 +153,15 @@ impl SourceFile<'_> {
         }
     }
 
-    /// This very file has to spell out what it looks for.
-    fn names_the_rules(&self) -> bool {
+    /// Returns whether this is the source of `tidy`, which has to contain the patterns that it forbids.
+    fn is_tidy_source(&self) -> bool {
         self.name == "crates/xtask/src/tidy.rs"
     }
 }
 
-/// Files beside a `tests/main.rs` that are neither a module of it nor a program of their own: their tests would never run, and
-/// nobody would say so.
-fn forgotten_tests(root: &Path, files: &[PathBuf]) -> Vec<String> {
+/// Reports files next to a `tests/main.rs` that are neither its modules nor separate test targets. Cargo silently
+/// ignores such files.
+fn unreferenced_test_files(root: &Path, files: &[PathBuf]) -> Vec<String> {
     let mut found = Vec::new();
     for main in files.iter().filter(|path| path.ends_with("tests/main.rs")) {
         let Some(tests) = main.parent() else { continue };
@@ -141,14 +171,14 @@ fn forgotten_tests(root: &Path, files: &[PathBuf]) -> Vec<String> {
             let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".rs")) else { continue };
             if !modules.contains(&format!("mod {name};")) && !manifest.contains(&format!("name = \"{name}\"")) {
                 let path = path.strip_prefix(root).unwrap_or(path).display();
-                found.push(format!("{path}: its tests never run: `mod {name};` is missing in the main.rs beside it"));
+                found.push(format!("{path}: these tests never run; add `mod {name};` to tests/main.rs"));
             }
         }
     }
     found
 }
 
-/// Links of a Markdown file to files that are not there.
+/// Reports links in a Markdown file whose target file does not exist.
 fn broken_links(path: &Path, name: &str, text: &str) -> Vec<String> {
     let directory = path.parent().unwrap_or(Path::new("."));
     let mut found = Vec::new();
@@ -157,7 +187,7 @@ fn broken_links(path: &Path, name: &str, text: &str) -> Vec<String> {
             let Some((link, _)) = piece.split_once(')') else { continue };
             let file = link.split('#').next().unwrap_or_default();
             if !file.is_empty() && !file.contains("://") && !directory.join(file).exists() {
-                found.push(format!("{name}:{}: the link to `{link}` leads nowhere", index + 1));
+                found.push(format!("{name}:{}: broken link to `{link}`", index + 1));
             }
         }
     }
@@ -168,58 +198,54 @@ fn broken_links(path: &Path, name: &str, text: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn offences(name: &str, text: &str) -> Vec<String> {
-        SourceFile { name, text, checkout: "/a/checkout" }.offences()
+    fn violations(name: &str, text: &str) -> Vec<String> {
+        SourceFile { name, text, checkout: "/a/checkout" }.violations()
     }
 
     #[test]
-    fn a_good_file_has_none() {
-        assert_eq!(offences("crates/a/src/b.rs", "//! Docs.\n\nfn f() {}\n"), Vec::<String>::new());
-        assert_eq!(offences("crates/a/src/b/tests.rs", "use super::*;\n"), Vec::<String>::new());
-        assert_eq!(offences("tests/tests/all.rs", "mod one;\nmod two;\n"), Vec::<String>::new());
+    fn valid_files_have_no_violations() {
+        assert_eq!(violations("crates/a/src/b.rs", "//! Docs.\n\nfn f() {}\n"), Vec::<String>::new());
+        assert_eq!(violations("crates/a/src/b/tests.rs", "use super::*;\n"), Vec::<String>::new());
+        assert_eq!(violations("tests/tests/all.rs", "mod one;\nmod two;\n"), Vec::<String>::new());
     }
 
     #[test]
-    fn each_rule_bites() {
+    fn each_rule_reports_its_violation() {
         for (text, expected) in [
-            ("fn f() {}\n", "b.rs:1: begins without `//!`: what is this file for?"),
-            ("//! D\nfn f() { todo!() }\n", "b.rs:2: `todo!(`"),
+            ("fn f() {}\n", "b.rs:1: missing `//!` comment that describes the file"),
+            ("//! D\nfn f() { todo!() }\n", "b.rs:2: `todo!(` is not allowed"),
+            ("//! D\n//! ```\n//! f();\n//! ```\n", "b.rs:2: doctests do not run; write a unit test, or use ```text"),
+            ("//! D\n#[ignore]\n", "b.rs:2: an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`"),
             ("//! D\nfn f() {} \n", "b.rs:2: trailing space"),
-            ("//! D\nfn f() {}", "b.rs: no newline at the end"),
-            ("//! D\n// see /a/checkout/x\n", "b.rs:2: holds the path of this checkout"),
+            ("//! D\nfn f() {}", "b.rs: missing final newline"),
+            ("//! D\n// see /a/checkout/x\n", "b.rs:2: contains the path of this checkout"),
             (
                 "//! D\n    tokio::select! {\n        a = b => {}\n",
-                "b.rs:2: `select!` without `biased;`: its choice would be random",
+                "b.rs:2: `select!` without `biased;` polls its branches in random order",
             ),
         ] {
-            assert_eq!(offences("b.rs", text), [expected], "{text}");
+            assert_eq!(violations("b.rs", text), [expected], "{text}");
         }
-        let long = format!("//! D\n{}", "// x\n".repeat(LINES_MAX));
-        assert_eq!(offences("b.rs", &long), ["b.rs: 701 lines; more than 700 want to be two files"]);
+        let long = format!("//! D\n{}", "// x\n".repeat(MAX_FILE_LINES));
+        assert_eq!(violations("b.rs", &long), ["b.rs: 701 lines exceed the limit of 700; split the file"]);
     }
 
     #[test]
-    fn a_file_of_tests_that_no_program_has() {
+    fn unreferenced_test_file_is_reported() {
         let root = std::env::temp_dir().join(format!("swarmlite-tidy-{}", std::process::id()));
         fs::create_dir_all(root.join("tests")).expect("created");
         fs::write(root.join("Cargo.toml"), "[[test]]\nname = \"apart\"\n").expect("written");
         fs::write(root.join("tests/main.rs"), "mod known;\n").expect("written");
         let files = ["main", "known", "apart", "forgotten"].map(|name| root.join(format!("tests/{name}.rs")));
-        let found = forgotten_tests(&root, &files);
+        let found = unreferenced_test_files(&root, &files);
         fs::remove_dir_all(&root).expect("removed");
-        assert_eq!(
-            found,
-            ["tests/forgotten.rs: its tests never run: `mod forgotten;` is missing in the main.rs beside it"]
-        );
+        assert_eq!(found, ["tests/forgotten.rs: these tests never run; add `mod forgotten;` to tests/main.rs"]);
     }
 
     #[test]
-    fn a_link_that_leads_nowhere() {
-        let here = run::root().join("README.md");
+    fn broken_link_is_reported() {
+        let readme = run::root().join("README.md");
         let text = "[a](Cargo.toml) [b](https://example.org/x) [c](#top)\n[d](no/such/file.md#x)\n";
-        assert_eq!(
-            broken_links(&here, "README.md", text),
-            ["README.md:2: the link to `no/such/file.md#x` leads nowhere"]
-        );
+        assert_eq!(broken_links(&readme, "README.md", text), ["README.md:2: broken link to `no/such/file.md#x`"]);
     }
 }

@@ -1,9 +1,9 @@
-//! Only permissive licences, in all dependencies of all crates (dev and build dependencies too).
+//! Checks that all dependencies, including dev and build dependencies, have permissive licenses.
 
 use crate::run;
 use std::collections::BTreeMap;
 
-/// Licences that ask for no more than attribution.
+/// Licenses that require at most attribution.
 const ALLOWED: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -22,8 +22,8 @@ const ALLOWED: &[&str] = &[
     "Zlib",
 ];
 
-/// What asks for more, and is in no program of ours: tests alone use it, as it is.
-const IN_TESTS: &[(&str, &str)] = &[("webdriver v", "MPL-2.0")];
+/// Packages with stricter licenses that only tests use, unmodified. They are not part of any released binary.
+const TEST_ONLY_EXCEPTIONS: &[(&str, &str)] = &[("webdriver v", "MPL-2.0")];
 
 pub(crate) fn command() -> Result<(), String> {
     let checked = check()?;
@@ -31,42 +31,42 @@ pub(crate) fn command() -> Result<(), String> {
     Ok(())
 }
 
-/// Returns how many packages were looked at.
+/// Returns the number of checked packages, or an error with one line for each rejected license.
 pub(crate) fn check() -> Result<usize, String> {
-    // For this platform (Linux, the only one there is a Swarmlite for).
+    // Lists the dependencies for the host platform only, because Swarmlite supports only Linux.
     let args = ["tree", "--workspace", "--all-features", "--edges", "normal,build,dev"];
     let listing = run::output(run::cargo(&args).args(["--prefix", "none", "--format", "{p}\t{l}"]))?;
     let packages = parse(&listing);
-    let refused: Vec<String> = packages
+    let rejected: Vec<String> = packages
         .iter()
-        .filter(|(_, licence)| !allowed(licence))
-        .filter(|(package, licence)| !IN_TESTS.iter().any(|(known, its)| package.starts_with(known) && licence == its))
-        .map(|(package, licence)| {
-            let licence = if licence.is_empty() { "none given" } else { licence };
-            format!(
-                "{package}: licence `{licence}` is not on the list in crates/xtask/src/licences.rs; use another crate"
-            )
+        .filter(|(_, license)| !is_allowed(license))
+        .filter(|(package, license)| {
+            !TEST_ONLY_EXCEPTIONS.iter().any(|(known, exception)| package.starts_with(known) && license == exception)
+        })
+        .map(|(package, license)| {
+            let license = if license.is_empty() { "unspecified" } else { license };
+            format!("{package}: license `{license}` is not allowed by crates/xtask/src/licenses.rs; use another crate")
         })
         .collect();
-    if refused.is_empty() { Ok(packages.len()) } else { Err(refused.join("\n")) }
+    if rejected.is_empty() { Ok(packages.len()) } else { Err(rejected.join("\n")) }
 }
 
-/// Package → licence expression.
+/// Maps each package to its license expression.
 fn parse(listing: &str) -> BTreeMap<String, String> {
     listing
         .lines()
         .filter_map(|line| line.split_once('\t'))
-        .map(|(package, licence)| (package.trim().to_string(), licence.trim_end_matches("(*)").trim().to_string()))
+        .map(|(package, license)| (package.trim().to_string(), license.trim_end_matches("(*)").trim().to_string()))
         .collect()
 }
 
-/// An SPDX expression that an allowed choice satisfies.
-fn allowed(expression: &str) -> bool {
-    // Old manifests say `MIT/Apache-2.0` for `OR`.
+/// Returns whether the allowed licenses satisfy an SPDX expression.
+fn is_allowed(expression: &str) -> bool {
+    // Old manifests write `MIT/Apache-2.0` for `MIT OR Apache-2.0`.
     let expression = expression.replace('/', " OR ").replace(['(', ')'], " ");
-    // Without precedence: for AND every part must be allowed, for OR one of each AND's alternatives. That is stricter
-    // than the grammar for `A OR B AND C`, never more lenient.
-    expression.split(" AND ").all(|part| part.split(" OR ").any(|licence| ALLOWED.contains(&licence.trim())))
+    // Precedence is ignored: every operand of `AND` must contain an allowed alternative. For `A OR B AND C`, this is
+    // stricter than the SPDX grammar.
+    expression.split(" AND ").all(|part| part.split(" OR ").any(|license| ALLOWED.contains(&license.trim())))
 }
 
 #[cfg(test)]
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions() {
+    fn spdx_expressions_are_evaluated() {
         for (expression, expected) in [
             ("MIT", true),
             ("MIT OR Apache-2.0", true),
@@ -88,12 +88,12 @@ mod tests {
             ("LGPL-2.1-or-later", false),
             ("", false),
         ] {
-            assert_eq!(allowed(expression), expected, "{expression}");
+            assert_eq!(is_allowed(expression), expected, "{expression}");
         }
     }
 
     #[test]
-    fn listing() {
+    fn listing_is_parsed_without_duplicates() {
         let packages = parse("a v1.0.0\tMIT\nb v2.0.0 (proc-macro)\tMIT OR Apache-2.0 (*)\n\na v1.0.0\tMIT (*)\n");
         assert_eq!(packages.len(), 2);
         assert_eq!(packages["b v2.0.0 (proc-macro)"], "MIT OR Apache-2.0");
