@@ -1,18 +1,18 @@
 // @ts-check
 // The client for the HTTP API (docs/reference/api.md).
 
-const KEY = "swarmlite";
+const STORAGE_KEY = "swarmlite";
 
-/** @typedef {{Word: string, Name: string, Viewer: boolean}} Visit */
+/** @typedef {{Word: string, Name: string, Viewer: boolean}} Session */
 
 /**
- * Who is here; `null` before somebody is.
- * @type {Visit | null}
+ * The current session, or `null` before sign-in.
+ * @type {Session | null}
  */
-let visit = JSON.parse(sessionStorage.getItem(KEY) ?? "null");
+let session = JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "null");
 
-/** What the API has said no to. */
-export class Refused extends Error {
+/** An error response from the API. */
+export class ApiError extends Error {
   /**
    * @param {number} status
    * @param {string} message
@@ -23,73 +23,73 @@ export class Refused extends Error {
   }
 }
 
-/** Who may only look. */
-export const isViewer = () => visit?.Viewer ?? true;
-/** Whose login it is. */
-export const name = () => visit?.Name ?? "";
+/** Whether the user has read-only access. */
+export const isViewer = () => session?.Viewer ?? true;
+/** The name of the signed-in user. */
+export const name = () => session?.Name ?? "";
 
-/** Tabs of the same browser tell each other who is here: nothing lies on the disk. */
-const tabs = new BroadcastChannel(KEY);
+/** Tabs share the session over this channel, so that it is never written to disk. */
+const tabs = new BroadcastChannel(STORAGE_KEY);
 tabs.addEventListener("message", ({ data }) => {
-  if (data === "who" && visit) tabs.postMessage(visit);
+  if (data === "who" && session) tabs.postMessage(session);
 });
 
 /**
- * What another tab says of who is here.
- * @returns {Promise<Visit | null>}
+ * Requests the session from the browser's other tabs.
+ * @returns {Promise<Session | null>}
  */
-function other() {
-  return new Promise((done) => {
-    const asking = new BroadcastChannel(KEY);
-    /** @param {Visit | null} found */
+function sessionFromOtherTab() {
+  return new Promise((resolve) => {
+    const channel = new BroadcastChannel(STORAGE_KEY);
+    /** @param {Session | null} found */
     const finish = (found) => {
-      clearTimeout(late);
-      asking.close();
-      done(found);
+      clearTimeout(timer);
+      channel.close();
+      resolve(found);
     };
-    const late = setTimeout(() => finish(null), 300);
-    asking.addEventListener("message", ({ data }) => data.Word && finish(data));
-    asking.postMessage("who");
+    const timer = setTimeout(() => finish(null), 300);
+    channel.addEventListener("message", ({ data }) => data.Word && finish(data));
+    channel.postMessage("who");
   });
 }
 
 /**
- * Comes in, by the word of a link or a login. Without one a certificate counts, or what was said before.
- * @param {string} word
+ * Signs in with a link or login token. Without a token, uses an existing session or the client certificate.
+ * @param {string} token
  */
-export async function enter(word) {
-  if (!word) visit ??= await other();
-  if (!word && visit) return sessionStorage.setItem(KEY, JSON.stringify(visit));
-  const answer = await fetch("/enter", { method: "POST", headers: { authorization: `Bearer ${word}` } });
-  if (!answer.ok) throw await refused(answer);
-  visit = await answer.json();
-  sessionStorage.setItem(KEY, JSON.stringify(visit));
+export async function signIn(token) {
+  if (!token) session ??= await sessionFromOtherTab();
+  if (!token && session) return sessionStorage.setItem(STORAGE_KEY, JSON.stringify(session));
+  const response = await fetch("/enter", { method: "POST", headers: { authorization: `Bearer ${token}` } });
+  if (!response.ok) throw await toApiError(response);
+  session = await response.json();
+  sessionStorage.setItem(STORAGE_KEY, JSON.stringify(session));
 }
 
-/** Goes out. */
-export function leave() {
-  visit = null;
-  sessionStorage.removeItem(KEY);
+/** Discards the session. */
+export function signOut() {
+  session = null;
+  sessionStorage.removeItem(STORAGE_KEY);
 }
 
-/** @param {Response} answer */
-async function refused(answer) {
-  const text = await answer.text();
+/** @param {Response} response */
+async function toApiError(response) {
+  const text = await response.text();
   let message = text.trim();
   try {
     message = JSON.parse(text).message ?? message;
   } catch {
-    // It is no JSON: its text says enough.
+    // The body is not JSON, so use it as the message.
   }
-  // "rpc error: code = … desc = …" is for programs.
+  // Strip the gRPC prefix, which is of no use to the user.
   const plain = message
     .replace(/^rpc error: code = \w+ desc = /, "")
-    .replace(/.*update out of sequence.*/, "it was changed by somebody else meanwhile: look at it again");
-  return new Refused(answer.status, plain || `the answer was ${answer.status}`);
+    .replace(/.*update out of sequence.*/, "another client changed this object in the meantime; review it and try again");
+  return new ApiError(response.status, plain || `request failed with status ${response.status}`);
 }
 
 /**
- * Asks the API.
+ * Sends a request to the API. Throws `ApiError` on an error status.
  * @param {string} method
  * @param {string} path
  * @param {unknown} [body]
@@ -97,20 +97,20 @@ async function refused(answer) {
  */
 export async function call(method, path, body, signal) {
   /** @type {Record<string, string>} */
-  const headers = { authorization: `Bearer ${visit?.Word ?? ""}` };
+  const headers = { authorization: `Bearer ${session?.Word ?? ""}` };
   if (body !== undefined) headers["content-type"] = "application/json";
-  const answer = await fetch(`/api${path}`, { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body) });
-  if (answer.ok) return answer;
-  // Others than the page's own door may say so, such as a registry.
-  if (answer.status === 401 && answer.headers.has("www-authenticate")) {
-    leave();
-    dispatchEvent(new Event("left"));
+  const response = await fetch(`/api${path}`, { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body) });
+  if (response.ok) return response;
+  // A 401 without this header comes from elsewhere, such as a registry, and does not end the session.
+  if (response.status === 401 && response.headers.has("www-authenticate")) {
+    signOut();
+    dispatchEvent(new Event("signed-out"));
   }
-  throw await refused(answer);
+  throw await toApiError(response);
 }
 
 /**
- * What it says.
+ * Sends a GET request and returns the JSON body.
  * @param {string} path
  * @returns {Promise<any>}
  */
@@ -119,77 +119,77 @@ export async function get(path) {
 }
 
 /**
- * Filters, as the API wants them.
+ * Encodes filters as a query parameter.
  * @param {Record<string, string[]>} filters
  */
-export const filtered = (filters) => `filters=${encodeURIComponent(JSON.stringify(filters))}`;
+export const filterQuery = (filters) => `filters=${encodeURIComponent(JSON.stringify(filters))}`;
 
 /**
- * Lines of JSON, as they come.
+ * Streams a newline-delimited JSON response.
  * @param {string} path
  * @param {AbortSignal} signal
- * @param {() => void} [heard] called with whatever comes, be it a whole line or not
+ * @param {() => void} [onData] called for every chunk, even if it does not complete a line
  * @returns {AsyncGenerator<any>}
  */
-export async function* lines(path, signal, heard) {
-  for await (const line of texts(await call("GET", path, undefined, signal), heard)) if (line) yield JSON.parse(line);
+export async function* jsonLines(path, signal, onData) {
+  for await (const line of textLines(await call("GET", path, undefined, signal), onData)) if (line) yield JSON.parse(line);
 }
 
 /**
- * Lines of text, as they come.
- * @param {Response} answer
- * @param {() => void} [heard]
+ * Streams a response line by line.
+ * @param {Response} response
+ * @param {() => void} [onData]
  * @returns {AsyncGenerator<string>}
  */
-export async function* texts(answer, heard) {
+export async function* textLines(response, onData) {
   const decoder = new TextDecoder();
   let text = "";
-  for await (const piece of pieces(answer)) {
-    heard?.();
-    text += decoder.decode(piece, { stream: true });
-    const whole = text.split("\n");
-    text = whole.pop() ?? "";
-    yield* whole;
+  for await (const chunk of chunks(response)) {
+    onData?.();
+    text += decoder.decode(chunk, { stream: true });
+    const complete = text.split("\n");
+    text = complete.pop() ?? "";
+    yield* complete;
   }
   if (text) yield text;
 }
 
-/** Waits until somebody can see the page. */
-export async function seen() {
+/** Waits until the page is visible. */
+export async function untilVisible() {
   while (document.hidden) {
-    await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
+    await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
   }
 }
 
 /**
- * Does something again whenever its connection ends, until it is done with. Nobody looks at a hidden page, while a
- * browser has but six connections for all.
+ * Runs `work` again whenever its connection ends, until `signal` aborts. Disconnects while the page is hidden, because
+ * a browser allows only six connections per host across all tabs.
  * @param {AbortSignal} signal
  * @param {(signal: AbortSignal) => Promise<void>} work
  */
-export async function again(signal, work) {
+export async function reconnectLoop(signal, work) {
   for (;;) {
-    await seen();
+    await untilVisible();
     if (signal.aborted) return;
-    const ending = new AbortController();
-    const look = () => (signal.aborted || document.hidden) && ending.abort();
-    signal.addEventListener("abort", look);
-    document.addEventListener("visibilitychange", look);
-    await work(ending.signal).catch(() => {});
-    signal.removeEventListener("abort", look);
-    document.removeEventListener("visibilitychange", look);
-    if (!document.hidden) await new Promise((done) => setTimeout(done, 2000));
+    const controller = new AbortController();
+    const abortIfInactive = () => (signal.aborted || document.hidden) && controller.abort();
+    signal.addEventListener("abort", abortIfInactive);
+    document.addEventListener("visibilitychange", abortIfInactive);
+    await work(controller.signal).catch(() => {});
+    signal.removeEventListener("abort", abortIfInactive);
+    document.removeEventListener("visibilitychange", abortIfInactive);
+    if (!document.hidden) await new Promise((resolve) => setTimeout(resolve, 2000));
   }
 }
 
 /**
- * Bytes, as they come.
- * @param {Response} answer
+ * Streams a response body chunk by chunk.
+ * @param {Response} response
  * @returns {AsyncGenerator<Uint8Array>}
  */
-export async function* pieces(answer) {
-  if (!answer.body) return;
-  const reader = answer.body.getReader();
+export async function* chunks(response) {
+  if (!response.body) return;
+  const reader = response.body.getReader();
   for (;;) {
     const { done, value } = await reader.read();
     if (done) return;
@@ -198,11 +198,11 @@ export async function* pieces(answer) {
 }
 
 /**
- * The way to a command in a container.
+ * Opens a WebSocket to an exec instance.
  * @param {string} id
  */
-export function shell(id) {
-  const socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}/shell/${encodeURIComponent(id)}`, ["swarmlite", visit?.Word ?? ""]);
+export function openShell(id) {
+  const socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}/shell/${encodeURIComponent(id)}`, ["swarmlite", session?.Word ?? ""]);
   socket.binaryType = "arraybuffer";
   return socket;
 }

@@ -1,195 +1,195 @@
 // @ts-check
-// The swarm at a glance.
+// The overview page: swarm health, current problems, and a card for each node.
 
-import { element, fill, heard, list, search } from "./dom.js";
+import { element, fill, screenReaderText, list, search } from "./dom.js";
 import * as swarm from "./swarm.js";
-import { count, hue, order, size, time, tone } from "./words.js";
+import { plural, hue, compareNames, formatBytes, formatTime, taskTone } from "./words.js";
 
-/** Troubles that are told at once. */
-const TROUBLES = 5;
-/** So many cards are too many to read the name of each task. */
+/** The maximum number of problems listed. */
+const MAX_PROBLEMS = 5;
+/** Above these counts, the overview switches to a dense layout without task names. */
 const DENSE_NODES = 40;
 const DENSE_TASKS = 600;
-/** Where tasks wait that no node has. */
-const NOWHERE = { ID: "", Name: "", Role: "", State: "", Availability: "", NanoCPUs: 0, MemoryBytes: 0, FreeNanoCPUs: 0, FreeMemoryBytes: 0 };
+/** A placeholder node for unassigned tasks. */
+const UNASSIGNED = { ID: "", Name: "", Role: "", State: "", Availability: "", NanoCPUs: 0, MemoryBytes: 0, FreeNanoCPUs: 0, FreeMemoryBytes: 0 };
 
 /**
- * A task as a small block; among many its name is in its title alone.
+ * Renders a task as a small block. In the dense layout, its name appears only in the tooltip.
  * @param {swarm.Task} task
  * @param {boolean} dense
  */
-function block(task, dense) {
+function taskBlock(task, dense) {
   const [name, state] = [swarm.taskName(task), swarm.taskState(task)];
-  const how = tone(state);
+  const toneClass = taskTone(state);
   const title = `${name}: ${state}${task.Error ? ` (${task.Error})` : ""}`;
   const service = swarm.services.get(task.Service)?.Name ?? "";
-  const words = [how === "bad" ? `! ${name}` : name, how !== "good" && heard(` ${state}`)];
-  return element(`span.task.${how}`, { title, hue: hue(service) }, dense ? [] : words);
+  const label = [toneClass === "bad" ? `! ${name}` : name, toneClass !== "good" && screenReaderText(` ${state}`)];
+  return element(`span.task.${toneClass}`, { title, hue: hue(service) }, dense ? [] : label);
 }
 
 /**
- * @param {string} what
+ * @param {string} label
  * @param {number} free
- * @param {number} has
- * @param {(amount: number) => string} words
+ * @param {number} total
+ * @param {(amount: number) => string} format
  */
-function meter(what, free, has, words) {
-  const used = has > 0 ? Math.min(1, Math.max(0, 1 - free / has)) : 0;
+function meter(label, free, total, format) {
+  const used = total > 0 ? Math.min(1, Math.max(0, 1 - free / total)) : 0;
   const bar = element(`div.meter${used > 0.9 ? ".full" : ""}`, {}, element("i", { width: `${Math.round(used * 100)}%` }));
-  return [element("span", {}, what), bar, element("span", {}, `${words(Math.max(0, free))} free`)];
+  return [element("span", {}, label), bar, element("span", {}, `${format(Math.max(0, free))} free`)];
 }
 
 /**
- * How a node is, and whether that is well.
+ * Describes a node's role, state and availability.
  * @param {swarm.SwarmNode} node
- * @returns {[string, string]} words, and their tone
+ * @returns {[string, string]} the text and its CSS class
  */
 export function nodeState(node) {
-  const isLost = node.State === "down" || swarm.now.unreachable.includes(node.ID);
-  const words = [node.ID === swarm.now.leader && !isLost ? "leader" : node.Role];
-  if (node.State !== "ready") words.push(node.State);
-  else if (isLost) words.push("does not answer");
-  if (node.Availability !== "active") words.push(node.Availability === "drain" ? "drained" : "takes no new tasks");
-  return [words.join(" · "), isLost ? "bad" : "quiet"];
+  const isLost = node.State === "down" || swarm.status.unreachable.includes(node.ID);
+  const labels = [node.ID === swarm.status.leader && !isLost ? "leader" : node.Role];
+  if (node.State !== "ready") labels.push(node.State);
+  else if (isLost) labels.push("unreachable");
+  if (node.Availability !== "active") labels.push(node.Availability === "drain" ? "drained" : "paused");
+  return [labels.join(" · "), isLost ? "bad" : "quiet"];
 }
 
 /**
- * Whether a node should have had a newer certificate by now.
+ * Whether the node should have renewed its certificate by now.
  * @param {swarm.SwarmNode} node
  */
-export const hasOldCertificate = (node) => (node.CertificateIsOld ?? Infinity) < Date.now();
+export const isRenewalOverdue = (node) => (node.CertificateIsOld ?? Infinity) < Date.now();
 
 /**
  * @param {swarm.SwarmNode} node
  * @param {swarm.Task[]} tasks
  * @param {boolean} dense
  */
-function card(node, tasks, dense) {
-  const [words, how] = nodeState(node);
+function nodeCard(node, tasks, dense) {
+  const [label, toneClass] = nodeState(node);
   const meters = [
     ...meter("CPU", node.FreeNanoCPUs, node.NanoCPUs, (amount) => String(Math.round(amount / 1e8) / 10)),
-    ...meter("Memory", node.FreeMemoryBytes, node.MemoryBytes, size),
+    ...meter("Memory", node.FreeMemoryBytes, node.MemoryBytes, formatBytes),
   ];
   return element(
-    `li.card${how === "bad" ? ".bad" : node.Availability === "active" ? "" : ".away"}`,
+    `li.card${toneClass === "bad" ? ".bad" : node.Availability === "active" ? "" : ".away"}`,
     {},
     element("h3", {}, element("a", { href: `#/node/${node.ID}` }, node.Name || node.ID)),
-    element(`p.${how}`, {}, `${words} · ${count(tasks.length, "task")}`),
+    element(`p.${toneClass}`, {}, `${label} · ${plural(tasks.length, "task")}`),
     !dense && element("div.meters", {}, meters),
-    element("div.tasks", { "aria-hidden": dense && "true" }, tasks.map((task) => block(task, dense))),
+    element("div.tasks", { "aria-hidden": dense && "true" }, tasks.map((task) => taskBlock(task, dense))),
   );
 }
 
 /** @param {swarm.Task[]} tasks */
-const waiting = (tasks) =>
-  element("li.card.bad", {}, element("h3", {}, "No place yet"), element("p.quiet", {}, `${count(tasks.length, "task waits", "tasks wait")} for a node`),
-    element("div.tasks", {}, tasks.slice(0, 200).map((task) => block(task, false))));
+const pendingCard = (tasks) =>
+  element("li.card.bad", {}, element("h3", {}, "Pending tasks"), element("p.quiet", {}, `${plural(tasks.length, "task")} waiting for a node`),
+    element("div.tasks", {}, tasks.slice(0, 200).map((task) => taskBlock(task, false))));
 
-/** What is to be known before anything else. */
-function health() {
-  if (!swarm.now.heard) return [element("span.quiet", {}, swarm.now.trouble || "Waiting for the manager …")];
+/** Renders the summary line: quorum, running tasks and down nodes. */
+function healthSummary() {
+  if (!swarm.status.lastUpdate) return [element("span.quiet", {}, swarm.status.error || "Waiting for the manager…")];
   const nodes = [...swarm.nodes.values()];
-  const managers = count(nodes.filter((node) => node.Role === "manager").length, "manager");
+  const managers = plural(nodes.filter((node) => node.Role === "manager").length, "manager");
   const down = nodes.filter((node) => node.State === "down").length;
-  const { up, should } = swarm.running(swarm.services.values());
-  const may = swarm.now.managersMayFail;
+  const { running, desired } = swarm.taskCounts(swarm.services.values());
+  const tolerance = swarm.status.managersMayFail;
   const quorum =
-    may === null
-      ? element("strong.bad", {}, "Too few managers answer: what runs goes on, and nothing can be changed.")
-      : element(`span${may ? "" : ".busy"}`, {}, `${managers}: you can lose ${may || "none"}${may ? " more" : ""}.`);
-  return [quorum, element(`span${up < should ? ".busy" : ""}`, {}, ` ${up} of ${count(should, "task")} run.`),
-    down > 0 && element("span.bad", {}, ` ${count(down, "node is", "nodes are")} down.`)];
+    tolerance === null
+      ? element("strong.bad", {}, "Quorum lost: tasks keep running, but no changes are possible.")
+      : element(`span${tolerance ? "" : ".busy"}`, {}, `${managers}: ${tolerance ? `${tolerance} more` : "none"} can fail without losing quorum.`);
+  return [quorum, element(`span${running < desired ? ".busy" : ""}`, {}, ` ${running} of ${plural(desired, "task")} running.`),
+    down > 0 && element("span.bad", {}, ` ${plural(down, "node is", "nodes are")} down.`)];
 }
 
-/** Nodes and services that are not as they should be, the worst first. */
-function troubles() {
-  const own = swarm.tasksBy("Service");
+/** Returns the unhealthy services and nodes, sorted by the number of missing tasks. */
+function problems() {
+  const tasksByService = swarm.tasksBy("Service");
   const found = [];
   for (const service of swarm.services.values()) {
-    const tasks = own.get(service.ID) ?? [];
-    const { up, should, words, tone } = swarm.state(service, tasks);
-    const stopped = service.Update?.includes("paused");
-    if (tone !== "bad" && !stopped) continue;
+    const tasks = tasksByService.get(service.ID) ?? [];
+    const { running, desired, label: summary, tone } = swarm.serviceStatus(service, tasks);
+    const isPaused = service.Update?.includes("paused");
+    if (tone !== "bad" && !isPaused) continue;
     const failures = Math.max(0, ...tasks.map((task) => task.Failures ?? 0));
-    const reason = tasks.find((task) => task.Error)?.Error ?? service.RouteFault ?? (failures > 0 && `it has failed ${count(failures, "time")} in a row`);
-    const text = `${words}${stopped ? ", and its update has stopped" : ""}${reason ? `: ${reason}` : ""}`;
-    found.push({ name: service.Name, page: `#/service/${service.ID}`, missing: should - up, text });
+    const reason = tasks.find((task) => task.Error)?.Error ?? service.RouteFault ?? (failures > 0 && `failed ${plural(failures, "time")} in a row`);
+    const text = `${summary}${isPaused ? ", update paused" : ""}${reason ? `: ${reason}` : ""}`;
+    found.push({ name: service.Name, page: `#/service/${service.ID}`, missing: desired - running, text });
   }
   for (const node of swarm.nodes.values()) {
-    if (!hasOldCertificate(node)) continue;
-    const ended = (node.CertificateEnds ?? 0) <= Date.now();
-    const text = `its certificate ${ended ? "has ended" : "ends"} ${time(node.CertificateEnds ?? 0)}, and it could not get a new one: its log says why`;
+    if (!isRenewalOverdue(node)) continue;
+    const isExpired = (node.CertificateEnds ?? 0) <= Date.now();
+    const text = `certificate ${isExpired ? "expired" : "expires"} ${formatTime(node.CertificateEnds ?? 0)} and could not be renewed; check the node's log`;
     found.push({ name: node.Name, page: `#/node/${node.ID}`, missing: 0, text });
   }
   return found.sort((a, b) => b.missing - a.missing);
 }
 
 /**
- * Tells of the worst of them.
+ * Lists the most severe problems.
  * @param {HTMLElement} notice
  * @param {HTMLElement} lines
  */
-function warn(notice, lines) {
-  const all = troubles();
-  const more = all.length - TROUBLES;
-  const told = all.slice(0, TROUBLES);
-  if (more > 0) told.push({ name: `and ${more} more`, page: "#/services", missing: 0, text: "" });
+function drawProblems(notice, lines) {
+  const all = problems();
+  const more = all.length - MAX_PROBLEMS;
+  const visible = all.slice(0, MAX_PROBLEMS);
+  if (more > 0) visible.push({ name: `and ${more} more`, page: "#/services", missing: 0, text: "" });
   notice.hidden = !all.length;
-  // Words change all the time, and links stay: somebody may be clicking on one.
-  list(lines, told, ({ page }) => page, () => "", ({ page }) =>
+  // Update the text in place. Replacing a link could swallow a click on it.
+  list(lines, visible, ({ page }) => page, () => "", ({ page }) =>
     element("li", {}, element("a", { href: page }), element("span")));
-  told.forEach(({ name, text }, at) => {
-    const [link, words] = lines.children[at].children;
+  visible.forEach(({ name, text }, at) => {
+    const [link, detail] = lines.children[at].children;
     link.textContent = name;
-    words.textContent = text && `: ${text}`;
+    detail.textContent = text && `: ${text}`;
   });
 }
 
 /** @param {HTMLElement} main */
 export function board(main) {
-  const sentence = element("p");
+  const summary = element("p");
   const lines = element("ul");
   const notice = element("div.notice", { hidden: true }, lines);
   const cards = element("ul.board", { "aria-label": "Nodes and their tasks" });
-  const look = search("Find a node or a service", () => draw());
-  fill(main, element("div.top", {}, element("div", {}, element("h1", {}, "The swarm"), sentence), look), notice, cards);
+  const searchField = search("Search nodes, services", () => draw());
+  fill(main, element("div.top", {}, element("div", {}, element("h1", {}, "Swarm overview"), summary), searchField), notice, cards);
 
   function draw() {
-    fill(sentence, ...health());
-    warn(notice, lines);
-    if (!swarm.now.heard) return;
+    fill(summary, ...healthSummary());
+    drawProblems(notice, lines);
+    if (!swarm.status.lastUpdate) return;
 
-    const wanted = look.value.trim().toLowerCase();
-    const by = swarm.tasksBy("Node");
+    const query = searchField.value.trim().toLowerCase();
+    const tasksByNode = swarm.tasksBy("Node");
     /** @param {swarm.Task} task */
-    const isMeant = (task) => swarm.taskName(task).toLowerCase().includes(wanted);
-    const shown = [...swarm.nodes.values()]
+    const matches = (task) => swarm.taskName(task).toLowerCase().includes(query);
+    const visible = [...swarm.nodes.values()]
       .map((node) => {
-        const tasks = by.get(node.ID) ?? [];
-        const all = !wanted || node.Name.toLowerCase().includes(wanted);
-        return { node, tasks: all ? tasks : tasks.filter(isMeant), all };
+        const tasks = tasksByNode.get(node.ID) ?? [];
+        const all = !query || node.Name.toLowerCase().includes(query);
+        return { node, tasks: all ? tasks : tasks.filter(matches), all };
       })
       .filter(({ tasks, all }) => all || tasks.length)
-      .sort((a, b) => rank(a.node) - rank(b.node) || order(a.node.Name, b.node.Name));
-    const dense = shown.length > DENSE_NODES || swarm.tasks.size > DENSE_TASKS;
+      .sort((a, b) => rank(a.node) - rank(b.node) || compareNames(a.node.Name, b.node.Name));
+    const dense = visible.length > DENSE_NODES || swarm.tasks.size > DENSE_TASKS;
     cards.classList.toggle("dense", dense);
-    for (const { tasks } of shown) tasks.sort((a, b) => Number(a.Service > b.Service) - Number(a.Service < b.Service) || (a.Slot ?? 0) - (b.Slot ?? 0));
-    const placeless = (by.get("") ?? []).filter((task) => !wanted || isMeant(task));
+    for (const { tasks } of visible) tasks.sort((a, b) => Number(a.Service > b.Service) - Number(a.Service < b.Service) || (a.Slot ?? 0) - (b.Slot ?? 0));
+    const unassigned = (tasksByNode.get("") ?? []).filter((task) => !query || matches(task));
     list(
       cards,
-      placeless.length ? [{ node: NOWHERE, tasks: placeless, all: true }, ...shown] : shown,
+      unassigned.length ? [{ node: UNASSIGNED, tasks: unassigned, all: true }, ...visible] : visible,
       ({ node }) => node.ID,
       ({ node, tasks }) => JSON.stringify([dense, node, nodeState(node), tasks.map((task) => [task.ID, task.State, task.Error])]),
-      ({ node, tasks }) => (node.ID ? card(node, tasks, dense) : waiting(tasks)),
-      "No node and no service is called that.",
+      ({ node, tasks }) => (node.ID ? nodeCard(node, tasks, dense) : pendingCard(tasks)),
+      "No matching nodes or services.",
     );
   }
   draw();
-  return swarm.follow(draw);
+  return swarm.subscribe(draw);
 }
 
 /**
- * Those first that somebody should look at, and then managers.
+ * The sort key for cards: down nodes first, then managers, then workers.
  * @param {swarm.SwarmNode} node
  */
 const rank = (node) => (node.State === "down" ? 0 : node.Role === "manager" ? 1 : 2);

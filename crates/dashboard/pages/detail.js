@@ -1,45 +1,46 @@
 // @ts-check
-// The page of one node or service: its name, how it is and what can be done, its tasks, and what it is.
+// The layout shared by the node and service pages: name, status, actions, tasks and details.
 
 import * as api from "./api.js";
 import { element, fill, list } from "./dom.js";
 import * as swarm from "./swarm.js";
 
 /**
- * The page's frame, until there is something to say.
+ * Renders the empty layout, and returns functions that fill it in.
  * @param {HTMLElement} main
  * @param {HTMLElement} tasks
  */
-export function detail(main, tasks) {
+export function detailPage(main, tasks) {
   const name = element("h1", {}, "…");
   const state = element("p");
   const buttons = element("div.actions");
   const notice = element("div");
   const panel = element("div.panel");
-  fill(main, element("div.top", {}, element("div", {}, name, state), buttons), notice, element("h2", {}, "Tasks"), tasks, element("h2", {}, "What it is"), panel);
+  fill(main, element("div.top", {}, element("div", {}, name, state), buttons), notice, element("h2", {}, "Tasks"), tasks, element("h2", {}, "Details"), panel);
   return {
-    /** For what somebody should know first. */
+    /** The container for warnings and errors. */
     notice,
     /**
      * @param {string} title
-     * @param {import("./dom.js").Child[]} how
-     * @param {string} sign what the buttons depend on: they stay while numbers change, as somebody may be on his way to one
-     * @param {() => import("./dom.js").Child[]} actions for those who may do something
+     * @param {import("./dom.js").Child[]} status
+     * @param {string} signature the state that the buttons depend on; they are replaced only when it changes, so that no
+     * click is lost
+     * @param {() => import("./dom.js").Child[]} actions renders the buttons, which viewers do not get
      */
-    head(title, how, sign, actions) {
+    head(title, status, signature, actions) {
       document.title = `${title} · Swarmlite`;
       name.textContent = title;
-      fill(state, ...how);
-      list(buttons, [sign], () => "", String, () => element("div.actions", {}, api.isViewer() ? [] : actions()));
+      fill(state, ...status);
+      list(buttons, [signature], () => "", String, () => element("div.actions", {}, api.isViewer() ? [] : actions()));
     },
-    /** @param {[string, import("./dom.js").Child][]} rows what it is; those without a value are left out */
-    facts(rows) {
-      const shown = rows.filter(([, value]) => value);
-      fill(panel, element("dl", {}, shown.flatMap(([name, value]) => [element("dt", {}, name), element("dd", {}, value)])));
+    /** @param {[string, import("./dom.js").Child][]} rows labels and values; rows without a value are omitted */
+    details(rows) {
+      const visible = rows.filter(([, value]) => value);
+      fill(panel, element("dl", {}, visible.flatMap(([name, value]) => [element("dt", {}, name), element("dd", {}, value)])));
     },
     /** @param {"node" | "service"} kind */
-    gone(kind) {
-      if (swarm.now.heard) fill(main, element("h1", {}, `This ${kind} is gone`), element("a.button", { href: `#/${kind}s` }, `All ${kind}s`));
+    notFound(kind) {
+      if (swarm.status.lastUpdate) fill(main, element("h1", {}, `This ${kind} no longer exists`), element("a.button", { href: `#/${kind}s` }, `All ${kind}s`));
     },
   };
 }

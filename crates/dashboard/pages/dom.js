@@ -1,121 +1,121 @@
 // @ts-check
-// Elements. What users have typed into names, labels and logs only ever becomes text.
+// DOM helpers. User input from names, labels and logs is always inserted as text, never as HTML.
 
 /** @typedef {Node | string | number | null | undefined | false} Child */
 
 /**
- * An element. Properties that are functions listen to events; those that are missing are left out.
- * @param {string} kind with classes, as in `li.task`
+ * Creates an element. Function properties become event listeners; `undefined`, `null` and `false` are skipped.
+ * @param {string} selector a tag with optional classes, such as `li.task`
  * @param {Record<string, unknown>} properties
  * @param {...(Child | Child[])} children
  * @returns {HTMLElement}
  */
-export function element(kind, properties = {}, ...children) {
-  const [tag, ...classes] = kind.split(".");
-  const made = document.createElement(tag || "div");
-  made.classList.add(...classes.filter(Boolean));
+export function element(selector, properties = {}, ...children) {
+  const [tag, ...classes] = selector.split(".");
+  const node = document.createElement(tag || "div");
+  node.classList.add(...classes.filter(Boolean));
   for (const [name, value] of Object.entries(properties)) {
     if (value === undefined || value === null || value === false) continue;
-    if (typeof value === "function") made.addEventListener(name, /** @type {EventListener} */ (value));
-    else if (name === "hue") made.style.setProperty("--hue", String(value));
-    else if (name === "width") made.style.width = String(value);
-    else made.setAttribute(name, value === true ? "" : String(value));
+    if (typeof value === "function") node.addEventListener(name, /** @type {EventListener} */ (value));
+    else if (name === "hue") node.style.setProperty("--hue", String(value));
+    else if (name === "width") node.style.width = String(value);
+    else node.setAttribute(name, value === true ? "" : String(value));
   }
-  made.append(...present(children.flat()));
-  return made;
+  node.append(...toNodes(children.flat()));
+  return node;
 }
 
 /**
  * @param {Child[]} children
  * @returns {(Node | string)[]}
  */
-function present(children) {
+function toNodes(children) {
   return children
     .filter((child) => child !== null && child !== undefined && child !== false)
     .map((child) => (child instanceof Node ? child : String(child)));
 }
 
 /**
- * Puts other children into an element.
+ * Replaces the children of an element.
  * @param {Element} parent
  * @param {...Child} children
  */
 export function fill(parent, ...children) {
-  parent.replaceChildren(...present(children));
+  parent.replaceChildren(...toNodes(children));
 }
 
-/** @type {WeakMap<Element, Map<string, {sign: string, made: Element}>>} */
-const shown = new WeakMap();
+/** @type {WeakMap<Element, Map<string, {signature: string, node: Element}>>} */
+const rendered = new WeakMap();
 
 /**
- * Has an element show these, in their order. What is shown already, and says the same, is left alone: who reads it, or has the focus on it,
- * notices nothing.
+ * Renders `items` in order as the children of `parent`. Unchanged items keep their elements, which preserves focus and
+ * reading position.
  * @template T
  * @param {Element} parent
  * @param {Iterable<T>} items
  * @param {(item: T) => string} key
- * @param {(item: T) => string} sign what is shown of it
- * @param {(item: T) => Element} make
- * @param {string} [none] what stands there when there are none
+ * @param {(item: T) => string} signature the item's displayed state; the item is rendered again when this changes
+ * @param {(item: T) => Element} render
+ * @param {string} [emptyText] the text to show if there are no items
  */
-export function list(parent, items, key, sign, make, none) {
-  const before = shown.get(parent) ?? new Map();
-  const now = new Map();
-  const wanted = [...items];
-  const ids = new Set(wanted.map((item) => key(item)));
-  // What is taken out and put in again loses the focus: what goes makes room first, and nothing else has to move.
-  for (const [id, { made }] of before) if (!ids.has(id)) made.remove();
+export function list(parent, items, key, signature, render, emptyText) {
+  const before = rendered.get(parent) ?? new Map();
+  const current = new Map();
+  const all = [...items];
+  const ids = new Set(all.map((item) => key(item)));
+  // Reinserting an element drops its focus. Remove stale elements first, so that the others need not move.
+  for (const [id, { node }] of before) if (!ids.has(id)) node.remove();
   let next = parent.firstElementChild;
-  for (const item of wanted) {
+  for (const item of all) {
     const id = key(item);
-    const known = before.get(id);
-    const words = sign(item);
-    const made = known?.sign === words ? known.made : make(item);
-    if (known && known.made !== made && known.made.parentNode === parent) {
-      if (next === known.made) next = made;
-      known.made.replaceWith(made);
+    const previous = before.get(id);
+    const itemSignature = signature(item);
+    const node = previous?.signature === itemSignature ? previous.node : render(item);
+    if (previous && previous.node !== node && previous.node.parentNode === parent) {
+      if (next === previous.node) next = node;
+      previous.node.replaceWith(node);
     }
-    now.set(id, { sign: words, made });
-    if (next && next.nextElementSibling === made) {
-      // It has its place further down now.
+    current.set(id, { signature: itemSignature, node });
+    if (next && next.nextElementSibling === node) {
+      // This element has moved further down the list.
       next.remove();
-      next = made;
+      next = node;
     }
-    if (made === next) next = made.nextElementSibling;
-    else parent.insertBefore(made, next);
+    if (node === next) next = node.nextElementSibling;
+    else parent.insertBefore(node, next);
   }
   while (next) {
     const rest = next.nextElementSibling;
     next.remove();
     next = rest;
   }
-  if (!now.size && none) {
+  if (!current.size && emptyText) {
     const columns = parent.closest("table")?.querySelectorAll("th").length;
-    parent.append(columns ? element("tr", {}, element("td.empty", { colspan: columns }, none)) : element("p.empty", {}, none));
+    parent.append(columns ? element("tr", {}, element("td.empty", { colspan: columns }, emptyText)) : element("p.empty", {}, emptyText));
   }
-  shown.set(parent, now);
+  rendered.set(parent, current);
 }
 
 /**
- * Words for those who do not see what others see.
- * @param {string} words
+ * Creates text that only screen readers present.
+ * @param {string} text
  */
-export const heard = (words) => element("span.heard", {}, words);
+export const screenReaderText = (text) => element("span.heard", {}, text);
 
 /**
- * A table that `list` fills, with these columns.
- * @param {string} what it is about, for those who hear it
+ * Creates a table with these columns, for `list` to fill.
+ * @param {string} label the table's accessible name
  * @param {...string} columns
- * @returns {[HTMLElement, HTMLElement]} the table, and its body
+ * @returns {[HTMLElement, HTMLElement]} the table and its body
  */
-export function table(what, ...columns) {
+export function table(label, ...columns) {
   const body = element("tbody");
   const head = element("thead", {}, element("tr", {}, columns.map((column) => element("th", { scope: "col" }, column))));
-  return [element("div.table", {}, element("table", { "aria-label": what }, head, body)), body];
+  return [element("div.table", {}, element("table", { "aria-label": label }, head, body)), body];
 }
 
 /**
- * A row of it.
+ * Creates a table row.
  * @param {...(Child | Child[])} cells
  */
 export function row(...cells) {
@@ -123,26 +123,26 @@ export function row(...cells) {
 }
 
 /**
- * A field to look for something in what is shown; `/` leads there.
- * @param {string} what
- * @param {() => void} changed
+ * Creates a search field. The `/` key focuses it.
+ * @param {string} label
+ * @param {() => void} onInput
  */
-export function search(what, changed) {
-  const input = element("input", { type: "search", placeholder: what, "aria-label": what, input: changed, "data-search": true });
+export function search(label, onInput) {
+  const input = element("input", { type: "search", placeholder: label, "aria-label": label, input: onInput, "data-search": true });
   return /** @type {HTMLInputElement} */ (input);
 }
 
 /**
- * A field that hides the lines in which what it asks for does not stand.
- * @param {string} what
+ * Creates a search field that hides the children of `lines` that do not contain the query.
+ * @param {string} label
  * @param {HTMLElement} lines
- * @returns {[HTMLInputElement, (line: HTMLElement) => void]} the field, and what looks at a line that has come
+ * @returns {[HTMLInputElement, (line: HTMLElement) => void]} the field, and a function that filters a new line
  */
-export function sieve(what, lines) {
-  const look = search(what, () => {
-    for (const line of lines.children) sift(/** @type {HTMLElement} */ (line));
+export function lineFilter(label, lines) {
+  const searchField = search(label, () => {
+    for (const line of lines.children) applyFilter(/** @type {HTMLElement} */ (line));
   });
   /** @param {HTMLElement} line */
-  const sift = (line) => (line.hidden = !line.textContent?.toLowerCase().includes(look.value.trim().toLowerCase()));
-  return [look, sift];
+  const applyFilter = (line) => (line.hidden = !line.textContent?.toLowerCase().includes(searchField.value.trim().toLowerCase()));
+  return [searchField, applyFilter];
 }

@@ -1,56 +1,56 @@
 // @ts-check
-// What has changed lately, and who has changed it.
+// The events page: recent changes and who made them.
 
 import * as api from "./api.js";
-import { element, fill, row, sieve, table } from "./dom.js";
-import { time } from "./words.js";
+import { element, fill, row, lineFilter, table } from "./dom.js";
+import { formatTime } from "./words.js";
 
-/** Events that are shown. */
-const EVENTS_MAX = 500;
+/** The maximum number of events shown. */
+const MAX_EVENTS = 500;
 
 /**
- * Attributes whose names are for programs.
+ * Display names for event attributes.
  * @type {Record<string, string>}
  */
-const NAMES = { updatestate: "update" };
+const ATTRIBUTE_LABELS = { updatestate: "update" };
 
 /**
- * What has happened, in words; nothing when it is no news.
+ * Describes an event. Returns an empty string if the event should be hidden.
  * @param {any} event
  */
-function words(event) {
-  const { by, name, ...more } = event.Actor.Attributes;
-  const changes = Object.keys(more)
+function describe(event) {
+  const { by, name, ...attributes } = event.Actor.Attributes;
+  const changes = Object.keys(attributes)
     .filter((key) => key.endsWith(".new"))
     .map((key) => key.slice(0, -4))
-    .map((what) => `${NAMES[what] ?? what} ${more[`${what}.old`] || "none"} → ${more[`${what}.new`] || "none"}`);
-  // What the swarm notes in an object for itself is no news.
+    .map((attribute) => `${ATTRIBUTE_LABELS[attribute] ?? attribute} ${attributes[`${attribute}.old`] || "none"} → ${attributes[`${attribute}.new`] || "none"}`);
+  // Hide the swarm's internal updates to an object.
   if (!by && !changes.length && event.Action === "update") return "";
-  const verb = { create: "was made", remove: "was removed", update: "was changed" }[/** @type {string} */ (event.Action)] ?? event.Action;
+  const verb = { create: "was created", remove: "was removed", update: "was updated" }[/** @type {string} */ (event.Action)] ?? event.Action;
   return `${event.Type} ${name || event.Actor.ID} ${verb}${changes.length ? `: ${changes.join(", ")}` : ""}`;
 }
 
 /** @param {HTMLElement} main */
 export function events(main) {
-  const ending = new AbortController();
-  const [shown, body] = table("Events", "When", "What", "By whom");
-  const [look, sift] = sieve("Find an event", body);
-  fill(main, element("div.top", {}, element("h1", {}, "Events"), look), shown);
+  const controller = new AbortController();
+  const [eventTable, body] = table("Events", "Time", "Event", "Actor");
+  const [searchField, applyFilter] = lineFilter("Search events", body);
+  fill(main, element("div.top", {}, element("h1", {}, "Events"), searchField), eventTable);
   let last = 0;
-  api.again(ending.signal, async (signal) => {
-    // Those of the last moment come again, and of one moment there may be many.
+  api.reconnectLoop(controller.signal, async (signal) => {
+    // Several events can share a timestamp, and a reconnect repeats those with the latest one.
     const before = last;
     const since = before ? (before / 1e9).toFixed(9) : 1;
-    for await (const event of api.lines(`/events?since=${since}&${api.filtered({ scope: ["swarm"] })}`, signal)) {
-      const what = words(event);
-      if (event.timeNano <= before || !what) continue;
+    for await (const event of api.jsonLines(`/events?since=${since}&${api.filterQuery({ scope: ["swarm"] })}`, signal)) {
+      const description = describe(event);
+      if (event.timeNano <= before || !description) continue;
       last = event.timeNano;
-      const by = event.Actor.Attributes.by ?? element("span.quiet", {}, "the swarm");
-      const line = row(element("span", {}, time(event.timeNano / 1e6)), what, by);
-      sift(line);
+      const by = event.Actor.Attributes.by ?? element("span.quiet", {}, "system");
+      const line = row(element("span", {}, formatTime(event.timeNano / 1e6)), description, by);
+      applyFilter(line);
       body.prepend(line);
-      while (body.childElementCount > EVENTS_MAX) body.lastElementChild?.remove();
+      while (body.childElementCount > MAX_EVENTS) body.lastElementChild?.remove();
     }
   });
-  return () => ending.abort();
+  return () => controller.abort();
 }

@@ -1,28 +1,31 @@
 // @ts-check
-// The page's frame: who is in, which part is shown, and whether what it shows is true.
+// The application shell: sign-in, routing, keyboard shortcuts and the connection status.
 
 import * as api from "./api.js";
 import { board } from "./board.js";
 import { element, fill } from "./dom.js";
 import { events } from "./events.js";
 import { node, nodes } from "./nodes.js";
-import { networks, stored } from "./others.js";
+import { networks, secretsAndConfigs } from "./others.js";
 import { output } from "./output.js";
 import { service } from "./service.js";
 import { services } from "./services.js";
 import { stack } from "./stack.js";
 import * as swarm from "./swarm.js";
-import { ago } from "./words.js";
+import { formatDuration } from "./words.js";
 
-/** @typedef {(main: HTMLElement, id: string) => (() => void) | void} Part shows itself, and returns what ends that */
+/**
+ * @typedef {(main: HTMLElement, id: string) => (() => void) | void} Page renders a page and returns its cleanup
+ * function
+ */
 
-/** @type {[string, string, Part][]} by the first word of the address, with what stands in the navigation */
-const PARTS = [
+/** @type {[string, string, Page][]} the first URL segment, navigation label and renderer of each page */
+const PAGES = [
   ["", "Swarm", board],
   ["services", "Services", services],
   ["nodes", "Nodes", nodes],
   ["networks", "Networks", networks],
-  ["secrets", "Secrets and configs", stored],
+  ["secrets", "Secrets and configs", secretsAndConfigs],
   ["events", "Events", events],
   ["service", "", service],
   ["stack", "", stack],
@@ -30,93 +33,93 @@ const PARTS = [
   ["output", "", output],
 ];
 /**
- * Where those stand that have no place in the navigation.
+ * The navigation entry to highlight for pages that have none.
  * @type {Record<string, string>}
  */
-const ABOVE = { service: "services", stack: "services", node: "nodes", output: "services" };
-/** The word of a link stands behind the #, where no server sees it; it works once. */
-const LINK = /^#([a-z0-9]{25})$/;
+const PARENT_PAGES = { service: "services", stack: "services", node: "nodes", output: "services" };
+/** Matches the single-use token of a sign-in link. It is in the URL fragment, which browsers do not send. */
+const LINK_TOKEN = /^#([a-z0-9]{25})$/;
 
 const main = /** @type {HTMLElement} */ (document.getElementById("main"));
-const pulse = /** @type {HTMLElement} */ (document.getElementById("pulse"));
+const connectionStatus = /** @type {HTMLElement} */ (document.getElementById("pulse"));
 const navigation = /** @type {HTMLElement} */ (document.querySelector("nav"));
 /** @type {(() => void) | void} */
-let end;
-let isIn = false;
+let closePage;
+let isSignedIn = false;
 
-/** Shows what the address says. */
-function show() {
+/** Renders the page that the URL selects. */
+function showPage() {
   const [first = "", ...rest] = location.hash.replace(/^#\/?/, "").split("/");
-  const found = PARTS.find(([word]) => word === first) ?? PARTS[0];
-  const [word, title, part] = found;
-  end?.();
+  const found = PAGES.find(([route]) => route === first) ?? PAGES[0];
+  const [route, title, page] = found;
+  closePage?.();
   document.querySelectorAll("dialog").forEach((dialog) => dialog.remove());
-  const under = ABOVE[word] ?? word;
-  const links = PARTS.filter(([, name]) => name).map(([to, name]) =>
-    element("a", { href: `#/${to}`, "aria-current": to === under && "page" }, name),
+  const active = PARENT_PAGES[route] ?? route;
+  const links = PAGES.filter(([, name]) => name).map(([to, name]) =>
+    element("a", { href: `#/${to}`, "aria-current": to === active && "page" }, name),
   );
   fill(navigation, ...links);
   navigation.querySelector("[aria-current]")?.scrollIntoView({ inline: "center", block: "nearest" });
   fill(main);
   document.title = `${title || decodeURIComponent(rest[0] ?? "")} · Swarmlite`;
-  end = part(main, decodeURIComponent(rest.join("/")));
+  closePage = page(main, decodeURIComponent(rest.join("/")));
 }
 
-/** Says whether the picture is old. */
-function beat() {
-  const lost = isIn && swarm.isOld();
-  document.body.classList.toggle("old", lost && swarm.now.heard > 0);
+/** Shows whether the displayed data is live or stale. */
+function drawConnectionStatus() {
+  const isDisconnected = isSignedIn && swarm.isStale();
+  document.body.classList.toggle("old", isDisconnected && swarm.status.lastUpdate > 0);
   const help = /** @type {HTMLElement} */ (document.getElementById("help"));
-  help.hidden = !lost || !swarm.now.heard;
-  pulse.classList.toggle("lost", lost);
-  const who = api.name() ? ` · ${api.name()}${api.isViewer() ? ", who may look" : ""}` : "";
-  const old = `No word from the manager for ${ago(swarm.now.heard, Date.now())}: this picture is old`;
-  const text = !isIn ? "" : !swarm.now.heard ? swarm.now.trouble || "connecting …" : lost ? old : `live${who}`;
-  if (pulse.textContent !== text) pulse.textContent = text;
+  help.hidden = !isDisconnected || !swarm.status.lastUpdate;
+  connectionStatus.classList.toggle("lost", isDisconnected);
+  const user = api.name() ? ` · ${api.name()}${api.isViewer() ? " (read-only)" : ""}` : "";
+  const staleText = `No response from the manager for ${formatDuration(swarm.status.lastUpdate, Date.now())}: data may be out of date`;
+  const text = !isSignedIn ? "" : !swarm.status.lastUpdate ? swarm.status.error || "connecting…" : isDisconnected ? staleText : `live${user}`;
+  if (connectionStatus.textContent !== text) connectionStatus.textContent = text;
 }
 
 /**
- * Asks who it is.
- * @param {string} [why]
+ * Renders the sign-in form.
+ * @param {string} [reason]
  */
-function ask(why) {
-  end?.();
-  end = undefined;
-  isIn = false;
-  const word = /** @type {HTMLInputElement} */ (element("input", { type: "password", autocomplete: "current-password", required: true, name: "login" }));
-  const said = element("p.bad", { role: "alert" }, why);
+function showSignInForm(reason) {
+  closePage?.();
+  closePage = undefined;
+  isSignedIn = false;
+  const tokenInput = /** @type {HTMLInputElement} */ (element("input", { type: "password", autocomplete: "current-password", required: true, name: "login" }));
+  const errorText = element("p.bad", { role: "alert" }, reason);
   /** @param {Event} event */
   const submit = async (event) => {
     event.preventDefault();
     try {
-      // Some paste the whole link.
-      await api.enter(word.value.trim().replace(/^.*#/, ""));
-      begin();
+      // Accept a whole sign-in link as well as a token.
+      await api.signIn(tokenInput.value.trim().replace(/^.*#/, ""));
+      startSession();
     } catch (error) {
-      said.textContent = String(/** @type {Error} */ (error).message);
+      errorText.textContent = String(/** @type {Error} */ (error).message);
     }
   };
-  const help = element("p.quiet", {}, "On a manager, ", element("code", {}, "swarmlite dashboard"), " prints a link that works once, and ",
-    element("code", {}, "swarmlite dashboard login create NAME"), " makes a login.");
-  fill(main, element("form.panel.enter", { submit }, element("h1", {}, "Who is there?"), element("label", {}, element("span", {}, "Login"), word), said,
-    element("div.actions", {}, element("button.main", {}, "Come in")), help));
+  const help = element("p.quiet", {}, "On a manager, ", element("code", {}, "swarmlite dashboard"), " prints a single-use sign-in link, and ",
+    element("code", {}, "swarmlite dashboard login create NAME"), " creates a login token.");
+  fill(main, element("form.panel.enter", { submit }, element("h1", {}, "Sign in"), element("label", {}, element("span", {}, "Login token"), tokenInput), errorText,
+    element("div.actions", {}, element("button.main", {}, "Sign in")), help));
   fill(navigation);
-  beat();
-  word.focus();
+  drawConnectionStatus();
+  tokenInput.focus();
 }
 
-/** Lets somebody in: by the link that has led here, or by what was said before. */
-function enter() {
-  const link = LINK.exec(location.hash)?.[1] ?? "";
-  if (link) history.replaceState(null, "", "#/");
-  api.enter(link).then(begin, (error) => (isIn ? show() : ask(link ? error.message : undefined)));
+/** Signs in with the token in the URL or an existing session, and falls back to the sign-in form. */
+function signInAutomatically() {
+  const token = LINK_TOKEN.exec(location.hash)?.[1] ?? "";
+  if (token) history.replaceState(null, "", "#/");
+  api.signIn(token).then(startSession, (error) => (isSignedIn ? showPage() : showSignInForm(token ? error.message : undefined)));
 }
 
-function begin() {
-  isIn = true;
+function startSession() {
+  isSignedIn = true;
   swarm.watch();
-  show();
-  beat();
+  showPage();
+  drawConnectionStatus();
 }
 
 document.querySelector(".skip")?.addEventListener("click", (event) => {
@@ -125,28 +128,28 @@ document.querySelector(".skip")?.addEventListener("click", (event) => {
 });
 
 /** @param {KeyboardEvent} event */
-function key(event) {
-  const typing = event.target instanceof HTMLInputElement || event.target instanceof HTMLSelectElement;
-  if (typing || event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
+function onKeyDown(event) {
+  const isTyping = event.target instanceof HTMLInputElement || event.target instanceof HTMLSelectElement;
+  if (isTyping || event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
   const field = /** @type {HTMLElement | null} */ (document.querySelector("[data-search]"));
   if (event.key === "/" && field) {
     event.preventDefault();
     field.focus();
   }
-  const part = PARTS.filter(([, name]) => name)[Number(event.key) - 1];
-  if (part) location.hash = `#/${part[0]}`;
+  const page = PAGES.filter(([, name]) => name)[Number(event.key) - 1];
+  if (page) location.hash = `#/${page[0]}`;
 }
 
 addEventListener("hashchange", () => {
-  // Into a page that is there already, too, somebody may paste a link.
-  if (LINK.test(location.hash)) return enter();
-  if (!isIn) return;
-  show();
-  // Who reads with his ears begins with the new part.
+  // The user may paste a sign-in link into a tab that is already open.
+  if (LINK_TOKEN.test(location.hash)) return signInAutomatically();
+  if (!isSignedIn) return;
+  showPage();
+  // Move the focus so that screen readers start at the new page.
   main.focus({ preventScroll: true });
 });
-addEventListener("left", () => ask("The login has ended."));
-addEventListener("keydown", key);
-swarm.follow(beat);
-setInterval(beat, 1000);
-enter();
+addEventListener("signed-out", () => showSignInForm("Your session has ended. Sign in again."));
+addEventListener("keydown", onKeyDown);
+swarm.subscribe(drawConnectionStatus);
+setInterval(drawConnectionStatus, 1000);
+signInAutomatically();

@@ -1,39 +1,39 @@
 // @ts-check
-// The machines: what they have, what runs there, and what would come of losing them.
+// The node list and the node page: resources, tasks and failure simulation.
 
 import * as api from "./api.js";
-import { hasOldCertificate, nodeState } from "./board.js";
-import { detail } from "./detail.js";
+import { isRenewalOverdue, nodeState } from "./board.js";
+import { detailPage } from "./detail.js";
 import { element, fill, list, row, search, table } from "./dom.js";
-import { propose, whatIfLost } from "./plan.js";
+import { previewChange, simulateFailure } from "./plan.js";
 import * as swarm from "./swarm.js";
-import { count, image, order, size, time, tone, when } from "./words.js";
+import { plural, withoutDigest, compareNames, formatBytes, formatTime, taskTone, formatShortTime } from "./words.js";
 
 /** @param {HTMLElement} main */
 export function nodes(main) {
-  const look = search("Find a node", () => draw());
-  const [shown, body] = table("Nodes", "Node", "State", "Tasks", "CPU free", "Memory free");
-  fill(main, element("div.top", {}, element("h1", {}, "Nodes"), look), shown);
+  const searchField = search("Search nodes", () => draw());
+  const [nodeTable, body] = table("Nodes", "Node", "State", "Tasks", "CPU free", "Memory free");
+  fill(main, element("div.top", {}, element("h1", {}, "Nodes"), searchField), nodeTable);
 
   function draw() {
-    const wanted = look.value.trim().toLowerCase();
-    const by = swarm.tasksBy("Node");
+    const query = searchField.value.trim().toLowerCase();
+    const tasksByNode = swarm.tasksBy("Node");
     const found = [...swarm.nodes.values()]
-      .filter((node) => node.Name.toLowerCase().includes(wanted))
-      .sort((a, b) => order(a.Role, b.Role) || order(a.Name, b.Name));
+      .filter((node) => node.Name.toLowerCase().includes(query))
+      .sort((a, b) => compareNames(a.Role, b.Role) || compareNames(a.Name, b.Name));
     /** @param {swarm.SwarmNode} node */
-    const tasks = (node) => by.get(node.ID)?.length ?? 0;
+    const tasks = (node) => tasksByNode.get(node.ID)?.length ?? 0;
     list(body, found, (node) => node.ID, (node) => JSON.stringify([node, nodeState(node), tasks(node)]), (node) =>
       row(
         element("a", { href: `#/node/${node.ID}` }, node.Name),
         element(`span.${nodeState(node)[1]}`, {}, nodeState(node)[0]),
         tasks(node),
         `${(node.FreeNanoCPUs / 1e9).toFixed(1)} of ${node.NanoCPUs / 1e9}`,
-        `${size(Math.max(0, node.FreeMemoryBytes))} of ${size(node.MemoryBytes)}`,
-      ), swarm.now.heard ? "No node is called that." : "…");
+        `${formatBytes(Math.max(0, node.FreeMemoryBytes))} of ${formatBytes(node.MemoryBytes)}`,
+      ), swarm.status.lastUpdate ? "No matching nodes." : "…");
   }
   draw();
-  return swarm.follow(draw);
+  return swarm.subscribe(draw);
 }
 
 /**
@@ -42,77 +42,77 @@ export function nodes(main) {
  */
 export function node(main, id) {
   const [tasks, body] = table("Tasks on this node", "Task", "State", "Since", "Image");
-  const page = detail(main, tasks);
-  let ended = false;
+  const page = detailPage(main, tasks);
+  let isClosed = false;
 
   function draw() {
-    const known = swarm.nodes.get(id);
-    if (!known) return page.gone("node");
-    const [words, how] = nodeState(known);
-    const state = element(`span.${how}`, {}, words, known.Message && `: ${known.Message}`);
-    page.head(known.Name, [state], JSON.stringify([known.Role, known.Availability, known.State]), () => actions(known));
-    const own = [...swarm.tasks.values()].filter((task) => task.Node === id).sort((a, b) => order(swarm.taskName(a), swarm.taskName(b)));
-    list(body, own, (task) => task.ID, (task) => JSON.stringify([task, swarm.taskState(task)]), (task) => {
-      const now = swarm.taskState(task);
+    const summary = swarm.nodes.get(id);
+    if (!summary) return page.notFound("node");
+    const [label, toneClass] = nodeState(summary);
+    const state = element(`span.${toneClass}`, {}, label, summary.Message && `: ${summary.Message}`);
+    page.head(summary.Name, [state], JSON.stringify([summary.Role, summary.Availability, summary.State]), () => actions(summary));
+    const nodeTasks = [...swarm.tasks.values()].filter((task) => task.Node === id).sort((a, b) => compareNames(swarm.taskName(a), swarm.taskName(b)));
+    list(body, nodeTasks, (task) => task.ID, (task) => JSON.stringify([task, swarm.taskState(task)]), (task) => {
+      const taskState = swarm.taskState(task);
       return row(
         element("a", { href: `#/service/${task.Service}` }, swarm.taskName(task)),
-        [element(`span.${tone(now)}`, {}, now), task.Error && element("div.bad", {}, task.Error)],
-        when(task.Since),
-        element("span.mono", {}, image(task.Image ?? swarm.services.get(task.Service)?.Image ?? "")),
+        [element(`span.${taskTone(taskState)}`, {}, taskState), task.Error && element("div.bad", {}, task.Error)],
+        formatShortTime(task.Since),
+        element("span.mono", {}, withoutDigest(task.Image ?? swarm.services.get(task.Service)?.Image ?? "")),
       );
-    }, "Nothing runs here.");
+    }, "No tasks on this node.");
   }
 
   api.get(`/nodes/${id}`).then((found) => {
-    if (ended) return;
-    const { Description: has, Spec, Status } = found;
+    if (isClosed) return;
+    const { Description: description, Spec, Status } = found;
     /** @param {Record<string, string> | undefined} labels */
     const labels = (labels) => Object.entries(labels ?? {}).map(([name, value]) => `${name}=${value}`).join(", ");
-    page.facts([
+    page.details([
       ["Address", Status.Addr],
-      ["Machine", `${has.Platform.OS}, ${has.Platform.Architecture}, ${count(has.Resources.NanoCPUs / 1e9, "CPU")}, ${size(has.Resources.MemoryBytes)}`],
-      ["Engine", has.Engine.EngineVersion],
+      ["Platform", `${description.Platform.OS}, ${description.Platform.Architecture}, ${plural(description.Resources.NanoCPUs / 1e9, "CPU")}, ${formatBytes(description.Resources.MemoryBytes)}`],
+      ["Engine", description.Engine.EngineVersion],
       ["Labels", labels(Spec.Labels)],
-      ["Joined", time(found.CreatedAt)],
+      ["Joined", formatTime(found.CreatedAt)],
       ["Certificate", certificate(swarm.nodes.get(id))],
     ]);
   }, () => {});
   draw();
-  const unfollow = swarm.follow(draw);
+  const unsubscribe = swarm.subscribe(draw);
   return () => {
-    ended = true;
-    unfollow();
+    isClosed = true;
+    unsubscribe();
   };
 }
 
-/** @param {swarm.SwarmNode | undefined} known */
-const certificate = (known) =>
-  known?.CertificateEnds && element(`span${hasOldCertificate(known) ? ".bad" : ""}`, {}, `until ${time(known.CertificateEnds)}`);
+/** @param {swarm.SwarmNode | undefined} summary */
+const certificate = (summary) =>
+  summary?.CertificateEnds && element(`span${isRenewalOverdue(summary) ? ".bad" : ""}`, {}, `valid until ${formatTime(summary.CertificateEnds)}`);
 
-/** @param {swarm.SwarmNode} known */
-function actions(known) {
-  const { ID: id, Name: name } = known;
+/** @param {swarm.SwarmNode} summary */
+function actions(summary) {
+  const { ID: id, Name: name } = summary;
   /** @param {Record<string, string>} change */
-  const changed = async (change) => {
+  const updateRequest = async (change) => {
     const found = await api.get(`/nodes/${id}`);
     return { method: "POST", path: `/nodes/${id}/update?version=${found.Version.Index}`, body: { ...found.Spec, ...change } };
   };
   /**
-   * @param {string} words
+   * @param {string} label
    * @param {string} title
    * @param {Record<string, string>} change
    */
-  const button = (words, title, change) => element("button", { click: () => propose(title, changed(change)) }, words);
+  const button = (label, title, change) => element("button", { click: () => previewChange(title, updateRequest(change)) }, label);
   const remove = () =>
-    propose(`Forget ${name}`, { method: "DELETE", path: `/nodes/${id}` }, { done: () => (location.hash = "#/nodes") });
+    previewChange(`Remove ${name}`, { method: "DELETE", path: `/nodes/${id}` }, { done: () => (location.hash = "#/nodes") });
   return [
-    element("button", { click: () => whatIfLost(known) }, "What if it is lost?"),
-    known.Availability === "active"
-      ? button("Drain", `Move everything away from ${name}`, { Availability: "drain" })
-      : button("Activate", `Let ${name} take tasks again`, { Availability: "active" }),
-    known.Role === "worker"
-      ? button("Promote", `Make ${name} a manager`, { Role: "manager" })
-      : button("Demote", `Make ${name} a worker`, { Role: "worker" }),
-    known.State === "down" && element("button", { click: remove }, "Remove"),
+    element("button", { click: () => simulateFailure(summary) }, "Simulate failure"),
+    summary.Availability === "active"
+      ? button("Drain", `Drain ${name}`, { Availability: "drain" })
+      : button("Activate", `Activate ${name}`, { Availability: "active" }),
+    summary.Role === "worker"
+      ? button("Promote", `Promote ${name} to manager`, { Role: "manager" })
+      : button("Demote", `Demote ${name} to worker`, { Role: "worker" }),
+    summary.State === "down" && element("button", { click: remove }, "Remove"),
   ];
 }

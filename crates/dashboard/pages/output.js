@@ -1,73 +1,73 @@
 // @ts-check
-// What tasks print, and a shell in one of them.
+// The service logs page and the task shell.
 
 import * as api from "./api.js";
-import { element, fill, sieve } from "./dom.js";
+import { element, fill, lineFilter } from "./dom.js";
 import * as swarm from "./swarm.js";
-import { when } from "./words.js";
+import { formatShortTime } from "./words.js";
 
-/** Lines that are kept; older ones make room. */
-const LINES_MAX = 5000;
-/** How many there are at first. */
+/** The maximum number of lines kept. The oldest are dropped first. */
+const MAX_LINES = 5000;
+/** The number of lines loaded initially. */
 const TAIL = 500;
-/** Seconds that are read again with another connection: nodes' clocks differ. */
-const OVERLAP = 60;
-/** Docker's frames: one byte says which stream, and the last four of eight how long the text is. */
-const FRAME = 8;
-const TASK = "com.docker.swarm.task.id";
+/** How far back to read again after a reconnect, to allow for clock skew between nodes. */
+const OVERLAP_SECONDS = 60;
+/** Docker's stream header: the first byte is the stream, and the last four are the payload length. */
+const FRAME_HEADER_BYTES = 8;
+const TASK_ID_LABEL = "com.docker.swarm.task.id";
 
 /**
  * @param {HTMLElement} main
- * @param {string} address a service's id, and perhaps that of a task, for a shell there
+ * @param {string} route `SERVICE_ID` for logs, or `SERVICE_ID/TASK_ID` for a shell
  */
-export function output(main, address) {
-  const [id, task] = address.split("/");
+export function output(main, route) {
+  const [id, task] = route.split("/");
   const name = element("h1");
-  const shown = element("div.output", { tabindex: 0, role: "log", "aria-live": "off" });
-  const entitled = () => (name.textContent = `${task ? "Shell in" : "Logs of"} ${swarm.services.get(id)?.Name ?? ""}`);
-  entitled();
-  const unfollow = swarm.follow(entitled);
-  const end = task ? shell(main, name, shown, task) : logs(main, name, shown, id);
+  const view = element("div.output", { tabindex: 0, role: "log", "aria-live": "off" });
+  const drawTitle = () => (name.textContent = `${task ? "Shell in" : "Logs for"} ${swarm.services.get(id)?.Name ?? ""}`);
+  drawTitle();
+  const unsubscribe = swarm.subscribe(drawTitle);
+  const end = task ? shell(main, name, view, task) : logs(main, name, view, id);
   return () => {
-    unfollow();
+    unsubscribe();
     end();
   };
 }
 
 /**
- * Adds a line, and stays at the end if that is where the reader is.
- * @param {HTMLElement} shown
- * @param {...import("./dom.js").Child} words
+ * Appends a line, and scrolls to it if the view was already at the bottom.
+ * @param {HTMLElement} view
+ * @param {...import("./dom.js").Child} children
  */
-function say(shown, ...words) {
-  const atEnd = shown.scrollTop + shown.clientHeight >= shown.scrollHeight - 30;
-  const line = element("div", {}, ...words);
-  shown.append(line);
-  while (shown.childElementCount > LINES_MAX) shown.firstElementChild?.remove();
-  if (atEnd) shown.scrollTop = shown.scrollHeight;
+function appendLine(view, ...children) {
+  const atEnd = view.scrollTop + view.clientHeight >= view.scrollHeight - 30;
+  const line = element("div", {}, ...children);
+  view.append(line);
+  while (view.childElementCount > MAX_LINES) view.firstElementChild?.remove();
+  if (atEnd) view.scrollTop = view.scrollHeight;
   return line;
 }
 
-/** Takes whole frames out of what has come. */
-class Frames {
+/** Splits Docker's multiplexed stream into complete frames. */
+class FrameDecoder {
   /** @type {Uint8Array} */
   rest = new Uint8Array();
 
   /**
-   * @param {Uint8Array} piece
-   * @returns {[number, Uint8Array][]} streams, and what they say
+   * @param {Uint8Array} chunk
+   * @returns {[number, Uint8Array][]} the stream number and payload of each frame
    */
-  take(piece) {
-    const all = new Uint8Array(this.rest.length + piece.length);
+  take(chunk) {
+    const all = new Uint8Array(this.rest.length + chunk.length);
     all.set(this.rest);
-    all.set(piece, this.rest.length);
+    all.set(chunk, this.rest.length);
     const found = /** @type {[number, Uint8Array][]} */ ([]);
     let at = 0;
-    while (all.length - at >= FRAME) {
+    while (all.length - at >= FRAME_HEADER_BYTES) {
       const length = new DataView(all.buffer, at + 4, 4).getUint32(0);
-      if (all.length - at - FRAME < length) break;
-      found.push([all[at], all.subarray(at + FRAME, at + FRAME + length)]);
-      at += FRAME + length;
+      if (all.length - at - FRAME_HEADER_BYTES < length) break;
+      found.push([all[at], all.subarray(at + FRAME_HEADER_BYTES, at + FRAME_HEADER_BYTES + length)]);
+      at += FRAME_HEADER_BYTES + length;
     }
     this.rest = all.subarray(at);
     return found;
@@ -75,116 +75,117 @@ class Frames {
 }
 
 /**
- * Lines, each with its stream. A terminal has but one, and no frames.
- * @param {Response} answer
+ * Yields log lines with their stream numbers. TTY output has a single stream and no frames.
+ * @param {Response} response
  * @returns {AsyncGenerator<[number, string]>}
  */
-async function* said(answer) {
-  if (answer.headers.get("content-type")?.includes("raw-stream")) {
-    for await (const line of api.texts(answer)) yield [1, line];
+async function* logLines(response) {
+  if (response.headers.get("content-type")?.includes("raw-stream")) {
+    for await (const line of api.textLines(response)) yield [1, line];
     return;
   }
-  const [frames, decoder] = [new Frames(), new TextDecoder()];
-  for await (const piece of api.pieces(answer)) {
-    for (const [stream, bytes] of frames.take(piece)) yield [stream, decoder.decode(bytes)];
+  const [frames, decoder] = [new FrameDecoder(), new TextDecoder()];
+  for await (const chunk of api.chunks(response)) {
+    for (const [stream, bytes] of frames.take(chunk)) yield [stream, decoder.decode(bytes)];
   }
 }
 
 /**
  * @param {HTMLElement} main
  * @param {HTMLElement} name
- * @param {HTMLElement} shown
+ * @param {HTMLElement} view
  * @param {string} id
  */
-function logs(main, name, shown, id) {
-  const ending = new AbortController();
-  const [look, sift] = sieve("Show lines with", shown);
-  fill(main, element("div.top", {}, name, look, element("a.button", { href: `#/service/${id}` }, "The service")), shown);
+function logs(main, name, view, id) {
+  const controller = new AbortController();
+  const [searchField, applyFilter] = lineFilter("Filter lines", view);
+  fill(main, element("div.top", {}, name, searchField, element("a.button", { href: `#/service/${id}` }, "Back to service")), view);
   /**
-   * The time of each task's last line.
+   * The timestamp of each task's last line.
    * @type {Map<string, string>}
    */
   const last = new Map();
-  /** The time of the first line. */
+  /** The timestamp of the first line shown. */
   let first = "";
   /** @param {AbortSignal} signal */
   const follow = async (signal) => {
     const before = new Map(last);
-    // What other tasks said before it was left out, and has no place at the end. Fewer than TAIL are all there were.
-    const start = shown.childElementCount < TAIL ? "" : first;
+    // Lines older than the first one shown were cut off by the initial tail, and must not be appended now. With fewer
+    // than TAIL lines, nothing was cut off.
+    const start = view.childElementCount < TAIL ? "" : first;
     const newest = [...before.values()].sort().pop();
-    const part = newest ? `since=${Math.floor(Date.parse(newest) / 1000) - OVERLAP}&tail=${LINES_MAX}` : `tail=${TAIL}`;
-    const path = `/services/${id}/logs?follow=1&stdout=1&stderr=1&timestamps=1&details=1&${part}`;
-    for await (const [stream, line] of said(await api.call("GET", path, undefined, signal))) {
+    const range = newest ? `since=${Math.floor(Date.parse(newest) / 1000) - OVERLAP_SECONDS}&tail=${MAX_LINES}` : `tail=${TAIL}`;
+    const path = `/services/${id}/logs?follow=1&stdout=1&stderr=1&timestamps=1&details=1&${range}`;
+    for await (const [stream, line] of logLines(await api.call("GET", path, undefined, signal))) {
       const text = line.replace(/\r?\n?$/, "");
       // TIME DETAILS TEXT
       const parts = /^(\d\S+Z) (\S*) ?([^]*)$/.exec(text);
       if (stream === 3 || !parts) {
-        if (text) say(shown, element("span.own", {}, text));
+        if (text) appendLine(view, element("span.own", {}, text));
         continue;
       }
-      const from = new URLSearchParams(parts[2].replaceAll(",", "&")).get(TASK) ?? "";
+      const from = new URLSearchParams(parts[2].replaceAll(",", "&")).get(TASK_ID_LABEL) ?? "";
       if (parts[1] <= (before.get(from) ?? start)) continue;
       first ||= parts[1];
       last.set(from, parts[1]);
       const task = swarm.tasks.get(from);
-      const words = element(`span${stream === 2 ? ".stderr" : ""}`, {}, parts[3]);
-      const who = task ? swarm.taskName(task) : `ended ${from.slice(0, 6)}`;
-      sift(say(shown, element("span.from", { title: parts[1] }, `${when(parts[1])} ${who}  `), words));
+      const message = element(`span${stream === 2 ? ".stderr" : ""}`, {}, parts[3]);
+      const source = task ? swarm.taskName(task) : `task ${from.slice(0, 6)}`;
+      applyFilter(appendLine(view, element("span.from", { title: parts[1] }, `${formatShortTime(parts[1])} ${source}  `), message));
     }
   };
-  api.again(ending.signal, (signal) =>
+  api.reconnectLoop(controller.signal, (signal) =>
     follow(signal).then(
       () => {
-        say(shown, element("span.own", {}, "No more can come."));
-        ending.abort();
+        appendLine(view, element("span.own", {}, "End of logs."));
+        controller.abort();
       },
-      (error) => void (signal.aborted || say(shown, element("span.own", {}, `${error.message}: trying again`))),
+      (error) => void (signal.aborted || appendLine(view, element("span.own", {}, `${error.message}; retrying`))),
     ));
-  return () => ending.abort();
+  return () => controller.abort();
 }
 
 /**
- * Line by line: what wants a whole screen, as an editor does, needs `swarmlite service exec`.
+ * Renders a line-based shell. Full-screen programs such as editors need `swarmlite service exec`.
  * @param {HTMLElement} main
  * @param {HTMLElement} name
- * @param {HTMLElement} shown
+ * @param {HTMLElement} view
  * @param {string} id
  */
-function shell(main, name, shown, id) {
+function shell(main, name, view, id) {
   /** @type {WebSocket | undefined} */
   let socket;
-  let ended = false;
+  let isClosed = false;
   /** @type {string[]} */
-  const typed = [];
+  const commands = [];
   let at = 0;
-  const input = /** @type {HTMLInputElement} */ (element("input", { "aria-label": "Command", autocomplete: "off", autocapitalize: "off", spellcheck: "false", keydown: recall }));
+  const input = /** @type {HTMLInputElement} */ (element("input", { "aria-label": "Command", autocomplete: "off", autocapitalize: "off", spellcheck: "false", keydown: browseHistory }));
   /** @param {Event} event */
   const submit = (event) => {
     event.preventDefault();
     if (socket?.readyState !== WebSocket.OPEN) return;
-    say(shown, element("span.from", {}, `$ ${input.value}`));
-    shown.scrollTop = shown.scrollHeight;
+    appendLine(view, element("span.from", {}, `$ ${input.value}`));
+    view.scrollTop = view.scrollHeight;
     socket.send(`${input.value}\n`);
-    at = typed.push(input.value);
+    at = commands.push(input.value);
     input.value = "";
   };
   /** @param {KeyboardEvent} event */
-  function recall(event) {
+  function browseHistory(event) {
     if (event.key !== "ArrowUp" && event.key !== "ArrowDown") return;
-    at = Math.min(typed.length, Math.max(0, at + (event.key === "ArrowUp" ? -1 : 1)));
-    input.value = typed[at] ?? "";
+    at = Math.min(commands.length, Math.max(0, at + (event.key === "ArrowUp" ? -1 : 1)));
+    input.value = commands[at] ?? "";
     event.preventDefault();
   }
-  fill(main, element("div.top", {}, name), shown, element("form.line", { submit }, input, element("button", {}, "Send")),
-    element("p.quiet", {}, "Commands run one after the other, without a screen: editors and the like need a terminal."));
-  const frames = new Frames();
+  fill(main, element("div.top", {}, name), view, element("form.line", { submit }, input, element("button", {}, "Send")),
+    element("p.quiet", {}, "This shell runs one command at a time, without a TTY. Full-screen programs such as editors need a terminal."));
+  const frames = new FrameDecoder();
   const decoders = [new TextDecoder(), new TextDecoder(), new TextDecoder(), new TextDecoder()];
   /**
-   * The line that goes on, of each stream.
+   * The unterminated line of each stream.
    * @type {(HTMLElement | undefined)[]}
    */
-  const open = [];
+  const openLines = [];
   /**
    * @param {number} stream
    * @param {Uint8Array} bytes
@@ -194,28 +195,28 @@ function shell(main, name, shown, id) {
     lines.forEach((line, number) => {
       const last = number === lines.length - 1;
       const kind = `span${stream === 2 ? ".stderr" : ""}`;
-      if (open[stream]) open[stream]?.append(element(kind, {}, line));
-      else if (line || !last) open[stream] = say(shown, element(kind, {}, line));
-      if (!last) open[stream] = undefined;
+      if (openLines[stream]) openLines[stream]?.append(element(kind, {}, line));
+      else if (line || !last) openLines[stream] = appendLine(view, element(kind, {}, line));
+      if (!last) openLines[stream] = undefined;
     });
-    shown.scrollTop = shown.scrollHeight;
+    view.scrollTop = view.scrollHeight;
   };
   const start = async () => {
     const task = await api.get(`/tasks/${id}`);
     const container = task.Status.ContainerStatus?.ContainerID;
-    if (!container) throw new Error("its container does not run");
-    const wanted = { AttachStdin: true, AttachStdout: true, AttachStderr: true, Cmd: ["sh"] };
-    const made = await (await api.call("POST", `/containers/${container}/exec`, wanted)).json();
-    if (ended) return;
-    socket = api.shell(made.Id);
-    socket.onopen = () => say(shown, element("span.own", {}, "Type a command."));
+    if (!container) throw new Error("the task's container is not running");
+    const options = { AttachStdin: true, AttachStdout: true, AttachStderr: true, Cmd: ["sh"] };
+    const exec = await (await api.call("POST", `/containers/${container}/exec`, options)).json();
+    if (isClosed) return;
+    socket = api.openShell(exec.Id);
+    socket.onopen = () => appendLine(view, element("span.own", {}, "Type a command."));
     socket.onmessage = (event) => frames.take(new Uint8Array(event.data)).forEach(([stream, bytes]) => print(stream, bytes));
-    socket.onclose = () => say(shown, element("span.own", {}, "The shell has ended."));
+    socket.onclose = () => appendLine(view, element("span.own", {}, "The shell has exited."));
     input.focus();
   };
-  start().catch((error) => say(shown, element("span.own", {}, `There is no shell: ${error.message}`)));
+  start().catch((error) => appendLine(view, element("span.own", {}, `Failed to open a shell: ${error.message}`)));
   return () => {
-    ended = true;
+    isClosed = true;
     socket?.close();
   };
 }

@@ -1,64 +1,64 @@
 // @ts-check
-// Images by digest: every node shall run the same one, though its tag may move on meanwhile.
+// Pins images to digests, so that every node runs the same image even if the tag moves.
 
-import { call, Refused } from "./api.js";
-import { image } from "./words.js";
+import { call, ApiError } from "./api.js";
+import { withoutDigest } from "./words.js";
 
-/** How long a registry has, in milliseconds: without an answer the change is planned all the same. */
-const PATIENCE = 5000;
-/** A registry's no. The engine may pass it on as a failure of its own (500), with these words behind an address. */
-const NO = /(?:^|[:\n])\s*(?:unauthorized|denied|no basic auth credentials)/;
+/** The timeout for a registry lookup. After it, the change is planned without a new digest. */
+const REGISTRY_TIMEOUT_MS = 5000;
+/** Matches a registry's denial, which the engine may report as its own error (500) with this text after a URL. */
+const ACCESS_DENIED = /(?:^|[:\n])\s*(?:unauthorized|denied|no basic auth credentials)/;
 
 /**
- * Whether the registry has answered, and wants a login, or another one.
+ * Whether the registry responded that credentials are missing or insufficient.
  * @param {unknown} error
  */
-const isRefusal = (error) => error instanceof Refused && ([401, 403].includes(error.status) || NO.test(error.message));
+const isAccessDenied = (error) => error instanceof ApiError && ([401, 403].includes(error.status) || ACCESS_DENIED.test(error.message));
 
 /**
- * What a registry says of an image, or whether it has refused to; neither when it does not answer.
+ * Looks up an image in its registry. On failure, returns only `isDenied`, which is false if there was no response.
  * @param {string} name
  * @returns {Promise<any>}
  */
-async function ask(name) {
-  const ending = new AbortController();
-  const late = setTimeout(() => ending.abort(), PATIENCE);
+async function inspectImage(name) {
+  const controller = new AbortController();
+  const timer = setTimeout(() => controller.abort(), REGISTRY_TIMEOUT_MS);
   const path = `/distribution/${encodeURIComponent(name)}/json`;
-  const asked = call("GET", path, undefined, ending.signal).then((answer) => answer.json());
-  const found = await asked.catch((error) => ({ isRefused: isRefusal(error) }));
-  clearTimeout(late);
+  const request = call("GET", path, undefined, controller.signal).then((response) => response.json());
+  const found = await request.catch((error) => ({ isDenied: isAccessDenied(error) }));
+  clearTimeout(timer);
   return found;
 }
 
 /**
- * Has tasks run what a tag stands for now.
- * @param {any} task their template, with the image that they have had, if any
- * @param {string} typed what somebody has typed who was shown that without its digest
- * @returns {Promise<string[]>} what he should know
+ * Sets the image of a task template, pinned to the digest that its tag currently points to.
+ * @param {any} task the task template, with its current image, if any
+ * @param {string} input the image that the user entered; the form shows the current image without its digest
+ * @returns {Promise<string[]>} warnings for the user
  */
-export async function pin(task, typed) {
+export async function pin(task, input) {
   const container = task.ContainerSpec;
-  const isKept = typed === image(container.Image);
-  if (!isKept) container.Image = typed;
+  const isUnchanged = input === withoutDigest(container.Image);
+  if (!isUnchanged) container.Image = input;
   const [name, digest] = container.Image.split("@");
   const hasTag = /:[^/]*$/.test(name);
-  // Somebody wants this very one.
-  if (digest && !(isKept && hasTag)) return [];
+  // Keep a digest that the user chose explicitly.
+  if (digest && !(isUnchanged && hasTag)) return [];
   const tagged = hasTag ? name : `${name}:latest`;
-  const found = await ask(tagged);
-  if (found?.isRefused) {
+  const found = await inspectImage(tagged);
+  if (found?.isDenied) {
     container.Image = name;
-    // Behind the same tag there may be another version, which only new tasks pull.
-    if (isKept && !digest) task.ForceUpdate = (task.ForceUpdate ?? 0) + 1;
+    // The tag may point to a new version, and only new tasks pull it.
+    if (isUnchanged && !digest) task.ForceUpdate = (task.ForceUpdate ?? 0) + 1;
     return [
-      `The registry has refused to say which version ${tagged} is now: each node gets its own, and they may differ.`,
-      "For a private image they need the login that --with-registry-auth gives the service.",
+      `The registry denied access to ${tagged}. Each node will resolve the tag itself, so nodes may run different versions.`,
+      "For a private image, give the service credentials with --with-registry-auth.",
     ];
   }
   if (!found?.Descriptor?.digest) {
     return [digest
-      ? `No registry has said whether there is a newer ${tagged}: the service keeps the version that it has.`
-      : `No registry has said which version ${tagged} is now: each node gets its own, and they may differ.`];
+      ? `Could not check the registry for a newer ${tagged}, so the service keeps its current version.`
+      : `Could not resolve ${tagged} to a digest. Each node will resolve the tag itself, so nodes may run different versions.`];
   }
   const pinned = `${tagged}@${found.Descriptor.digest}`;
   if (pinned !== container.Image) {
@@ -69,7 +69,7 @@ export async function pin(task, typed) {
 }
 
 /**
- * What registries call `arm` says too little of its variant to be matched.
+ * Converts a registry platform to a placement platform. `arm` is omitted, because it does not identify the variant.
  * @param {{architecture?: string, os?: string}} found
  */
 function platform({ architecture = "", os = "" }) {

@@ -1,72 +1,72 @@
 // @ts-check
-// All services, by stack.
+// The service list, sorted by stack.
 
 import { isViewer } from "./api.js";
 import { element, fill, list, row, search, table } from "./dom.js";
 import { pin } from "./pin.js";
-import { ask, propose } from "./plan.js";
+import { showForm, previewChange } from "./plan.js";
 import * as swarm from "./swarm.js";
-import { image, order, update, updateTone } from "./words.js";
+import { withoutDigest, compareNames, updateLabel, updateTone } from "./words.js";
 
-/** As `docker service create --publish` has it, for all nodes. */
-const PORT = "(\\d+)(?::(\\d+))?(?:/(tcp|udp))?";
+/** The short syntax of `docker service create --publish`, which publishes a port on every node. */
+const PORT_PATTERN = "(\\d+)(?::(\\d+))?(?:/(tcp|udp))?";
 
 /**
- * A table of services.
+ * Creates a table of services.
  * @param {boolean} withStacks
- * @returns {[HTMLElement, (found: swarm.Service[], none: string) => void]} it, and what shows these there
+ * @returns {[HTMLElement, (found: swarm.Service[], emptyText: string) => void]} the table, and a function that fills it
  */
 export function serviceTable(withStacks) {
-  const [shown, body] = table("Services", "Service", ...(withStacks ? ["Stack"] : []), "Tasks", "Image", "Reached by", "Last update");
-  return [shown, (found, none) => {
-    const own = swarm.tasksBy("Service");
+  const [view, body] = table("Services", "Service", ...(withStacks ? ["Stack"] : []), "Tasks", "Image", "Routes and ports", "Last update");
+  return [view, (found, emptyText) => {
+    const tasksByService = swarm.tasksBy("Service");
     /** @param {swarm.Service} service */
-    const state = (service) => swarm.state(service, own.get(service.ID) ?? []);
+    const state = (service) => swarm.serviceStatus(service, tasksByService.get(service.ID) ?? []);
     list(body, found, (service) => service.ID, (service) => JSON.stringify([service, state(service)]), (service) => {
-      const { words, tone } = state(service);
+      const { label, tone } = state(service);
       const stack = service.Stack && element("a", { href: `#/stack/${encodeURIComponent(service.Stack)}` }, service.Stack);
       return row(
         element("a", { href: `#/service/${service.ID}` }, service.Name),
         ...(withStacks ? [stack] : []),
-        element(`span.${tone}`, {}, words),
-        element("span.mono", {}, image(service.Image)),
-        [...(service.Routes ?? []), ...(service.Ports ?? [])].map((way) => element("div", {}, way)),
-        service.Update && element(`span.${updateTone(service.Update)}`, {}, update(service.Update)),
+        element(`span.${tone}`, {}, label),
+        element("span.mono", {}, withoutDigest(service.Image)),
+        [...(service.Routes ?? []), ...(service.Ports ?? [])].map((endpoint) => element("div", {}, endpoint)),
+        service.Update && element(`span.${updateTone(service.Update)}`, {}, updateLabel(service.Update)),
       );
-    }, none);
+    }, emptyText);
   }];
 }
 
 /** @param {HTMLElement} main */
 export function services(main) {
-  const look = search("Find a service", () => draw());
-  const [shown, show] = serviceTable(true);
-  const create = element("button", { click: add }, "New service");
-  fill(main, element("div.top", {}, element("h1", {}, "Services"), look, !isViewer() && create), shown);
+  const searchField = search("Search services", () => draw());
+  const [view, drawRows] = serviceTable(true);
+  const create = element("button", { click: createService }, "New service");
+  fill(main, element("div.top", {}, element("h1", {}, "Services"), searchField, !isViewer() && create), view);
 
   function draw() {
-    const wanted = look.value.trim().toLowerCase();
+    const query = searchField.value.trim().toLowerCase();
     const found = [...swarm.services.values()]
-      .filter((service) => `${service.Name} ${service.Image} ${service.Stack ?? ""}`.toLowerCase().includes(wanted))
-      .sort((a, b) => order(a.Stack ?? "", b.Stack ?? "") || order(a.Name, b.Name));
-    show(found, !swarm.now.heard ? "…" : wanted ? "No service is called that." : "There are no services yet.");
+      .filter((service) => `${service.Name} ${service.Image} ${service.Stack ?? ""}`.toLowerCase().includes(query))
+      .sort((a, b) => compareNames(a.Stack ?? "", b.Stack ?? "") || compareNames(a.Name, b.Name));
+    drawRows(found, !swarm.status.lastUpdate ? "…" : query ? "No matching services." : "No services yet.");
   }
   draw();
-  return swarm.follow(draw);
+  return swarm.subscribe(draw);
 }
 
-/** Makes a service of the few things that most need. */
-function add() {
+/** Shows a form that creates a service from the most common settings. */
+function createService() {
   const fields = [
     { name: "name", label: "Name" },
     { name: "image", label: "Image" },
-    { name: "replicas", label: "Tasks", type: "number", value: "1", min: 0 },
-    { name: "publish", label: "Port on every node, and the container's: 8080:80 or 5353:53/udp (may be empty)", optional: true, pattern: PORT },
-    { name: "route", label: "Host whose HTTP requests it gets (may be empty)", optional: true },
+    { name: "replicas", label: "Replicas", type: "number", value: "1", min: 0 },
+    { name: "publish", label: "Published port, such as 8080:80 or 5353:53/udp (optional)", optional: true, pattern: PORT_PATTERN },
+    { name: "route", label: "Hostname for an HTTP route (optional)", optional: true },
   ];
-  ask("New service", fields, ({ name, image, replicas, publish, route }, back) => {
-    const [, published, inside, protocol = "tcp"] = new RegExp(`^${PORT}$`).exec(publish) ?? [];
-    const target = inside ?? published;
+  showForm("New service", fields, ({ name, image, replicas, publish, route }, back) => {
+    const [, published, containerPort, protocol = "tcp"] = new RegExp(`^${PORT_PATTERN}$`).exec(publish) ?? [];
+    const target = containerPort ?? published;
     const ports = published ? [{ PublishedPort: Number(published), TargetPort: Number(target), Protocol: protocol }] : [];
     const body = {
       Name: name,
@@ -75,11 +75,11 @@ function add() {
       Mode: { Replicated: { Replicas: Number(replicas) } },
       EndpointSpec: { Ports: ports },
     };
-    const ways = published ? [`port ${published} of every node leads to ${target}/${protocol} of its containers`] : [];
-    const made = async () => {
-      const notes = [...ways, ...(await pin(body.TaskTemplate, image))];
+    const portNotes = published ? [`Port ${published} on every node forwards to container port ${target}/${protocol}.`] : [];
+    const createRequest = async () => {
+      const notes = [...portNotes, ...(await pin(body.TaskTemplate, image))];
       return { method: "POST", path: "/services/create", body, notes };
     };
-    propose(`Make ${name}`, made(), { back });
+    previewChange(`Create ${name}`, createRequest(), { back });
   });
 }

@@ -1,44 +1,44 @@
 // @ts-check
-// One stack: its services, and what else was deployed with them.
+// The stack page: its services, networks, secrets and configs.
 
 import * as api from "./api.js";
 import { element, fill } from "./dom.js";
-import { following } from "./others.js";
+import { redrawOnChange } from "./others.js";
 import { serviceTable } from "./services.js";
 import * as swarm from "./swarm.js";
-import { count, order } from "./words.js";
+import { plural, compareNames } from "./words.js";
 
 /**
  * @param {HTMLElement} main
  * @param {string} name
  */
 export function stack(main, name) {
-  const [shown, show] = serviceTable(false);
+  const [view, drawRows] = serviceTable(false);
   const [state, panel] = [element("p"), element("div.panel")];
-  fill(main, element("div.top", {}, element("div", {}, element("h1", {}, name), state)), shown, element("h2", {}, "What else belongs to it"), panel);
+  fill(main, element("div.top", {}, element("div", {}, element("h1", {}, name), state)), view, element("h2", {}, "Other resources"), panel);
 
   function draw() {
-    const own = [...swarm.services.values()].filter((service) => service.Stack === name).sort((a, b) => order(a.Name, b.Name));
-    const { up, should } = swarm.running(own);
-    fill(state, `Stack of ${count(own.length, "service")} · `, element(`span.${up < should ? "bad" : "good"}`, {}, `${up} of ${count(should, "task")} run`));
-    show(own, swarm.now.heard ? "No service belongs to it." : "…");
+    const stackServices = [...swarm.services.values()].filter((service) => service.Stack === name).sort((a, b) => compareNames(a.Name, b.Name));
+    const { running, desired } = swarm.taskCounts(stackServices);
+    fill(state, `Stack of ${plural(stackServices.length, "service")} · `, element(`span.${running < desired ? "bad" : "good"}`, {}, `${running} of ${plural(desired, "task")} running`));
+    drawRows(stackServices, swarm.status.lastUpdate ? "This stack has no services." : "…");
   }
   draw();
-  const unfollow = swarm.follow(draw);
-  const forget = following(["network", "secret", "config"], panel, async () => {
-    const own = api.filtered({ label: [`com.docker.stack.namespace=${name}`] });
+  const unsubscribe = swarm.subscribe(draw);
+  const stopRedrawing = redrawOnChange(["network", "secret", "config"], panel, async () => {
+    const filter = api.filterQuery({ label: [`com.docker.stack.namespace=${name}`] });
     const [networks, secrets, configs] = await Promise.all([
-      api.get(`/networks?${own}`), api.get(`/secrets?${own}`), api.isViewer() ? [] : api.get(`/configs?${own}`),
+      api.get(`/networks?${filter}`), api.get(`/secrets?${filter}`), api.isViewer() ? [] : api.get(`/configs?${filter}`),
     ]);
     /** @type {[string, string, any[]][]} */
     const kinds = [["Networks", "networks", networks], ["Secrets", "secrets", secrets], ["Configs", "secrets", configs]];
     fill(panel, element("dl", {}, kinds.flatMap(([kind, page, all]) => [
       element("dt", {}, element("a", { href: `#/${page}` }, kind)),
-      element("dd", {}, all.map((one) => one.Name ?? one.Spec.Name).sort(order).join(", ") || "none"),
+      element("dd", {}, all.map((item) => item.Name ?? item.Spec.Name).sort(compareNames).join(", ") || "none"),
     ])));
   });
   return () => {
-    unfollow();
-    forget();
+    unsubscribe();
+    stopRedrawing();
   };
 }

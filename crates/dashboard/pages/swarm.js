@@ -1,5 +1,5 @@
 // @ts-check
-// The swarm as it is, told by the manager as it changes: nothing here asks again and again.
+// The swarm's current state, kept up to date by the manager's watch stream instead of by polling.
 
 import * as api from "./api.js";
 
@@ -7,8 +7,8 @@ import * as api from "./api.js";
 /** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[], RouteFault?: string}} Service */
 /** @typedef {{ID: string, Service: string, Slot?: number, Node?: string, State: string, Desired: string, Since: number, Error?: string, Failures?: number, Image?: string}} Task */
 
-/** No longer than this is a manager silent (docs/reference/api.md). */
-const SILENCE_MAX = 10_000;
+/** A healthy manager sends an update at least this often (docs/reference/api.md). */
+const STALE_AFTER_MS = 10_000;
 
 /** @type {Map<string, SwarmNode>} */
 export const nodes = new Map();
@@ -17,95 +17,95 @@ export const services = new Map();
 /** @type {Map<string, Task>} */
 export const tasks = new Map();
 
-export const now = {
-  /** The leader's id. */
+export const status = {
+  /** The leader's node ID. */
   leader: "",
   /** @type {number | null} */
   managersMayFail: /** @type {number | null} */ (0),
   /** @type {string[]} */
   unreachable: [],
-  /** Why there is no picture. */
-  trouble: "",
-  /** When the manager was heard last. */
-  heard: 0,
+  /** The error from the last failed watch request. */
+  error: "",
+  /** The time of the last update from the manager, or 0 before the first. */
+  lastUpdate: 0,
 };
 
-/** Whether what is shown may be wrong by now. */
-export const isOld = () => Date.now() - now.heard > SILENCE_MAX;
+/** Whether the displayed state may be out of date. */
+export const isStale = () => Date.now() - status.lastUpdate > STALE_AFTER_MS;
 
 /** @type {Set<(kinds: string[]) => void>} */
 const listeners = new Set();
 
 /**
- * Calls back when something has changed. Returns what ends it.
+ * Calls `listener` after every update. Returns a function that unsubscribes.
  * @param {(kinds: string[]) => void} listener
  */
-export function follow(listener) {
+export function subscribe(listener) {
   listeners.add(listener);
   return () => listeners.delete(listener);
 }
 
 /**
- * What `key` says of each task, and the tasks of which it says that.
+ * Groups the tasks by node ID or service ID.
  * @param {"Node" | "Service"} key
  */
 export function tasksBy(key) {
   /** @type {Map<string, Task[]>} */
-  const by = new Map();
+  const groups = new Map();
   for (const task of tasks.values()) {
     const id = task[key] ?? "";
-    const known = by.get(id);
-    if (known) known.push(task);
-    else by.set(id, [task]);
+    const group = groups.get(id);
+    if (group) group.push(task);
+    else groups.set(id, [task]);
   }
-  return by;
+  return groups;
 }
 
 /**
- * How a service is: in words, and how good that is.
+ * Returns a service's running and desired task counts, a status label, and the label's CSS class.
  * @param {Service} service
- * @param {Task[]} own its tasks
- * @returns {{up: number, should: number, words: string, tone: string}}
+ * @param {Task[]} serviceTasks its tasks
+ * @returns {{running: number, desired: number, label: string, tone: string}}
  */
-export function state(service, own) {
+export function serviceStatus(service, serviceTasks) {
   const { Completions: completions, Completed: completed = 0, Failed: failed = 0 } = service;
   if (completions !== undefined) {
-    // A job has nothing to keep running.
-    const words = completions ? `${completed} of ${completions} completed${failed ? `, ${failed} failed` : ""}` : "waits for its time";
-    return { up: 0, should: 0, words, tone: failed ? "bad" : completed < completions ? "busy" : completions ? "good" : "quiet" };
+    // A job has no desired number of running tasks.
+    const label = completions ? `${completed} of ${completions} completed${failed ? `, ${failed} failed` : ""}` : "waiting for next run";
+    return { running: 0, desired: 0, label, tone: failed ? "bad" : completed < completions ? "busy" : completions ? "good" : "quiet" };
   }
-  const wanted = own.filter((task) => ["running", "ready"].includes(task.Desired));
-  const up = wanted.filter((task) => taskState(task) === "running").length;
-  // A global service has as many as there are nodes for it.
-  const should = service.Replicas ?? new Set(wanted.map((task) => task.Node)).size;
-  const words = should ? `${up} of ${should} run` : service.Replicas === 0 ? "scaled to 0" : "no node takes it";
-  if (should && service.RouteFault) return { up, should, words: `${words}, route failing`, tone: "bad" };
-  return { up, should, words, tone: up < should ? "bad" : should ? "good" : "quiet" };
+  const active = serviceTasks.filter((task) => ["running", "ready"].includes(task.Desired));
+  const running = active.filter((task) => taskState(task) === "running").length;
+  // A global service has one task per eligible node.
+  const desired = service.Replicas ?? new Set(active.map((task) => task.Node)).size;
+  const label = desired ? `${running} of ${desired} running` : service.Replicas === 0 ? "scaled to 0" : "no eligible nodes";
+  if (desired && service.RouteFault) return { running, desired, label: `${label}, route failing`, tone: "bad" };
+  return { running, desired, label, tone: running < desired ? "bad" : desired ? "good" : "quiet" };
 }
 
 /**
- * How many tasks of these services run, and how many should.
+ * Returns the total running and desired task counts of these services.
  * @param {Iterable<Service>} all
  */
-export function running(all) {
-  const own = tasksBy("Service");
-  let [up, should] = [0, 0];
+export function taskCounts(all) {
+  const tasksByService = tasksBy("Service");
+  let [running, desired] = [0, 0];
   for (const service of all) {
-    const one = state(service, own.get(service.ID) ?? []);
-    up += Math.min(one.up, one.should);
-    should += one.should;
+    const counts = serviceStatus(service, tasksByService.get(service.ID) ?? []);
+    running += Math.min(counts.running, counts.desired);
+    desired += counts.desired;
   }
-  return { up, should };
+  return { running, desired };
 }
 
 /**
- * The state of a task. What a node did before it was lost says nothing.
+ * Returns a task's state, or `lost` if its node is down and the last reported state is unreliable.
  * @param {Task} task
  */
 export const taskState = (task) => (nodes.get(task.Node ?? "")?.State === "down" ? "lost" : task.State);
 
 /**
- * A task's name.
+ * Returns a task's display name.
  * @param {Task} task
  */
 export function taskName(task) {
@@ -113,47 +113,48 @@ export function taskName(task) {
   return task.Slot ? `${service}.${task.Slot}` : service;
 }
 
-let isWatched = false;
+let isWatching = false;
 
-/** Follows the swarm for as long as somebody is in. */
+/** Watches the swarm, reconnecting as needed, until the session ends. */
 export async function watch() {
-  if (isWatched) return;
-  isWatched = true;
+  if (isWatching) return;
+  isWatching = true;
   for (;;) {
-    await api.seen();
-    const ending = new AbortController();
-    let alive = Date.now();
-    const looking = setInterval(() => {
-      // A connection may be dead without a word. And nobody looks at a hidden page, while a browser has but six connections for all.
-      if (Date.now() - alive > SILENCE_MAX || document.hidden) ending.abort();
+    await api.untilVisible();
+    const controller = new AbortController();
+    let lastData = Date.now();
+    const watchdog = setInterval(() => {
+      // Drop a connection that has gone silent. Also disconnect while the page is hidden, because a browser allows only
+      // six connections per host across all tabs.
+      if (Date.now() - lastData > STALE_AFTER_MS || document.hidden) controller.abort();
     }, 1000);
     try {
-      for await (const line of api.lines("/swarmlite/watch?stale=1", ending.signal, () => (alive = Date.now()))) take(line);
+      for await (const line of api.jsonLines("/swarmlite/watch?stale=1", controller.signal, () => (lastData = Date.now()))) applyUpdate(line);
     } catch (error) {
-      if (error instanceof api.Refused && error.status === 401) {
-        isWatched = false;
+      if (error instanceof api.ApiError && error.status === 401) {
+        isWatching = false;
         return;
       }
-      now.trouble = error instanceof api.Refused ? error.message : "";
+      status.error = error instanceof api.ApiError ? error.message : "";
     } finally {
-      clearInterval(looking);
+      clearInterval(watchdog);
     }
-    if (!document.hidden) await new Promise((done) => setTimeout(done, 1000));
+    if (!document.hidden) await new Promise((resolve) => setTimeout(resolve, 1000));
   }
 }
 
 /** @param {any} line */
-function take(line) {
-  if (line.All) for (const known of [nodes, services, tasks]) known.clear();
+function applyUpdate(line) {
+  if (line.All) for (const collection of [nodes, services, tasks]) collection.clear();
   for (const node of line.Nodes ?? []) nodes.set(node.ID, node);
   for (const service of line.Services ?? []) services.set(service.ID, service);
   for (const task of line.Tasks ?? []) tasks.set(task.ID, task);
-  for (const id of line.Gone ?? []) for (const known of [nodes, services, tasks]) known.delete(id);
-  Object.assign(now, {
+  for (const id of line.Gone ?? []) for (const collection of [nodes, services, tasks]) collection.delete(id);
+  Object.assign(status, {
     leader: line.Leader,
     managersMayFail: line.ManagersMayFail,
     unreachable: line.Unreachable ?? [],
-    heard: Date.now(),
+    lastUpdate: Date.now(),
   });
   const kinds = [...(line.Kinds ?? [])];
   for (const kind of ["Nodes", "Services", "Tasks", "Gone"]) if (line[kind]?.length) kinds.push(kind);

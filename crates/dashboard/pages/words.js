@@ -1,47 +1,47 @@
 // @ts-check
-// Words for people.
+// Formatting helpers.
 
 /**
  * @param {number} count
- * @param {string} one
- * @param {string} [many]
+ * @param {string} singular
+ * @param {string} [pluralForm]
  */
-export const count = (count, one, many = `${one}s`) => `${count} ${count === 1 ? one : many}`;
+export const plural = (count, singular, pluralForm = `${singular}s`) => `${count} ${count === 1 ? singular : pluralForm}`;
 
-/** Names in the order of people: `node2` before `node10`. */
-export const order = new Intl.Collator(undefined, { numeric: true }).compare;
+/** Compares names in natural order: `node2` before `node10`. */
+export const compareNames = new Intl.Collator(undefined, { numeric: true }).compare;
 
 /**
- * How long ago.
+ * Formats the time between `from` and `now`.
  * @param {number} from
  * @param {number} now both in milliseconds
  */
-export function ago(from, now) {
+export function formatDuration(from, now) {
   const seconds = Math.max(0, Math.round((now - from) / 1000));
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
   if (seconds < 48 * 3600) return `${Math.floor(seconds / 3600)} h`;
-  return count(Math.floor(seconds / 86400), "day");
+  return plural(Math.floor(seconds / 86400), "day");
 }
 
 /**
- * A time in the viewer's zone.
+ * Formats a time in the user's time zone.
  * @param {number | string} at
  */
-export const time = (at) => new Date(at).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+export const formatTime = (at) => new Date(at).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 /**
- * The same in short, where it stands in a table: today's without the day.
+ * Formats a time for a table cell. Omits the date if it is today.
  * @param {number | string} at
  */
-export function when(at) {
+export function formatShortTime(at) {
   const date = new Date(at);
   const today = date.toDateString() === new Date().toDateString();
   return date.toLocaleString(undefined, today ? { timeStyle: "medium" } : { dateStyle: "medium", timeStyle: "short" });
 }
 
 /** @param {number} bytes */
-export function size(bytes) {
+export function formatBytes(bytes) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   let unit = 0;
   while (bytes >= 1024 && unit < units.length - 1) {
@@ -52,45 +52,45 @@ export function size(bytes) {
 }
 
 /**
- * An image without the digest that nobody reads.
+ * Removes the digest from an image reference.
  * @param {string} image
  */
-export const image = (image) => image.replace(/@sha256:[0-9a-f]+$/, "");
+export const withoutDigest = (image) => image.replace(/@sha256:[0-9a-f]+$/, "");
 
-/** States that a task goes through, and how it is with it then. */
-const BUSY = ["new", "allocated", "pending", "assigned", "accepted", "preparing", "ready", "starting"];
+/** The states that a task passes through before it runs. */
+const STARTING_STATES = ["new", "allocated", "pending", "assigned", "accepted", "preparing", "ready", "starting"];
 
 /**
- * How it is with a task: `good`, `busy` or `bad`.
+ * Returns the CSS class for a task state: `good`, `busy` or `bad`.
  * @param {string} state
  */
-export function tone(state) {
+export function taskTone(state) {
   if (state === "running" || state === "complete") return "good";
-  return BUSY.includes(state) ? "busy" : "bad";
+  return STARTING_STATES.includes(state) ? "busy" : "bad";
 }
 
 /**
- * How an update is, in words.
+ * Returns the label for an update state.
  * @param {string} state
  */
-export function update(state) {
+export function updateLabel(state) {
   /** @type {Record<string, string>} */
-  const words = {
-    updating: "being updated",
-    paused: "update stopped",
+  const labels = {
+    updating: "updating",
+    paused: "update paused",
     completed: "up to date",
-    rollback_started: "being rolled back",
-    rollback_paused: "rollback stopped",
+    rollback_started: "rolling back",
+    rollback_paused: "rollback paused",
     rollback_completed: "rolled back",
   };
-  return words[state] ?? state;
+  return labels[state] ?? state;
 }
 
 /** @param {string} state */
 export const updateTone = (state) => (state.includes("paused") ? "bad" : /updating|started/.test(state) ? "busy" : "quiet");
 
 /**
- * The same colour for the same name, everywhere.
+ * Derives a hue from a name, so that a service has the same color on every page.
  * @param {string} name
  */
 export function hue(name) {
