@@ -1,4 +1,4 @@
-# Ansible's community.docker against a swarm. Twice the same changes nothing the second time:
+# Runs Ansible's community.docker modules against a swarm. A second identical run must change nothing.
 #   ansible-playbook play.yml --tags up -e socket=unix:///run/swarmlite.sock [-e version=2 -e replicas=3]
 #   ansible-playbook play.yml --tags down -e socket=…
 - hosts: localhost

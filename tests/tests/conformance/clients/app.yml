@@ -1,4 +1,4 @@
-# What stack files say that the others here do not.
+# Covers the stack file options that the other files here do not use.
 version: "3.13"
 
 services:

@@ -1,4 +1,4 @@
-# Services that Traefik finds.
+# Services for Traefik to discover.
 version: "3.8"
 
 x-app: &app
@@ -14,12 +14,12 @@ services:
         - traefik.enable=true
         - traefik.http.routers.tasks.rule=Host(`tasks.swarm.test`)
         - traefik.http.services.tasks.loadbalancer.server.port=80
-        # Traefik asks for tasks once a second here, and changes its routes every two; and has to get around to it.
+        # Traefik polls tasks every second here and updates its routes every two seconds. Allow for some delay on top.
         - swarmlite.shutdown-delay=8s
 
   virtual:
     <<: *app
-    # It has an address on the network of published ports, too.
+    # The service also has an address on the ingress network.
     ports: ["8080:80"]
     deploy:
       replicas: 2
