@@ -11,65 +11,27 @@
 
 #![forbid(unsafe_code)]
 
-mod access;
-mod attachable;
-mod backup;
-mod caller;
-mod change;
-mod cluster;
-mod containers;
 mod convert;
-mod diagnosis;
-mod digests;
-mod dispatch;
-mod dry_run;
-mod engine_info;
-mod events;
-mod exec;
-mod go_compat;
-mod info;
-mod json_cache;
-mod lock;
-mod logins;
-mod logs;
-mod lookup;
-mod network_check;
-mod networks;
-mod nodes;
-mod proxy;
-mod rebalance;
-mod rejection;
-mod reply;
-mod request;
-mod request_head;
-mod response_counts;
+mod engine_proxy;
+mod extensions;
+mod handlers;
 pub mod routes;
-mod secrets;
-mod server;
-mod service_update;
-mod services;
-mod simulate;
-mod store_access;
+mod state;
 mod swarm;
-mod swarm_ca;
-mod system;
-mod tasks;
-mod timeout_stream;
-mod tokens;
+mod transport;
 pub mod validate;
-mod watch;
 
-pub use caller::{AccessLevel, Caller};
 pub use control::change::cluster::NewRoot;
-pub use proxy::{EngineDial, UnixEngine};
-pub use response_counts::ResponseCounts;
-pub use server::Authenticator;
+pub use engine_proxy::proxy::{EngineDial, UnixEngine};
 pub use swarm::exec::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
 pub use swarm::networks::NetworkView;
 pub use swarm::{
     GossipView, InitOptions, JoinOptions, LocalState, LocalView, LogError, LogLine, LogRequest, ManagerView,
     NotManager, RaftView, Reachability, Swarm, SwarmError, TlsInfo,
 };
+pub use transport::caller::{AccessLevel, Caller};
+pub use transport::response_counts::ResponseCounts;
+pub use transport::server::Authenticator;
 
 use seams::{Env, Tasks};
 use std::sync::Arc;
@@ -112,17 +74,17 @@ pub struct Api(Arc<Inner>, Arc<str>);
 
 struct Inner {
     deps: ApiDeps,
-    json_cache: json_cache::JsonCache,
+    json_cache: state::json_cache::JsonCache,
     long_lists: Arc<tokio::sync::Semaphore>,
-    engine_info: engine_info::EngineInfoCache,
+    engine_info: engine_proxy::engine_info::EngineInfoCache,
     connections: Arc<tokio::sync::Semaphore>,
     streams: Arc<tokio::sync::Semaphore>,
     computations: Arc<tokio::sync::Semaphore>,
     network_checks: Arc<tokio::sync::Semaphore>,
     /// In a dry run, collects the changes instead of proposing them.
-    dry_run: Option<Arc<dry_run::ChangeRecorder>>,
+    dry_run: Option<Arc<extensions::dry_run::ChangeRecorder>>,
     /// The recent swarm events.
-    event_history: events::EventHistory,
+    event_history: handlers::events::EventHistory,
 }
 
 // === impl Api ===
@@ -131,17 +93,17 @@ impl Api {
     /// Creates an API. It serves nothing until it is given connections with [`Api::serve`],
     /// [`Api::serve_authenticated`] or [`Api::serve_connection`].
     pub fn new(deps: ApiDeps) -> Api {
-        let event_history = events::EventHistory::default();
+        let event_history = handlers::events::EventHistory::default();
         deps.tasks.spawn("event history", event_history.clone().run(deps.swarm.clone()));
         let inner = Inner {
             deps,
-            json_cache: json_cache::JsonCache::default(),
-            long_lists: server::semaphore(tasks::MAX_CONCURRENT_LONG_LISTS),
-            engine_info: engine_info::EngineInfoCache::default(),
-            connections: server::semaphore(server::CONNECTIONS_MAX),
-            streams: server::semaphore(server::STREAMS_MAX),
-            computations: server::semaphore(dry_run::COMPUTATIONS_MAX),
-            network_checks: server::semaphore(network_check::MAX_CONCURRENT_CHECKS),
+            json_cache: state::json_cache::JsonCache::default(),
+            long_lists: transport::server::semaphore(handlers::tasks::MAX_CONCURRENT_LONG_LISTS),
+            engine_info: engine_proxy::engine_info::EngineInfoCache::default(),
+            connections: transport::server::semaphore(transport::server::CONNECTIONS_MAX),
+            streams: transport::server::semaphore(transport::server::STREAMS_MAX),
+            computations: transport::server::semaphore(extensions::dry_run::COMPUTATIONS_MAX),
+            network_checks: transport::server::semaphore(extensions::network_check::MAX_CONCURRENT_CHECKS),
             dry_run: None,
             event_history,
         };
@@ -149,12 +111,12 @@ impl Api {
     }
 
     /// Returns a copy of this API that records its changes in `dry_run` instead of applying them.
-    fn with_dry_run(&self, dry_run: Arc<dry_run::ChangeRecorder>) -> Api {
+    fn with_dry_run(&self, dry_run: Arc<extensions::dry_run::ChangeRecorder>) -> Api {
         let inner = Inner {
             deps: self.0.deps.clone(),
-            json_cache: json_cache::JsonCache::default(),
+            json_cache: state::json_cache::JsonCache::default(),
             long_lists: self.0.long_lists.clone(),
-            engine_info: engine_info::EngineInfoCache::default(),
+            engine_info: engine_proxy::engine_info::EngineInfoCache::default(),
             connections: self.0.connections.clone(),
             streams: self.0.streams.clone(),
             computations: self.0.computations.clone(),

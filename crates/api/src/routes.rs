@@ -4,13 +4,16 @@
 //! To add a route, add an entry here and write the handler that it names. `r` is the request, and the last argument is
 //! the value of the first path parameter: an object's ID or name, as the client sent it.
 
-use crate::caller::AccessLevel::{self, Admin, Viewer};
-use crate::logs::LogTarget;
-use crate::networks::endpoints;
-use crate::request::{Path, ReadFn, WriteFn};
+use crate::handlers::logs::LogTarget;
+use crate::handlers::networks::endpoints;
+use crate::transport::caller::AccessLevel::{self, Admin, Viewer};
+use crate::transport::request::{Path, ReadFn, WriteFn};
 use crate::{
-    attachable, backup, cluster, containers, diagnosis, events, exec, info, lock, logins, logs, network_check,
-    networks, nodes, rebalance, secrets, service_update, services, simulate, system, tasks, tokens, watch,
+    engine_proxy::attachable, engine_proxy::containers, engine_proxy::exec, extensions::backup, extensions::diagnosis,
+    extensions::logins, extensions::network_check, extensions::rebalance, extensions::simulate, extensions::tokens,
+    extensions::watch, handlers::cluster, handlers::events, handlers::info, handlers::lock, handlers::logs,
+    handlers::networks, handlers::nodes, handlers::secrets, handlers::service_update, handlers::services,
+    handlers::system, handlers::tasks,
 };
 use http::Method;
 use model::DependencyKind::{Config, Secret};

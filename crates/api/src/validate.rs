@@ -1,10 +1,10 @@
 //! `POST /swarmlite/validate`: checks all changes of a stack deployment on a copy of the state, so that the client can reject the
 //! deployment before it changes anything. [`offline`] runs the checks that need no swarm, for `stack config`.
 
-use crate::rejection::ChangeError;
-use crate::reply::{Reply, json};
-use crate::request::{Request, check_body_size};
-use crate::{Api, convert, lookup, secrets, store_access};
+use crate::state::rejection::ChangeError;
+use crate::transport::reply::{Reply, json};
+use crate::transport::request::{Request, check_body_size};
+use crate::{Api, convert, handlers::secrets, state::lookup, state::store_access};
 use control::change::service::{AuthFrom, ServiceUpdate};
 use control::change::{network, secret, service};
 use docker_api::{

@@ -19,65 +19,44 @@
 
 #![forbid(unsafe_code)]
 
-pub mod anonymous_volumes;
-pub mod authenticators;
-pub mod autopilot;
-pub mod certificate_health;
-pub mod certificate_use;
-pub mod certificates;
+mod allocator;
 pub mod change;
-pub mod data_versions;
 pub mod driver;
 pub mod dry_run;
-pub mod gossip_keys;
-pub mod key_ring;
-pub mod membership;
-pub mod renewal;
-pub mod routing;
+mod http_routes;
+mod keys;
+mod managers;
+mod orchestrator;
+mod planning;
 pub mod scheduler;
-pub mod tunnel_keys;
+mod tls;
 pub mod volumes;
 pub mod why;
 
-mod address;
-mod affected;
-mod context;
-mod cron;
-mod depends_on;
-mod dirty;
-mod eligibility;
-mod endpoint;
-mod enforce;
-mod forward_auth;
-mod global;
-mod ingress;
-mod inherit;
 mod injected_bugs;
-mod job;
-mod placement;
-mod plan;
 mod plural;
-mod quorum;
-mod quota;
-mod reaper;
-mod rebalance;
-mod reconciler;
-mod replicated;
-mod restart;
-mod slot;
-mod standby;
-mod task_id;
-mod update;
-mod volume_location;
 
-pub use affected::{ReconcileKey, affected, expand};
-pub use depends_on::unmet_dependency;
-pub use dirty::is_up_to_date;
+pub use change::quota::check_state_quota;
+pub use http_routes::authenticators;
+pub use http_routes::routing;
 pub use injected_bugs::InjectedBugs;
-pub use plan::{Batch, Budget, Plan};
-pub use quorum::RaftGroup;
-pub use quota::check_state_quota;
-pub use task_id::{TaskIdSeed, next_task_id};
+pub use keys::gossip_keys;
+pub use keys::key_ring;
+pub use keys::tunnel_keys;
+pub use managers::autopilot;
+pub use managers::membership;
+pub use managers::quorum::RaftGroup;
+pub use orchestrator::data_versions;
+pub use orchestrator::depends_on::unmet_dependency;
+pub use orchestrator::dirty::is_up_to_date;
+pub use planning::affected::{ReconcileKey, affected, expand};
+pub use planning::plan::{Batch, Budget, Plan};
+pub use planning::task_id::{TaskIdSeed, next_task_id};
+pub use tls::certificate_health;
+pub use tls::certificate_use;
+pub use tls::certificates;
+pub use tls::renewal;
+pub use volumes::anonymous_volumes;
 
 use model::{ServiceId, Timestamp};
 use store::Snapshot;
@@ -108,14 +87,14 @@ pub fn reconcile_with_bugs(
     bugs: InjectedBugs,
 ) -> Batch {
     let services: Vec<ServiceId> = services.into_iter().collect();
-    if let Some(transaction) = ingress::grow(snapshot, &services, now) {
+    if let Some(transaction) = allocator::ingress::grow(snapshot, &services, now) {
         return Batch { transaction, wakes: services.into_iter().map(|id| (id, now)).collect() };
     }
-    let mut planner = plan::Planner::new(snapshot, now, budget, bugs);
+    let mut planner = planning::plan::Planner::new(snapshot, now, budget, bugs);
     for id in services {
-        reconciler::reconcile(&mut planner, &id);
+        planning::reconciler::reconcile(&mut planner, &id);
     }
-    data_versions::prune(&mut planner);
+    orchestrator::data_versions::prune(&mut planner);
     volumes::prune(&mut planner);
     planner.finish()
 }

@@ -1,16 +1,25 @@
 //! The daemon: runs a [`Node`] on a real host, with the data directory lock, the container engine and the API's socket.
 
-use crate::addr::Interfaces;
-use crate::api_listener::{ApiAccess, adopt_socket, bind_socket, bind_tcp, remove_socket, socket_path};
-use crate::context::{NodeConfig, NodeContext, SledLogOpener};
-use crate::dashboard_port::DashboardPort;
-use crate::data_dir::lock;
-use crate::data_path::{self, DataPathConfig};
-use crate::error::DaemonError;
-use crate::health_port::HealthPort;
+pub(crate) mod api_listener;
+pub(crate) mod dashboard_port;
+pub(crate) mod data_dir;
+pub(crate) mod data_path;
+pub(crate) mod error;
+pub(crate) mod health_port;
+pub(crate) mod proxy;
+pub(crate) mod tcp_port;
+
+use crate::daemon::api_listener::{ApiAccess, adopt_socket, bind_socket, bind_tcp, remove_socket, socket_path};
+use crate::daemon::dashboard_port::DashboardPort;
+use crate::daemon::data_dir::lock;
+use crate::daemon::data_path::DataPathConfig;
+use crate::daemon::error::DaemonError;
+use crate::daemon::health_port::HealthPort;
+use crate::daemon::proxy::ProxyConfig;
+use crate::manager::threads::ManagerThreads;
 use crate::node::Node;
-use crate::proxy::{self, ProxyConfig};
-use crate::threads::ManagerThreads;
+use crate::node::addr::Interfaces;
+use crate::node::context::{NodeConfig, NodeContext, SledLogOpener};
 use api::{EngineDial, UnixEngine};
 use async_trait::async_trait;
 use engine::embedded::EmbeddedOptions;

@@ -1,9 +1,11 @@
 //! The work that a manager does only as the leader: the control loops, failure detection, Raft membership and the
 //! leader tasks.
 
-use crate::leader_tasks::LEADER_TASKS;
-use crate::raft_store::{LeaderStore, RaftStore};
-use crate::task_runner;
+pub(crate) mod leader_tasks;
+pub(crate) mod task_runner;
+
+use crate::leader::leader_tasks::LEADER_TASKS;
+use crate::manager::raft_store::{LeaderStore, RaftStore};
 use control::RaftGroup;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
 use dispatcher::LeaderReports;

@@ -1,12 +1,20 @@
 //! The manager role of a node: Raft, the store, and the services that other nodes call.
 
-use crate::accept_removed::AcceptRemovedNodes;
-use crate::cluster_service::{ClusterService, report_locally};
+pub(crate) mod accept_removed;
+pub(crate) mod cluster_service;
+pub(crate) mod compaction;
+pub(crate) mod exec;
+pub(crate) mod raft_store;
+pub(crate) mod store_machine;
+pub(crate) mod threads;
+
 use crate::leader::{LeaderParts, run_while_leader};
-use crate::raft_store::{RaftStore, cluster_client, stay_connected};
-use crate::state::Layout;
-use crate::store_machine::{StoreBugs, StoreMachine};
-use crate::threads::ManagerThreads;
+use crate::manager::accept_removed::AcceptRemovedNodes;
+use crate::manager::cluster_service::{ClusterService, report_locally};
+use crate::manager::raft_store::{RaftStore, cluster_client, stay_connected};
+use crate::manager::store_machine::{StoreBugs, StoreMachine};
+use crate::manager::threads::ManagerThreads;
+use crate::storage::state::Layout;
 use async_trait::async_trait;
 use dispatcher::{
     Dispatcher, DispatcherParts, ExecCalls, LeaderClient, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,
@@ -186,7 +194,7 @@ impl Manager {
         tasks.spawn("members", publish_gossip_members(manager.client.clone(), parts.members));
         tasks.spawn(
             "snapshots",
-            crate::compaction::run(manager.raft.clone(), manager.views.clone(), manager.client.clone()),
+            crate::manager::compaction::run(manager.raft.clone(), manager.views.clone(), manager.client.clone()),
         );
         tasks.spawn("marks", identity::attestation::sync_attestation_key(manager.client.clone(), parts.channels));
         let leader = LeaderParts {

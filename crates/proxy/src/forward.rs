@@ -352,7 +352,10 @@ impl Forwarder {
                 });
             }
             (None, Some(_)) => {
-                return text_response(StatusCode::BAD_GATEWAY, "the task switched protocols without an upgrade request");
+                return text_response(
+                    StatusCode::BAD_GATEWAY,
+                    "the task switched protocols without an upgrade request",
+                );
             }
             _ => {}
         }

@@ -1,8 +1,8 @@
 //! Conversion of networks between Docker's JSON and the model.
 
 use super::{time, version};
-use crate::lookup;
-use crate::rejection::{ChangeError, name_taken};
+use crate::state::lookup;
+use crate::state::rejection::{ChangeError, name_taken};
 use control::change::Rejection;
 use docker_api::{
     Driver, Failure, Ipam, IpamConfig, IpamOptions, NetworkAttachment, NetworkAttachmentConfig, NetworkCreate,

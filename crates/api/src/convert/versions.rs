@@ -1,7 +1,7 @@
 //! Support for older API versions. As in moby (`daemon/server/router/swarm/helpers.go`, `adjustForAPIVersion`), fields
 //! that are newer than the client's version are ignored.
 
-use crate::request::ApiVersion;
+use crate::transport::request::ApiVersion;
 use docker_api::ServiceSpec;
 
 /// Clears the fields of a spec that do not exist in the given API version.

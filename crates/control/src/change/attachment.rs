@@ -1,6 +1,6 @@
 //! Standalone containers on attachable networks: address allocation, and the attachments that their nodes report.
 
-use crate::{address, endpoint};
+use crate::{allocator::address, allocator::endpoint};
 use ipnet::IpNet;
 use model::{
     AddressRequest, Attachment, AttachmentId, Meta, Network, NetworkAttachment, NetworkId, NetworkName, NodeId,

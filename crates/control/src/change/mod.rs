@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod login;
 pub mod network;
 pub mod node;
+pub(crate) mod quota;
 pub mod secret;
 pub mod service;
 pub mod token;

@@ -1,7 +1,7 @@
 //! Creation and removal of networks.
 
 use super::Rejection;
-use crate::{address, endpoint};
+use crate::{allocator::address, allocator::endpoint};
 use ipnet::IpNet;
 use model::{Cluster, Meta, Network, NetworkId, NetworkName, NetworkSpec, Subnet, SubnetSpec, Timestamp, Vni};
 use std::collections::BTreeSet;
@@ -144,8 +144,10 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
         ObjectId::Task(id) => state.task(id).is_some_and(|t| t.is_active() && state.service(&t.service_id).is_some()),
         _ => true,
     };
-    if let Some(by) =
-        state.users_of(&id).filter(blocks_removal).find(|user| !crate::ingress::is_leftover(state, network, user))
+    if let Some(by) = state
+        .users_of(&id)
+        .filter(blocks_removal)
+        .find(|user| !crate::allocator::ingress::is_leftover(state, network, user))
     {
         let attachment = if let ObjectId::NetworkAttachment(id) = by { state.attachment(id) } else { None };
         let container = attachment.and_then(|attachment| {
@@ -156,7 +158,7 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
     }
     let mut tx = Transaction::new(now);
     // The control loops may not have released these yet.
-    for service in crate::ingress::without_virtual_ips(state, network) {
+    for service in crate::allocator::ingress::without_virtual_ips(state, network) {
         tx.update(service);
     }
     if tx.is_empty() {

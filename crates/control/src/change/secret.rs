@@ -1,7 +1,7 @@
 //! Creation, update and removal of secrets and configs, which follow the same rules.
 
 use super::Rejection;
-use crate::certificate_use::{ParseCertificate, replacements};
+use crate::tls::certificate_use::{ParseCertificate, replacements};
 use model::{Data, Dependency, DependencySpec, Meta, Payload, STACK_LABEL, Timestamp, limits};
 use std::collections::BTreeMap;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};

@@ -1,8 +1,8 @@
 //! Creation, update, rollback, removal and rebalancing of services.
 
 use super::{Rejection, host_ip, names, network};
-use crate::routing;
-use crate::{data_versions, depends_on, endpoint};
+use crate::http_routes::routing;
+use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depends_on};
 use model::limits::GOSSIP_PORT;
 use model::{
     CertificateOrder, Cluster, ContainerSpec, DependencyRef, HostAccess, JobRun, Meta, PortConfig, Protocol,

@@ -1,7 +1,7 @@
 //! Derives the reason for a dry run step from the task, its predecessor and the state.
 
 use super::{StepAction, describe};
-use crate::rebalance;
+use crate::orchestrator::rebalance;
 use model::{Availability, Mode, NodeId, NodeState, Service, Task, TaskState, UpdateState};
 use std::collections::BTreeMap;
 use store::Snapshot;

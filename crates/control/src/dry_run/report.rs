@@ -6,8 +6,8 @@ use super::{
     agents, describe,
 };
 use crate::change::service::port_warning;
+use crate::managers::quorum::majority;
 use crate::plural::pluralize;
-use crate::quorum::majority;
 use crate::volumes;
 use model::{Mode, NodeId, NodeState, Role, Service, ServiceId, Task, TaskState, UpdateState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +50,7 @@ pub(super) fn compare(
         (options.show_all_placements || affected.contains_key(&task.service_id)) && known.contains(&as_unplaced(task))
     }));
     let updated = affected.keys().filter_map(|id| run_result.end.service(id));
-    warnings.extend(updated.filter_map(|service| crate::anonymous_volumes::warning(base, service)));
+    warnings.extend(updated.filter_map(|service| crate::volumes::anonymous_volumes::warning(base, service)));
     DryRun {
         changes: !objects.is_empty() || !steps.is_empty(),
         objects,

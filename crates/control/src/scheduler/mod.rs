@@ -7,6 +7,7 @@
 
 mod explain;
 mod filter;
+pub(crate) mod placement;
 mod reason;
 mod request;
 mod tree;

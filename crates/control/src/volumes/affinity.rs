@@ -1,10 +1,12 @@
 //! Turns the location of a task's volumes into a request to the scheduler.
 
-use crate::context::ServiceContext;
-use crate::plan::Planner;
+use crate::planning::context::ServiceContext;
+use crate::planning::plan::Planner;
+use crate::planning::slot::Slot;
 use crate::scheduler::{ClusterView, HeldResources, ScheduleResult, TaskDistribution, TaskRequirements};
-use crate::slot::Slot;
-use crate::volume_location::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, pinned_volumes};
+use crate::volumes::volume_location::{
+    PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, pinned_volumes,
+};
 use model::{NodeId, Service, Task, TaskSpec};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};

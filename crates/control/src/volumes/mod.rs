@@ -4,8 +4,10 @@
 //! passes the location to the scheduler, and `report` explains it to users.
 
 mod affinity;
+pub mod anonymous_volumes;
 mod record;
 mod report;
+pub(crate) mod volume_location;
 
 pub use report::{service_warnings, swarm_warnings};
 

@@ -1,8 +1,8 @@
 //! Keeps the stored records of volumes up to date, and bounds their size.
 
-use crate::plan::Planner;
-use crate::slot::Slots;
-use crate::volume_location::{Evidence, observe};
+use crate::planning::plan::Planner;
+use crate::planning::slot::Slots;
+use crate::volumes::volume_location::{Evidence, observe};
 use model::{Node, Role, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

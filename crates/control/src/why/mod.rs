@@ -16,17 +16,17 @@ pub use crate::scheduler::NodeRejection;
 pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, trace_to_container, trace_to_service};
 pub use route_health::{RouteFault, RouteHealth};
 
-use crate::depends_on;
-use crate::dirty::is_up_to_date;
-use crate::eligibility::{Eligibility, eligibility};
-use crate::endpoint::missing_ports;
-use crate::job;
+use crate::allocator::endpoint::missing_ports;
+use crate::orchestrator::depends_on;
+use crate::orchestrator::dirty::is_up_to_date;
+use crate::orchestrator::eligibility::{Eligibility, eligibility};
+use crate::orchestrator::job;
+use crate::orchestrator::rebalance;
+use crate::planning::slot::{self, Slot, Slots};
 use crate::plural::pluralize;
-use crate::rebalance;
 use crate::scheduler::{ClusterView, TaskDistribution};
-use crate::slot::{self, Slot, Slots};
-use crate::volume_location::{PlacementTarget, VolumeLocator};
 use crate::volumes;
+use crate::volumes::volume_location::{PlacementTarget, VolumeLocator};
 use format::DisplayNames;
 use model::{Mode, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
 use std::collections::BTreeSet;
@@ -137,7 +137,7 @@ impl<'a> Explainer<'a> {
     fn new(snapshot: &'a Snapshot, service: &'a Service, slots: &Slots, now: Timestamp) -> Explainer<'a> {
         let tasks = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref);
         let mut spread = TaskDistribution::of(tasks, service.spec_version, now);
-        slots.values().filter_map(crate::standby::doubled_node).for_each(|node| spread.subtract(node));
+        slots.values().filter_map(crate::orchestrator::standby::doubled_node).for_each(|node| spread.subtract(node));
         let blocked_reason =
             service.progress.waits.as_ref().and_then(|_| depends_on::unmet_dependency(snapshot, service));
         let (runs, view) = (job::active_runs(snapshot, service, slots), ClusterView::new(snapshot));

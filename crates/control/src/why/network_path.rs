@@ -2,7 +2,7 @@
 
 use super::format::{DisplayNames, join_list};
 use super::resolve::{Resolved, Target, resolve};
-use crate::endpoint::allocation_error;
+use crate::allocator::endpoint::allocation_error;
 use model::{
     EndpointMode, NameKind, Network, NetworkRequest, NetworkTarget, Node, NodeId, Service, Task, TaskState, Timestamp,
 };

@@ -1,7 +1,7 @@
 //! Faults that keep HTTP requests from a service although its tasks run.
 
 use super::format::{DisplayNames, join_list};
-use crate::routing;
+use crate::http_routes::routing;
 use model::{Listeners, NodeState, Service, ServiceId, Task, TaskState, Timestamp};
 use routes::Route;
 use std::cell::OnceCell;

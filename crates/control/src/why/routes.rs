@@ -1,8 +1,8 @@
 //! Explains the problems that keep requests from a service with routes.
 
-use crate::certificates::describe_order;
-use crate::forward_auth::AuthenticatorResolver;
-use crate::routing;
+use crate::http_routes::forward_auth::AuthenticatorResolver;
+use crate::http_routes::routing;
+use crate::tls::certificates::describe_order;
 use model::{Service, ServiceSpec, Timestamp};
 use routes::{Resolution, RouteTable};
 use std::collections::BTreeSet;

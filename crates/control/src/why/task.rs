@@ -2,12 +2,12 @@
 
 use super::format::{by_reason, format_duration, ordinal};
 use super::{Explainer, NodeRejection};
-use crate::eligibility::{Eligibility, down_since, eligibility, is_down};
-use crate::endpoint::allocation_error;
-use crate::restart::{ShutdownState, may_restart, must_precede, restart_delay, shutdown_state};
+use crate::allocator::endpoint::allocation_error;
+use crate::orchestrator::eligibility::{Eligibility, down_since, eligibility, is_down};
+use crate::orchestrator::restart::{ShutdownState, may_restart, must_precede, restart_delay, shutdown_state};
+use crate::planning::slot::{Slot, SlotTask};
 use crate::scheduler::{HeldResources, TaskRequirements};
-use crate::slot::{Slot, SlotTask};
-use crate::volume_location::PlacementTarget;
+use crate::volumes::volume_location::PlacementTarget;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
 };

@@ -3,9 +3,9 @@
 use super::Explainer;
 use super::format::format_duration;
 use super::task::time_left;
-use crate::dirty::is_up_to_date;
+use crate::orchestrator::dirty::is_up_to_date;
+use crate::planning::slot::{Slot, SlotTask, Slots};
 use crate::plural::pluralize;
-use crate::slot::{Slot, SlotTask, Slots};
 use model::{TaskState, UpdateConfig, UpdateState, limits};
 
 /// Describes what the service's update or rollback is waiting for. Returns an empty string if none is in progress or

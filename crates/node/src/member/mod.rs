@@ -3,18 +3,20 @@
 
 mod certificate;
 mod data_keys;
+pub(crate) mod gossip_keys;
+pub(crate) mod manager_link;
+pub(crate) mod probe;
 mod raft_group;
 mod session;
+pub(crate) mod tunnel_keys;
 
-use crate::context::{InjectedBugs, NodeContext};
-use crate::disk_keys::DiskKeys;
-use crate::gossip_keys;
-use crate::join::{NewCluster, internal};
 use crate::manager::{Manager, ManagerError, ManagerParts};
-use crate::manager_link::ManagerLink;
-use crate::probe::Prober;
-use crate::state::{Layout, Membership};
-use crate::tunnel_keys;
+use crate::member::manager_link::ManagerLink;
+use crate::member::probe::Prober;
+use crate::node::context::{InjectedBugs, NodeContext};
+use crate::node::join::{NewCluster, internal};
+use crate::storage::disk_keys::DiskKeys;
+use crate::storage::state::{Layout, Membership};
 
 use agent::{Agent, AgentConfig, NodeNetworks, SessionInfo, StateFileError};
 use api::{LocalState, LocalView, SwarmError};

@@ -2,7 +2,7 @@
 
 use super::certificate::RenewalState;
 use super::{Member, seeds};
-use crate::state::KnownManager;
+use crate::storage::state::KnownManager;
 use agent::SessionInfo;
 use control::gossip_keys;
 use std::sync::Arc;

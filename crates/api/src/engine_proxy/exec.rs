@@ -1,0 +1,265 @@
+//! `docker exec` in a container on any node, through any manager. The local engine handles the containers that it
+//! knows. A task container on another node is looked up in the store, and the request is relayed to that node's agent.
+//!
+//! An exec ID is the hex-encoded node ID followed by the engine's exec ID, so managers need no state to route later
+//! requests.
+
+mod id;
+mod tunnel;
+
+use crate::Api;
+use crate::engine_proxy::proxy::{engine_knows, is_upgrade};
+use crate::swarm::exec::{ExecCall, ExecError, ExecRequest, ExecResponse};
+use crate::transport::reply::{Reply, empty, full, json, json_bytes, json_with};
+use crate::transport::request::{ApiVersion, Path, Request};
+use docker_api::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest, Failure};
+use engine::{ExecStart, NewExec, TerminalSize};
+use http::{HeaderValue, StatusCode, header};
+use hyper::upgrade::OnUpgrade;
+use id::ExecId;
+use model::{NodeId, Task};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use store::Snapshot;
+
+/// The first API version with an initial terminal size and a separate content type for multiplexed streams.
+const CONSOLE_SIZE_SINCE: ApiVersion = ApiVersion(1, 42);
+/// The maximum total size of a command, its environment and its other strings.
+const EXEC_BYTES_MAX: usize = 256 << 10;
+
+/// `GET /containers/{id}/json`: tries the local engine, then the node that runs the container.
+pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    let local = api.proxy(&mut request).await;
+    if engine_knows(&local) {
+        return api.with_swarm_ids(local?).await;
+    }
+    let Some((node, container)) = find_remote_container(api, target).await? else { return local };
+    if request.query.is_on("size") {
+        return Err(Failure::bad_request(format_args!(
+            "the size of container {target} is not available, because it runs on node {node}: remove --size, or inspect it on that node"
+        )));
+    }
+    match api.exec(node, ExecCall::Inspect { container }).await? {
+        ExecResponse::Container(inspect_json) => {
+            Ok(json_bytes(StatusCode::OK, api.with_swarm_ids_of_task(inspect_json)))
+        }
+        _ => Err(unexpected_response()),
+    }
+}
+
+/// `POST /containers/{id}/exec`: tries the local engine, then the node that runs the container.
+pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    let bytes = request.bytes().await?;
+    request.body = full(bytes.clone());
+    let local = api.proxy(&mut request).await;
+    if engine_knows(&local) {
+        return local;
+    }
+    let Some((node, container)) = find_remote_container(api, target).await? else { return local };
+    request.body = full(bytes);
+    let sent: ExecCreateRequest = request.json().await?;
+    let exec = new_exec(sent, &container, &request.path)?;
+    if exec.privileged && !may_be_privileged(api) {
+        return Err(Failure::new(
+            403,
+            "the swarm's policy does not allow privileged commands on other nodes: remove --privileged, or set the swarm label swarmlite.policy.privileged=allow",
+        ));
+    }
+    match api.exec(node.clone(), ExecCall::Create { container, exec }).await? {
+        ExecResponse::Created(exec) => {
+            let id = ExecId::new(node, exec).ok_or_else(unexpected_response)?;
+            Ok(json_with(StatusCode::CREATED, &ExecCreateResponse { id: id.to_string() }))
+        }
+        _ => Err(unexpected_response()),
+    }
+}
+
+/// `POST /exec/{id}/start`
+pub(crate) async fn start(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
+    let Ok(id) = id.parse::<ExecId>() else { return api.proxy(&mut request).await };
+    let upgrade = is_upgrade(&request.headers).then(|| request.extensions.remove::<OnUpgrade>()).flatten();
+    let sized = request.path.version.is_none_or(|v| v >= CONSOLE_SIZE_SINCE);
+    let sent: ExecStartRequest = request.json().await?;
+    let size = size_of(&sent.console_size, sized && sent.tty)?;
+    let start = ExecStart { detach: sent.detach, tty: sent.tty, size };
+    let call = ExecCall::Start { exec: id.exec.clone(), start };
+    let tunnel = match api.exec(id.node.clone(), call).await.map_err(|e| with_swarm_exec_id(e, &id))? {
+        ExecResponse::Started(tunnel) => tunnel,
+        _ => return Err(unexpected_response()),
+    };
+    let Some(tunnel) = tunnel else { return Ok(empty()) };
+    let permit = request.stream_permit.take();
+    let mut reply = match upgrade {
+        Some(client) => tunnel::hijacked(api, client, tunnel, sent.tty, permit),
+        None => tunnel::output_only(api, tunnel, sent.tty, permit),
+    };
+    let content_type = if sized && !sent.tty {
+        "application/vnd.docker.multiplexed-stream"
+    } else {
+        "application/vnd.docker.raw-stream"
+    };
+    reply.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    Ok(reply)
+}
+
+/// `GET /exec/{id}/json`
+pub(crate) async fn inspect_exec(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
+    let Ok(id) = id.parse::<ExecId>() else { return api.proxy(&mut request).await };
+    let call = ExecCall::InspectExec { exec: id.exec.clone() };
+    let state = match api.exec(id.node.clone(), call).await.map_err(|e| with_swarm_exec_id(e, &id))? {
+        ExecResponse::State(state) => state,
+        _ => return Err(unexpected_response()),
+    };
+    let mut command = state.config.command.into_iter();
+    Ok(json(&ExecInspect {
+        id: id.to_string(),
+        running: state.running,
+        exit_code: state.exit_code,
+        process: ExecProcess {
+            tty: state.config.tty,
+            entrypoint: command.next().unwrap_or_default(),
+            arguments: command.collect(),
+            privileged: state.config.privileged,
+            user: state.config.user,
+        },
+        open_stdin: state.config.attach_stdin,
+        open_stderr: state.config.attach_stderr,
+        open_stdout: state.config.attach_stdout,
+        can_remove: false,
+        container_id: state.container,
+        detach_keys: String::new(),
+        pid: state.pid,
+    }))
+}
+
+/// `POST /exec/{id}/resize`
+pub(crate) async fn resize(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
+    let Ok(id) = id.parse::<ExecId>() else { return api.proxy(&mut request).await };
+    let number = |name: &str| {
+        request.query.get(name).parse::<u16>().map_err(|_| {
+            let shown: String = request.query.get(name).chars().take(64).collect();
+            Failure::bad_request(format_args!("invalid {name} {shown:?}: it must be a number of characters"))
+        })
+    };
+    let size = TerminalSize { height: number("h")?, width: number("w")? };
+    let call = ExecCall::Resize { exec: id.exec.clone(), size };
+    match api.exec(id.node.clone(), call).await.map_err(|e| with_swarm_exec_id(e, &id))? {
+        ExecResponse::Resized => Ok(empty()),
+        _ => Err(unexpected_response()),
+    }
+}
+
+// --- container lookup ---
+
+/// Returns the node and ID of a task container. Returns `None` if there is no match or this node is not a manager.
+async fn find_remote_container(api: &Api, target: &str) -> Result<Option<(NodeId, String)>, Failure> {
+    let Ok(store) = api.store() else { return Ok(None) };
+    // The local state almost always suffices, and puts no load on the leader.
+    if let Some(found) = find(&store.local(), target)? {
+        return Ok(Some(found));
+    }
+    match api.current_fail_fast().await {
+        Ok(snapshot) => find(&snapshot, target),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Finds a task container by name, full ID or ID prefix.
+fn find(snapshot: &Snapshot, target: &str) -> Result<Option<(NodeId, String)>, Failure> {
+    let container = |task: &Arc<Task>| {
+        let id = task.status.container.as_ref().map(|c| c.id.clone()).filter(|id| !id.is_empty())?;
+        Some((task.node_id.clone()?, id))
+    };
+    // A container has its task's name, which ends with the task ID.
+    let named = target.rsplit_once('.').and_then(|(_, id)| id.parse().ok()).and_then(|id| snapshot.task(&id));
+    if let Some(found) = named.filter(|t| t.name() == target).and_then(container) {
+        return Ok(Some(found));
+    }
+    if target.is_empty() || !target.bytes().all(|b| b.is_ascii_hexdigit()) {
+        return Ok(None);
+    }
+    let has_prefix = |task: &&Arc<Task>| task.status.container.as_ref().is_some_and(|c| c.id.starts_with(target));
+    let by_prefix: BTreeSet<_> = snapshot.tasks().filter(has_prefix).filter_map(container).collect();
+    // Container IDs are reported by nodes and are not trusted. Prefer an exact match, so that a longer ID cannot shadow
+    // another container.
+    let exact: Vec<_> = by_prefix.iter().filter(|(_, id)| id == target).collect();
+    let found = if exact.is_empty() { by_prefix.iter().collect() } else { exact };
+    match found[..] {
+        [] => Ok(None),
+        [one] => Ok(Some(one.clone())),
+        _ => {
+            let shown: String = target.chars().take(128).collect();
+            Err(Failure::bad_request(format_args!("multiple IDs found with provided prefix: {shown}")))
+        }
+    }
+}
+
+fn may_be_privileged(api: &Api) -> bool {
+    let Ok(store) = api.store() else { return false };
+    store.local().cluster().is_some_and(|c| c.spec.policy.host.privileged)
+}
+
+// --- requests ---
+
+fn new_exec(sent: ExecCreateRequest, container: &str, path: &Path) -> Result<NewExec, Failure> {
+    if sent.cmd.is_empty() {
+        return Err(Failure::bad_request(format_args!("No exec command specified for container {container}")));
+    }
+    check_strings(&sent)?;
+    let sized = path.version.is_none_or(|v| v >= CONSOLE_SIZE_SINCE);
+    Ok(NewExec {
+        size: size_of(&sent.console_size, sized && sent.tty)?,
+        command: sent.cmd,
+        env: sent.env,
+        dir: sent.working_dir,
+        user: sent.user,
+        tty: sent.tty,
+        attach_stdin: sent.attach_stdin,
+        attach_stdout: sent.attach_stdout,
+        attach_stderr: sent.attach_stderr,
+        privileged: sent.privileged,
+        detach_keys: sent.detach_keys,
+    })
+}
+
+fn check_strings(sent: &ExecCreateRequest) -> Result<(), Failure> {
+    let texts = sent.cmd.iter().chain(&sent.env).chain([&sent.working_dir, &sent.user, &sent.detach_keys]);
+    let bytes: usize = texts.clone().map(|s| s.len() + 1).sum();
+    if bytes > EXEC_BYTES_MAX {
+        return Err(Failure::bad_request(format_args!(
+            "the command and its environment are too large ({bytes} bytes): at most {EXEC_BYTES_MAX} are accepted; send large data through standard input"
+        )));
+    }
+    if texts.clone().any(|s| s.contains('\0')) {
+        return Err(Failure::bad_request("the command or its environment contains a NUL byte, which is not allowed"));
+    }
+    Ok(())
+}
+
+/// Parses Docker's `ConsoleSize`: rows, then columns.
+fn size_of(size: &[u16], enabled: bool) -> Result<Option<TerminalSize>, Failure> {
+    match size {
+        _ if !enabled => Ok(None),
+        [] | [0, 0] => Ok(None),
+        [height, width] => Ok(Some(TerminalSize { height: *height, width: *width })),
+        _ => Err(Failure::bad_request("invalid ConsoleSize: it must be two numbers, height and width")),
+    }
+}
+
+/// Replaces the remote engine's exec ID in an error message with the ID that the client knows.
+fn with_swarm_exec_id(mut e: ExecError, id: &ExecId) -> ExecError {
+    e.message = e.message.replace(&id.exec, &id.to_string());
+    e
+}
+
+fn unexpected_response() -> Failure {
+    Failure::new(500, "unexpected response from the node: check whether it runs a different Swarmlite release")
+}
+
+// === impl Api ===
+
+impl Api {
+    async fn exec(&self, node: NodeId, call: ExecCall) -> Result<ExecResponse, ExecError> {
+        self.deps().swarm.exec(ExecRequest { node, call }).await
+    }
+}

@@ -1,0 +1,7 @@
+//! The proxy to the local engine, and the container endpoints that combine its responses with the swarm's state.
+
+pub(crate) mod attachable;
+pub(crate) mod containers;
+pub(crate) mod engine_info;
+pub(crate) mod exec;
+pub(crate) mod proxy;

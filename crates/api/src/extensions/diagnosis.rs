@@ -1,0 +1,57 @@
+//! Diagnosis endpoints. `GET /swarmlite/services/{id}/why` and `GET /swarmlite/tasks/{id}/why` explain why tasks have
+//! not reached their desired state, and `GET /swarmlite/services/{id}/way` traces the network path to another service.
+
+use crate::transport::reply::{Reply, json};
+use crate::transport::request::Request;
+use crate::{Api, convert, state::lookup};
+use control::why;
+use docker_api::{DiagnosedService, Diagnosis, Failure};
+
+/// `GET /swarmlite/services/{id}/why`
+pub(crate) async fn service(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
+    let snapshot = api.read(request).await?;
+    let service = lookup::service(&snapshot, target)?.clone();
+    let now = api.now();
+    let why = api.compute(move || why::explain_service(&snapshot, &service, now)).await?;
+    Ok(json(&convert::diagnosis(why)))
+}
+
+/// `GET /swarmlite/tasks/{id}/why`
+pub(crate) async fn task(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
+    let snapshot = api.read(request).await?;
+    let task = lookup::task(&snapshot, target)?.clone();
+    let now = api.now();
+    let orphaned = Diagnosis {
+        service: DiagnosedService { id: task.service_id.to_string(), name: task.service_name.to_string() },
+        lines: vec!["the task's service was removed, so the task will be stopped and deleted".into()],
+        ..Diagnosis::default()
+    };
+    let why = api.compute(move || why::explain_task(&snapshot, &task, now)).await?;
+    Ok(json(&why.map_or(orphaned, convert::diagnosis)))
+}
+
+/// `GET /swarmlite/services/{id}/way?to=NAME`
+pub(crate) async fn network_path(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
+    let name = request.query.get("to").to_owned();
+    if name.is_empty() {
+        return Err(Failure::bad_request("missing destination: specify the service to connect to, such as ?to=db"));
+    }
+    let snapshot = api.read(request).await?;
+    let from = lookup::service(&snapshot, target)?.clone();
+    // Names that the source's containers resolve, such as aliases, take precedence over service names and IDs.
+    let known = why::resolve_service(&snapshot, &from, &name).cloned();
+    let (to, name) = match known {
+        Some(to) => (to, name),
+        None => {
+            if let Some(way) = why::trace_to_container(&snapshot, &from, &name) {
+                return Ok(json(&convert::network_path(way)));
+            }
+            let to = lookup::service(&snapshot, &name)?.clone();
+            let name = to.spec.name.to_string();
+            (to, name)
+        }
+    };
+    let now = api.now();
+    let way = api.compute(move || why::trace_to_service(&snapshot, &from, &to, &name, now)).await?;
+    Ok(json(&convert::network_path(way)))
+}

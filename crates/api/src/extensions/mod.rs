@@ -1,0 +1,11 @@
+//! Handlers of the `/swarmlite/` endpoints, and dry runs.
+
+pub(crate) mod backup;
+pub(crate) mod diagnosis;
+pub(crate) mod dry_run;
+pub(crate) mod logins;
+pub(crate) mod network_check;
+pub(crate) mod rebalance;
+pub(crate) mod simulate;
+pub(crate) mod tokens;
+pub(crate) mod watch;

@@ -1,0 +1,69 @@
+//! `POST /swarmlite/networks/check`: finds blocked network paths between nodes. The nodes probe each other
+//! concurrently. Users select nodes, never addresses, so only the addresses recorded for the swarm's own nodes are
+//! probed.
+
+use crate::transport::reply::{Reply, json};
+use crate::transport::request::Request;
+use crate::{Api, state::lookup};
+use control::why::connectivity::{self, NodeConnectivity, PathCount, ProbeResponse};
+use docker_api::{CheckedNode, Failure, NetworkCheck, NetworkCheckRequest, PathCounts};
+use futures::future::join_all;
+use model::{NodeId, ProbeRequest};
+use seams::RandExt as _;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The maximum number of concurrent checks per manager. Each makes every node send to every other.
+pub(crate) const MAX_CONCURRENT_CHECKS: usize = 1;
+/// How long to wait for a node's report. Its probes take three seconds, and its session may have to be located first.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// `POST /swarmlite/networks/check`
+pub(crate) async fn check(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let sent: NetworkCheckRequest = request.json().await?;
+    let state = api.read(&request).await?;
+    let selected = sent.nodes.iter().map(|target| Ok(lookup::node(&state, target)?.id.clone()));
+    let selected: BTreeSet<NodeId> = selected.collect::<Result<_, Failure>>()?;
+    let _permit = api
+        .0
+        .network_checks
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| Failure::new(503, "a network check is already running: wait a few seconds and try again"))?;
+    let check = connectivity::plan_probes(&state, &selected, &api.deps().env.rand.id25());
+    let probes = check.requests.iter().map(|(node, probe)| probe_node(api, node, probe));
+    let results: BTreeMap<NodeId, ProbeResponse> = join_all(probes).await.into_iter().collect();
+    let (skipped, found) = (check.skipped, connectivity::diagnose(&state, &check, &results));
+    Ok(json(&NetworkCheck {
+        nodes: found.nodes.into_iter().map(node).collect(),
+        faults: found.faults,
+        left_out: skipped as u64,
+    }))
+}
+
+async fn probe_node(api: &Api, node: &NodeId, probe: &ProbeRequest) -> (NodeId, ProbeResponse) {
+    let result = tokio::time::timeout(PROBE_TIMEOUT, api.deps().swarm.probe(node.clone(), probe.clone())).await;
+    let report = match result {
+        Ok(Ok(report)) => Ok(report),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_elapsed) => Err(format!("timed out after {} s", PROBE_TIMEOUT.as_secs())),
+    };
+    // The report's transit time is negligible compared with the threshold for clock skew.
+    let now = i64::try_from(api.deps().env.clock.unix_now().as_millis()).unwrap_or(i64::MAX);
+    let node_time = report.as_ref().ok().and_then(|r| i64::try_from(r.unix_ms).ok());
+    (node.clone(), ProbeResponse { report, ahead_ms: node_time.map_or(0, |node_time| node_time.saturating_sub(now)) })
+}
+
+fn node(n: NodeConnectivity) -> CheckedNode {
+    let counts = |counts: Option<PathCount>| counts.map(|w| PathCounts { open: w.open as u64, tried: w.tried as u64 });
+    CheckedNode {
+        id: n.node.to_string(),
+        hostname: n.name,
+        control: counts(n.control),
+        gossip: counts(n.gossip),
+        data_path: counts(n.data_path),
+        mtu: n.mtu,
+        clock_ahead_ms: n.ahead_ms,
+        ok: !n.is_at_fault,
+    }
+}

@@ -1,0 +1,191 @@
+//! `/swarm`: init, join, leave, inspect, update, tokens.
+
+use crate::state::rejection::no_cluster;
+use crate::swarm::{InitOptions, JoinOptions, LocalState};
+use crate::transport::reply::{Reply, empty, json};
+use crate::transport::request::Request;
+use crate::{Api, convert, handlers::swarm_ca};
+use control::change;
+use control::change::cluster::ClusterUpdate;
+use docker_api::errors::LeaveRisk;
+use docker_api::{Failure, InitRequest, JoinRequest, SwarmSpec, SwarmUpdate};
+use http::header;
+use model::{Availability, ClusterSpec};
+use store::Transaction;
+
+/// The maximum number of manager addresses in a join request, so that a mistake cannot make it retry for hours.
+const REMOTE_ADDRS_MAX: usize = 64;
+
+/// `POST /swarm/init`
+pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let mut sent: InitRequest = request.json().await?;
+    sent.spec.encryption_config.auto_lock_managers |= sent.auto_lock_managers;
+    swarm_ca::reject_custom_root(&sent.spec.ca_config)?;
+    let listen_addr = listen_addr(sent.listen_addr, &request)?;
+    let force_rotate = sent.spec.ca_config.force_rotate;
+    let spec = convert::apply_swarm_spec(sent.spec.clone(), ClusterSpec::default())?;
+    // `--force-new-cluster` keeps the existing spec, and the request's settings are applied on top of it.
+    let is_manager = api.deps().swarm.local().state == LocalState::Manager;
+    let overrides = (sent.force_new_cluster && is_manager).then_some(sent.spec);
+    let options = InitOptions {
+        listen_addr,
+        advertise_addr: sent.advertise_addr,
+        data_path_addr: sent.data_path_addr,
+        data_path_port: data_path_port(sent.data_path_port)?,
+        force_new_cluster: sent.force_new_cluster,
+        availability: availability(&sent.availability)?,
+        default_addr_pool: addr_pools(sent.default_addr_pool.unwrap_or_default())?,
+        subnet_size: subnet_size(sent.subnet_size)?,
+        force_rotate,
+        spec,
+    };
+    let node = api.deps().swarm.init(options).await?;
+    if let Some(spec) = overrides {
+        apply_recovery_settings(api, spec).await?;
+    }
+    Ok(json(&node.as_str()))
+}
+
+/// Applies the settings of `init --force-new-cluster` to the recreated cluster.
+async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failure> {
+    let sent = &sent;
+    api.change_async(None, |state, now| async move {
+        let before = state.cluster().ok_or_else(no_cluster)?;
+        let spec = convert::apply_swarm_spec(sent.clone(), before.spec.clone())?;
+        let settings = swarm_ca::settings(spec, sent.ca_config.clone());
+        let desired = change::cluster::force_new_cluster(before, settings, now, &*api.deps().env.rand)?;
+        let new = swarm_ca::apply_ca_action(api, desired).await?;
+        let mut tx = Transaction::new(now);
+        if new != **before {
+            tx.update(new);
+        }
+        Ok(tx)
+    })
+    .await
+}
+
+/// Returns the listen address as the user typed it, or an empty string for the daemon's default. Docker rejects an
+/// empty address (moby daemon/cluster/swarm.go `validateAddr`), but early Swarmlite CLIs send one to mean "not set".
+fn listen_addr(sent: Option<String>, request: &Request) -> Result<String, Failure> {
+    let agent = request.headers.get(header::USER_AGENT);
+    let is_swarmlite_cli = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"swarmlite/"));
+    match sent {
+        Some(addr) if addr.is_empty() && !is_swarmlite_cli => {
+            Err(Failure::bad_request("invalid ListenAddr \"\": invalid empty address"))
+        }
+        sent => Ok(sent.unwrap_or_default()),
+    }
+}
+
+/// Validates the port against the range in moby `daemon/cluster/swarm.go`.
+fn data_path_port(port: u32) -> Result<u16, Failure> {
+    match u16::try_from(port) {
+        Ok(p @ (0 | 1024..=49151)) => Ok(p),
+        _ => Err(Failure::bad_request(format_args!(
+            "Datapath port number is out of range, use range 1024 to 49151: {port}"
+        ))),
+    }
+}
+
+/// Validates the prefix length. SwarmKit accepts up to 29.
+fn subnet_size(bits: u32) -> Result<u32, Failure> {
+    if bits > 29 {
+        return Err(Failure::bad_request(format_args!("subnet size is out of range: {bits}")));
+    }
+    Ok(bits)
+}
+
+fn addr_pools(pools: Vec<String>) -> Result<Vec<String>, Failure> {
+    // Clients decode the pools strictly: without signs or leading zeros.
+    let is_cidr = |p: &str| p.parse::<ipnet::Ipv4Net>().is_ok_and(|pool| pool.to_string() == p);
+    match pools.iter().find(|p| !is_cidr(p)) {
+        Some(bad) => Err(Failure::bad_request(format_args!(
+            "invalid CIDR address: {}",
+            bad.chars().take(64).collect::<String>()
+        ))),
+        None => Ok(pools),
+    }
+}
+
+fn availability(text: &str) -> Result<Availability, Failure> {
+    if text.is_empty() { Ok(Availability::Active) } else { convert::availability(text) }
+}
+
+/// `POST /swarm/join`
+pub(crate) async fn join(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let sent: JoinRequest = request.json().await?;
+    if sent.remote_addrs.is_empty() {
+        return Err(Failure::bad_request("at least 1 RemoteAddr is required to join"));
+    }
+    if sent.remote_addrs.len() > REMOTE_ADDRS_MAX {
+        return Err(Failure::bad_request(format_args!("at most {REMOTE_ADDRS_MAX} RemoteAddrs are accepted")));
+    }
+    let options = JoinOptions {
+        listen_addr: listen_addr(sent.listen_addr, &request)?,
+        advertise_addr: sent.advertise_addr,
+        data_path_addr: sent.data_path_addr,
+        remote_addrs: sent.remote_addrs,
+        join_token: sent.join_token.0,
+        availability: availability(&sent.availability)?,
+    };
+    api.deps().swarm.join(options).await?;
+    Ok(empty())
+}
+
+/// `POST /swarm/leave`
+pub(crate) async fn leave(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let force = request.query.is_on("force");
+    let swarm = &api.deps().swarm;
+    if !force && swarm.local().state == LocalState::Manager {
+        return Err(Failure::leave_needs_force(leave_risk(api)));
+    }
+    swarm.leave(force).await?;
+    Ok(empty())
+}
+
+/// Determines the effect on the quorum if this manager leaves (moby `daemon/cluster/swarm.go`).
+fn leave_risk(api: &Api) -> LeaveRisk {
+    let Some(raft) = api.deps().swarm.raft() else { return LeaveRisk::Unknown };
+    let group = raft.group();
+    let (left, of) = (group.reachable.len().saturating_sub(1), group.voters.len());
+    match group.fault_tolerance() {
+        _ if of <= 1 => LeaveRisk::LastManager,
+        None | Some(0) => LeaveRisk::LosesQuorum { left, of },
+        Some(_) => LeaveRisk::Tolerable,
+    }
+}
+
+/// `GET /swarm`
+pub(crate) async fn inspect(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let snapshot = api.read(request).await?;
+    let cluster = snapshot.cluster().ok_or_else(no_cluster)?;
+    let mut shown = convert::swarm(cluster, &api.tls());
+    if request.caller.is_viewer() {
+        // A join token would let a viewer add a node, even a manager.
+        shown.join_tokens = docker_api::JoinTokens::default();
+    }
+    Ok(json(&shown))
+}
+
+/// `POST /swarm/update`
+pub(crate) async fn update(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let sent: SwarmUpdate = request.json().await?;
+    let version = request.query.version("swarm")?;
+    let (request, sent) = (&request, &sent);
+    api.change_async(None, |state, now| async move {
+        let before = state.cluster().ok_or_else(no_cluster)?;
+        let rotates = |name: &str| Ok::<_, Failure>(request.query.parsed_bool(name)?.unwrap_or(false));
+        let (worker_token, manager_token) = (rotates("rotateWorkerToken")?, rotates("rotateManagerToken")?);
+        let unlock_key = rotates("rotateManagerUnlockKey")?;
+        let sent = sent.clone().merge_with(convert::cluster_info(before, &api.tls()).spec);
+        let ca_config = sent.ca_config.clone();
+        let settings = swarm_ca::settings(convert::apply_swarm_spec(sent, before.spec.clone())?, ca_config);
+        let desired = ClusterUpdate { version, settings, worker_token, manager_token, unlock_key };
+        let desired = change::cluster::update(before, desired, now, &*api.deps().env.rand)?;
+        let mut tx = Transaction::new(now);
+        tx.update(swarm_ca::apply_ca_action(api, desired).await?);
+        Ok(tx)
+    })
+    .await?;
+    Ok(empty())
+}

@@ -1,0 +1,71 @@
+//! Pins images to their digest. Since API 1.30 clients resolve the digest themselves; the daemon does it for older
+//! ones.
+
+use crate::Api;
+use crate::transport::request::{ApiVersion, Request};
+use docker_api::ServiceSpec;
+use http::{HeaderName, HeaderValue};
+use serde_json::Value;
+use std::time::Duration;
+
+/// The header with the registry credentials.
+const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
+/// The first API version in which clients resolve the digest.
+const CLIENTS_PIN_SINCE: ApiVersion = ApiVersion(1, 30);
+/// How long to wait for the registry. After a timeout the service is still created, and each node resolves the tag
+/// itself.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Adds the digest to the image reference if the client is too old to do so. Returns a warning if the digest cannot be
+/// resolved, as moby does (`daemon/cluster/services.go`).
+pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) -> Option<Vec<String>> {
+    let version = request.path.version?;
+    let container = spec.task_template.container_spec.as_mut()?;
+    if version >= CLIENTS_PIN_SINCE || container.image.contains('@') || !docker_api::is_reference(&container.image) {
+        return None;
+    }
+    let lookup = resolve_digest(api, &container.image, request.headers.get(REGISTRY_AUTH_HEADER));
+    match tokio::time::timeout(REGISTRY_TIMEOUT, lookup).await.ok().flatten() {
+        Some(digest) => {
+            container.image = format!("{}@{digest}", with_tag(&container.image));
+            None
+        }
+        None => Some(vec![warning(&container.image)]),
+    }
+}
+
+/// Has the local engine look up an image's digest in its registry.
+async fn resolve_digest(api: &Api, image: &str, auth: Option<&HeaderValue>) -> Option<String> {
+    let headers = auth.map(|auth| (HeaderName::from_static(REGISTRY_AUTH_HEADER), auth.clone())).into_iter().collect();
+    let found = api.engine_json_with(&format!("/distribution/{}/json", with_tag(image)), &headers).await.ok()?;
+    let digest = found.get("Descriptor")?.get("digest").and_then(Value::as_str)?;
+    docker_api::is_reference(&format!("x@{digest}")).then(|| digest.to_owned())
+}
+
+fn with_tag(image: &str) -> String {
+    let has_tag = image.rsplit_once(':').is_some_and(|(_, tag)| !tag.contains('/'));
+    if has_tag { image.to_owned() } else { format!("{image}:latest") }
+}
+
+fn warning(image: &str) -> String {
+    format!(
+        "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_tag;
+
+    #[test]
+    fn missing_tag_defaults_to_latest() {
+        for (image, tagged) in [
+            ("nginx", "nginx:latest"),
+            ("nginx:1", "nginx:1"),
+            ("localhost:5000/nginx", "localhost:5000/nginx:latest"),
+            ("localhost:5000/nginx:1", "localhost:5000/nginx:1"),
+        ] {
+            assert_eq!(with_tag(image), tagged);
+        }
+    }
+}

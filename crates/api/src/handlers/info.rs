@@ -1,0 +1,117 @@
+//! `/info`: the local engine's response with Swarmlite's `Swarm` block, or a minimal response if the engine's API is
+//! unavailable.
+
+use crate::swarm::{LocalState, Reachability};
+use crate::transport::reply::{Reply, json};
+use crate::transport::request::Request;
+use crate::{Api, convert};
+use control::autopilot;
+use docker_api::{Failure, Peer, SwarmInfo};
+use model::limits::STATE_BYTES_MAX;
+use model::{NodeDescription, Role};
+use serde_json::{Map, Value, json as value};
+
+const TWO_MANAGERS_WARNING: &str = "WARNING: Running Swarm in a two-manager configuration. This configuration provides no fault tolerance, and poses a high risk to lose control over the cluster.";
+
+const NEARLY_FULL_WARNING: &str = "WARNING: The swarm's state is nearly full, and new objects will soon be rejected. Remove unused services, secrets or configs, or reduce the number of replicas.";
+
+/// `GET /info`
+pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let path = request.path.version.map_or_else(|| "/info".to_owned(), |v| format!("/v{v}/info"));
+    let mut info = match &api.deps().engine_api {
+        None => without_engine(api, None).await,
+        Some(_) => match api.engine_json(&engine_path(api, &path, request).await).await {
+            Ok(info) => info,
+            Err(failure) => without_engine(api, Some(failure.message)).await,
+        },
+    };
+    if let Some(hostname) = api.deps().swarm.hostname() {
+        info.insert("Name".into(), value!(hostname));
+    }
+    let mut swarm = swarm_block(api);
+    let engine_state = info.get("Swarm").and_then(|engine_swarm| engine_swarm["LocalNodeState"].as_str());
+    if !matches!(engine_state, None | Some("" | "inactive")) {
+        swarm.warnings.push(format!("WARNING: {}", docker_api::errors::ENGINE_IN_SWARM_MODE));
+    }
+    // Docker reports warnings in both places, and older clients read only the top-level list.
+    if !swarm.warnings.is_empty() {
+        let mut warnings = info.remove("Warnings").unwrap_or_default().as_array().cloned().unwrap_or_default();
+        warnings.extend(swarm.warnings.iter().cloned().map(Value::from));
+        info.insert("Warnings".into(), Value::Array(warnings));
+    }
+    info.insert("Swarm".into(), value!(swarm));
+    Ok(json(&info))
+}
+
+async fn engine_path(api: &Api, path: &str, request: &Request) -> String {
+    match (request.path.version, api.engine_info().await) {
+        (Some(v), Some(f)) if f.min <= f.max => format!("/v{}/info", v.clamp(f.min, f.max)),
+        _ => path.to_owned(),
+    }
+}
+
+/// Builds the `Swarm` block, which describes this node's membership.
+pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
+    let swarm = &api.deps().swarm;
+    let local = swarm.local();
+    let store = swarm.store().ok().filter(|_| local.state == LocalState::Manager);
+    let mut block = SwarmInfo {
+        node_id: local.node_id.as_ref().map(ToString::to_string).unwrap_or_default(),
+        node_addr: local.node_addr.clone(),
+        local_node_state: local.state.as_str().into(),
+        control_available: store.is_some(),
+        ..SwarmInfo::default()
+    };
+    if let LocalState::Error(error) = &local.state {
+        block.error = error.clone();
+    }
+    if local.state != LocalState::Inactive {
+        let peers = local.remote_managers.iter();
+        block.remote_managers =
+            Some(peers.map(|(id, addr)| Peer { node_id: id.to_string(), addr: addr.clone() }).collect());
+    }
+    let Some(store) = store else { return block };
+    let snapshot = store.local();
+    block.nodes = snapshot.nodes().len() as u64;
+    block.managers = snapshot.nodes().filter(|n| n.spec.role == Role::Manager).count() as u64;
+    block.cluster = snapshot.cluster().map(|c| convert::cluster_info(c, &api.tls()));
+    let raft = swarm.raft().unwrap_or_default();
+    let mut group = raft.group();
+    block.managers_may_fail = group.fault_tolerance().map(|n| n as u64);
+    // Autopilot must not rely on managers whose reachability is unknown.
+    group.reachable.retain(|id| raft.managers.get(id).is_some_and(|m| m.reachability == Reachability::Reachable));
+    block.autopilot = autopilot::advise(&snapshot, &group, api.now()).lines;
+    if block.managers == 2 {
+        block.warnings.push(TWO_MANAGERS_WARNING.into());
+    }
+    block.warnings.extend(control::certificate_health::warnings(&snapshot, api.now()));
+    block.warnings.extend(control::volumes::swarm_warnings(&snapshot));
+    (block.state_bytes, block.state_bytes_max) = (snapshot.bytes(), STATE_BYTES_MAX);
+    if block.state_bytes > STATE_BYTES_MAX / 5 * 4 {
+        block.warnings.push(NEARLY_FULL_WARNING.into());
+    }
+    block
+}
+
+/// Builds the response without the engine's API. `engine_error` is set if the engine has an API but the request failed.
+async fn without_engine(api: &Api, engine_error: Option<String>) -> Map<String, Value> {
+    let described = if engine_error.is_none() { api.deps().engine.describe().await.ok() } else { None };
+    let NodeDescription { hostname, platform, resources, engine, .. } = described.unwrap_or_default();
+    let (system, warning) = match &engine_error {
+        None => (
+            "embedded engine: no real containers".to_owned(),
+            "WARNING: this node runs the embedded engine, which only simulates containers".to_owned(),
+        ),
+        Some(error) => (String::new(), format!("WARNING: {error}")),
+    };
+    let body = value!({
+        "ID": "", "Name": hostname, "ServerVersion": engine.version, "OperatingSystem": system,
+        "OSType": platform.os, "Architecture": platform.architecture, "NCPU": resources.nano_cpus / 1_000_000_000,
+        "MemTotal": resources.memory_bytes, "Driver": api.deps().engine.kind(), "Containers": 0, "Images": 0,
+        "Plugins": {}, "RegistryConfig": Value::Null, "Warnings": [warning], "Labels": [],
+    });
+    match body {
+        Value::Object(map) => map,
+        _ => Map::new(),
+    }
+}

@@ -1,0 +1,119 @@
+//! `/services/{id}/logs` and `/tasks/{id}/logs`: the output of tasks, from whichever nodes run them.
+
+mod collector;
+mod format;
+mod tail_buffer;
+
+use crate::transport::reply::{Reply, empty};
+use crate::transport::request::{ApiVersion, Request, unix_ns};
+use crate::{Api, state::lookup};
+use bytes::Bytes;
+use collector::{LogCollector, LogSource};
+use docker_api::Failure;
+use format::LogFormat;
+use http::{HeaderValue, header};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use model::TaskSpec;
+use store::Snapshot;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+/// The number of chunks buffered for a slow client before backpressure reaches the nodes.
+const BACKLOG: usize = 64;
+/// The first API version with a separate content type for multiplexed streams.
+const MULTIPLEXED_SINCE: ApiVersion = ApiVersion(1, 42);
+
+/// The object whose logs are requested.
+pub(crate) enum LogTarget<'a> {
+    /// All tasks of a service, by name or ID.
+    Service(&'a str),
+    /// One task, by name or ID.
+    Task(&'a str),
+}
+
+/// `GET /services/{id}/logs`, `GET /tasks/{id}/logs`
+pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>) -> Result<Reply, Failure> {
+    let query = &request.query;
+    let options = engine::LogOptions {
+        stdout: query.is_on("stdout"),
+        stderr: query.is_on("stderr"),
+        follow: query.is_on("follow"),
+        tail: tail(query.get("tail"))?,
+        // As in Docker, `since` is inclusive.
+        since_unix_ns: unix_ns("since", query.get("since"))?.unwrap_or(0).saturating_sub(1),
+    };
+    if !options.stdout && !options.stderr {
+        return Err(Failure::no_log_stream());
+    }
+    let store = api.store()?;
+    // Subscribe before taking the snapshot, so that no task is missed in between.
+    let changes = store.changes();
+    let snapshot = api.read(request).await?;
+    let (source, tty) = find(&snapshot, log_target)?;
+    let format = LogFormat { tty, timestamps: query.is_on("timestamps"), details: query.is_on("details") };
+    let (out, body) = mpsc::channel::<Bytes>(BACKLOG);
+    let collector = LogCollector::new(api.clone(), source, options, format, out);
+    api.deps().tasks.spawn("log request", collector.run(store, snapshot, changes));
+    let mut reply = empty();
+    let multiplexed = !tty && request.path.version.is_none_or(|v| v >= MULTIPLEXED_SINCE);
+    let content_type =
+        if multiplexed { "application/vnd.docker.multiplexed-stream" } else { "application/vnd.docker.raw-stream" };
+    reply.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    let frames = futures::StreamExt::map(ReceiverStream::new(body), |b| Ok(Frame::data(b)));
+    *reply.body_mut() = StreamBody::new(frames).boxed();
+    Ok(reply)
+}
+
+fn find(snapshot: &Snapshot, log_target: LogTarget<'_>) -> Result<(LogSource, bool), Failure> {
+    match log_target {
+        LogTarget::Service(target) => {
+            let service = lookup::service(snapshot, target)?;
+            Ok((LogSource::Service(service.id.clone()), tty(&service.spec.task)?))
+        }
+        LogTarget::Task(target) => {
+            let task = lookup::task(snapshot, target)?;
+            Ok((LogSource::Task(task.id.clone()), tty(&task.spec)?))
+        }
+    }
+}
+
+/// Returns whether the task has a terminal. Fails for a plugin, which has no logs.
+fn tty(spec: &TaskSpec) -> Result<bool, Failure> {
+    let container = spec.container().ok_or_else(Failure::no_output)?;
+    Ok(container.tty)
+}
+
+/// Parses `tail`, the number of most recent lines. `None` means all.
+fn tail(text: &str) -> Result<Option<u64>, Failure> {
+    match text {
+        "" | "all" => Ok(None),
+        number => match number.parse::<i64>() {
+            Ok(n) => Ok(u64::try_from(n).ok()),
+            Err(_) => {
+                let shown: String = number.chars().take(64).collect();
+                Err(Failure::bad_request(format_args!("invalid tail {shown:?}: it must be a number of lines or all")))
+            }
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_and_validates_since_and_tail() {
+        let since = |text: &str| unix_ns("since", text);
+        assert_eq!((since(""), since("0")), (Ok(None), Ok(None)));
+        assert_eq!(since("12"), Ok(Some(12_000_000_000)));
+        assert_eq!(since("12.5"), Ok(Some(12_500_000_000)));
+        assert_eq!(since("12.000000001999"), Ok(Some(12_000_000_001)));
+        assert_eq!((since("-1"), since("-3600.000000000")), (Ok(Some(0)), Ok(Some(0))));
+        for bad in ["-", "--1", "x", "1.x", "1.é", "+1", "99999999999999999999", "1e9"] {
+            assert!(since(bad).is_err(), "{bad}");
+        }
+        assert_eq!((tail("all"), tail("0"), tail("10"), tail("-1")), (Ok(None), Ok(Some(0)), Ok(Some(10)), Ok(None)));
+        assert!(tail("ten").is_err());
+    }
+}

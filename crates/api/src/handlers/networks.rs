@@ -1,0 +1,256 @@
+//! `/networks`: the combined networks of the swarm and the local engine.
+
+pub(crate) mod endpoints;
+mod members;
+mod status;
+
+use crate::engine_proxy::attachable::SWARM_NETWORK_LABEL;
+use crate::engine_proxy::proxy::{engine_knows, rewrite_json, rewrite_list};
+use crate::state::rejection::name_taken;
+use crate::swarm::networks::NetworkView;
+use crate::transport::reply::{Reply, empty, json, json_with};
+use crate::transport::request::{ApiVersion, Request, unix_ns, with_query};
+use crate::{Api, convert, engine_proxy::attachable, state::lookup};
+use control::change::network;
+use docker_api::{
+    Failure, Filters, NetworkCreate, NetworkCreateResponse, NetworkKind, NetworkPruneResponse, parse_time_arg_utc,
+};
+use http::StatusCode;
+use members::NetworkMembers;
+use model::{Network, NetworkId, Timestamp};
+use seams::RandExt as _;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Kind, ObjectId, Snapshot, Transaction};
+
+/// The filters of the list.
+const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
+/// The filters of `prune`.
+const PRUNE_FILTERS: [&str; 3] = ["label", "label!", "until"];
+/// The first API version in which `inspect` returns `Status`.
+const STATUS_SINCE: ApiVersion = ApiVersion(1, 52);
+
+/// `GET /networks`
+pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let filters = request.query.filters()?;
+    check_filters(&filters)?;
+    let shown = |n: docker_api::Network| serde_json::to_value(n).expect("plain data");
+    let swarm_networks: Vec<Value> = match api.store().ok() {
+        Some(store) => {
+            // Fall back to the local state: without a leader, local networks still exist and containers can still
+            // attach to swarm networks.
+            let state = api.read_fail_fast(&request).await.unwrap_or_else(|_| store.local());
+            let found = state.networks().filter(|n| matches(n, is_dangling(&state, n), &filters));
+            found.map(|n| shown(convert::network(n))).collect()
+        }
+        // A worker knows only the networks that it uses.
+        None => {
+            let local_node = api.deps().swarm.local().node_id;
+            let views = api.deps().swarm.networks();
+            let found = views.iter().filter(|t| matches(&t.network, false, &filters));
+            let peers = |t: &NetworkView| NetworkMembers::from_view(t).peers(local_node.as_ref());
+            found.map(|t| shown(docker_api::Network { peers: peers(t), ..convert::network(&t.network) })).collect()
+        }
+    };
+    let from_engine = api.proxy(&mut request).await;
+    if !engine_knows(&from_engine) && (api.store().is_ok() || !swarm_networks.is_empty()) {
+        // Without the engine's API, return only the swarm's networks.
+        return Ok(json(&swarm_networks));
+    }
+    rewrite_list(from_engine?, |list| {
+        list.retain(|n| n["Labels"].get(SWARM_NETWORK_LABEL).is_none());
+        list.splice(0..0, swarm_networks);
+    })
+    .await
+}
+
+/// Validates the list's filters, with Docker's messages. An engine would do it too, but a node may have none.
+fn check_filters(filters: &Filters) -> Result<(), Failure> {
+    filters.allow_only(&FILTERS)?;
+    if let Some(kind) = filters.values("type").find(|kind| !matches!(*kind, "custom" | "builtin")) {
+        return Err(Failure::bad_request(format_args!("invalid filter: 'type'='{kind:.64}'")));
+    }
+    if filters.values("dangling").any(|value| !matches!(value, "true" | "1" | "false" | "0")) {
+        return Err(Failure::bad_request(
+            r#"invalid value for filter 'dangling', must be "true" (or "1"), or "false" (or "0")"#,
+        ));
+    }
+    Ok(())
+}
+
+fn is_dangling(state: &Snapshot, network: &Network) -> bool {
+    state.users_of(&ObjectId::from(&network.id)).next().is_none() && !network.spec.ingress
+}
+
+fn matches(network: &Network, is_dangling: bool, filters: &Filters) -> bool {
+    filters.any("driver", |d| d == "overlay")
+        && filters.any("scope", |s| s == "swarm")
+        && filters.any("type", |t| t == "custom")
+        && filters.any("id", |i| matches_pattern(network.id.as_str(), i))
+        && filters.any("name", |n| matches_pattern(network.spec.name.as_str(), n))
+        && filters.any("dangling", |d| matches!(d, "1" | "true") == is_dangling)
+        && filters.labels("label", &network.spec.labels)
+}
+
+/// Matches a filter value. Docker treats it as a regular expression, but only the anchors `^` and `$` are useful for
+/// network names.
+fn matches_pattern(text: &str, pattern: &str) -> bool {
+    match (pattern.strip_prefix('^'), pattern.strip_suffix('$')) {
+        (Some(rest), Some(_)) => text == rest.strip_suffix('$').unwrap_or(rest),
+        (Some(start), None) => text.starts_with(start),
+        (None, Some(end)) => text.ends_with(end),
+        (None, None) => text.contains(pattern),
+    }
+}
+
+/// `GET /networks/{id}`
+pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    let scope = request.query.get("scope").to_owned();
+    let verbose = request.query.is_on("verbose");
+    let has_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
+    if scope != "swarm" && api.is_local_network(target).await {
+        return api.proxy(&mut request).await;
+    }
+    let from_swarm = if let Ok(store) = api.store() {
+        let (state, no_leader) = match api.read_fail_fast(&request).await {
+            Ok(state) => (state, None),
+            Err(no_leader) => (store.local(), Some(no_leader)),
+        };
+        let with_status = |shown, found: &Network| docker_api::Network {
+            status: has_status.then(|| status::network_status(&state, found)),
+            ..shown
+        };
+        match lookup::network(&state, target) {
+            // Clients make this request before they attach a service, and do not need the members.
+            Ok(found) if scope == "swarm" && !verbose => Ok(with_status(convert::network(found), found)),
+            Ok(found) => Ok(with_status(
+                api.describe_network(found, NetworkMembers::from_state(&state, found), verbose).await,
+                found,
+            )),
+            Err(failure) if scope == "swarm" => convert::predefined(target).ok_or(no_leader.unwrap_or(failure)),
+            Err(failure) => Err(failure),
+        }
+    } else {
+        let view = api.deps().swarm.networks();
+        match lookup::network_view(&view, target) {
+            Some(view) => Ok(api.describe_network(&view.network, NetworkMembers::from_view(view), verbose).await),
+            None => Err(Failure::not_found("network", target)),
+        }
+    };
+    // As in Docker, another scope hides a swarm network's name but not its id.
+    let is_in_scope = |n: &docker_api::Network| matches!(scope.as_str(), "" | "swarm") || n.id.starts_with(target);
+    match from_swarm.and_then(|n| if is_in_scope(&n) { Ok(n) } else { Err(Failure::not_found("network", target)) }) {
+        Ok(found) => Ok(json(&found)),
+        Err(failure) if scope == "swarm" || api.is_backing_network_only(target).await => Err(failure),
+        Err(failure) => {
+            let response = api.proxy(&mut request).await;
+            if engine_knows(&response) { response } else { Err(failure) }
+        }
+    }
+}
+
+/// `POST /networks/create`
+pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let sent: NetworkKind = endpoints::peek(&mut request).await?;
+    let is_swarm_scoped = sent.driver == "overlay" || sent.scope == "swarm" || sent.ingress;
+    // A config-only network is always local, regardless of its driver.
+    if !is_swarm_scoped || sent.config_only {
+        if let Some(taken) = api.known_networks().iter().find(|n| sent.name == n.spec.name.as_str()) {
+            return Err(name_taken(Kind::Network, taken.spec.name.as_str()));
+        }
+        return api.proxy(&mut request).await;
+    }
+    let sent: NetworkCreate = request.json().await?;
+    let spec = convert::network_spec(sent)?;
+    let from_engine = api.deps().engine.networks().await.unwrap_or_default();
+    if from_engine.iter().any(|n| n.name == spec.name.as_str() && !n.labels.contains_key(SWARM_NETWORK_LABEL)) {
+        return Err(name_taken(Kind::Network, spec.name.as_str()));
+    }
+    let id: NetworkId = api.deps().env.rand.id25().parse().expect("id25 makes ids");
+    api.change(|state, now| Ok(network::create(state, id.clone(), spec.clone(), now)?)).await?;
+    if spec.attachable {
+        api.wait_for_backing_network(&id).await;
+    }
+    Ok(json_with(
+        StatusCode::CREATED,
+        &NetworkCreateResponse { id: id.to_string(), warning: convert::ignored_options(&spec) },
+    ))
+}
+
+/// `DELETE /networks/{id}`
+pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    if api.is_local_network(target).await {
+        return api.proxy(&mut request).await;
+    }
+    let is_known = attachable::find(&api.known_networks(), target).is_some();
+    // Another manager may have just created the network.
+    if is_known || api.current_fail_fast().await.is_ok_and(|state| lookup::network(&state, target).is_ok()) {
+        api.change(|state, now| Ok(network::remove(state, lookup::network(state, target)?, now)?)).await?;
+        let mut reply = empty();
+        *reply.status_mut() = StatusCode::NO_CONTENT;
+        return Ok(reply);
+    }
+    if api.is_backing_network_only(target).await {
+        return Err(Failure::not_found("network", target));
+    }
+    api.proxy(&mut request).await
+}
+
+/// `POST /networks/prune`: removes unused networks of the swarm and the local engine.
+pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let mut filters = request.query.filters()?;
+    // Validate first: with a mistyped filter ignored, every unused network would be removed.
+    filters.allow_only(&PRUNE_FILTERS)?;
+    let until = until(&filters, api.now())?;
+    let mut removed = BTreeSet::new();
+    // Swarm networks cannot be removed without a leader.
+    if let Ok(state) = api.read_fail_fast(&request).await {
+        let is_kept = |n: &Network| {
+            until.is_some_and(|until| n.meta.created_at > until)
+                || (filters.has("label!") && filters.labels("label!", &n.spec.labels))
+        };
+        let is_prunable = |n: &&Arc<Network>| !n.spec.ingress && filters.labels("label", &n.spec.labels) && !is_kept(n);
+        for found in state.networks().filter(is_prunable) {
+            let remove = |state: &Snapshot, now| match state.network(&found.id) {
+                Some(network) => Ok(network::remove(state, network, now)?),
+                None => Ok(Transaction::new(now)),
+            };
+            match api.change(remove).await {
+                Ok(()) => _ = removed.insert(found.spec.name.to_string()),
+                Err(error) => tracing::debug!(network = %found.spec.name, "network was not pruned: {}", error.message),
+            }
+        }
+    }
+    // Keep the backing networks of swarm networks, so that containers can still attach.
+    if !filters.has("label!") {
+        filters.add("label!", SWARM_NETWORK_LABEL);
+    }
+    // The engine's response is rewritten, so it must not be streamed.
+    request.uri = with_query(&request.uri, &["stream"], &[("filters", filters.to_json().as_str())])?;
+    let from_engine = api.proxy(&mut request).await;
+    if !engine_knows(&from_engine) {
+        return Ok(json(&NetworkPruneResponse { networks_deleted: Some(removed.into_iter().collect()) }));
+    }
+    rewrite_json(from_engine?, |response: &mut NetworkPruneResponse| {
+        removed.extend(response.networks_deleted.take().unwrap_or_default());
+        response.networks_deleted = (!removed.is_empty()).then(|| removed.into_iter().collect());
+    })
+    .await
+}
+
+/// Reads the `until` filter: networks created later are kept.
+fn until(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Failure> {
+    let mut values = filters.values("until");
+    let Some(text) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err(Failure::bad_request("more than one until filter specified"));
+    }
+    let seconds = parse_time_arg_utc(text, Duration::from_nanos(now.0)).ok_or_else(|| {
+        Failure::bad_request(format_args!(
+            "invalid filter 'until={text:.64}': use a duration such as 24h, a date such as 2026-01-02T15:04:05Z, or a Unix time"
+        ))
+    })?;
+    Ok(Some(Timestamp(unix_ns("until", &seconds)?.unwrap_or(0))))
+}

@@ -1,0 +1,39 @@
+//! Rejects endpoint options that would have no effect on a swarm network, before a container's request reaches the engine.
+
+use crate::transport::reply::{Reply, full};
+use crate::transport::request::Request;
+use crate::{Api, engine_proxy::attachable};
+use docker_api::{ContainerCreate, EndpointSettings, Failure, NetworkConnect, unsupported_in_endpoint};
+use serde::de::DeserializeOwned;
+
+/// `POST /containers/create`
+pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let sent: ContainerCreate = peek(&mut request).await?;
+    for (network, endpoint) in &sent.networking_config.endpoints_config {
+        check(api, network, endpoint.as_ref()).await?;
+    }
+    attachable::create(api, request).await
+}
+
+/// `POST /networks/{id}/connect`
+pub(crate) async fn connect(api: &Api, mut request: Request, network: &str) -> Result<Reply, Failure> {
+    let sent: NetworkConnect = peek(&mut request).await?;
+    check(api, network, sent.endpoint_config.as_ref()).await?;
+    attachable::connect(api, request, network).await
+}
+
+/// Reads the body and leaves it in the request. The engine reports a body that is malformed.
+pub(super) async fn peek<T: DeserializeOwned + Default>(request: &mut Request) -> Result<T, Failure> {
+    let bytes = request.bytes().await?;
+    let sent = serde_json::from_slice(&bytes).unwrap_or_default();
+    request.body = full(bytes);
+    Ok(sent)
+}
+
+async fn check(api: &Api, network: &str, endpoint: Option<&EndpointSettings>) -> Result<(), Failure> {
+    let Some(unsupported) = endpoint.and_then(unsupported_in_endpoint) else { return Ok(()) };
+    match api.resolve_swarm_network(network).await? {
+        Some(network) => Err(Failure::bad_request(format_args!("network {}: {unsupported}", network.spec.name))),
+        None => Ok(()),
+    }
+}

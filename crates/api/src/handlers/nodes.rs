@@ -1,0 +1,73 @@
+//! `/nodes`: list, inspect, update (availability, labels, role), remove.
+
+use crate::transport::reply::{Reply, empty, json};
+use crate::transport::request::Request;
+use crate::{Api, convert, state::lookup};
+use control::RaftGroup;
+use control::change::node::{self, NodeUpdate};
+use docker_api::{Failure, Filters};
+use model::Node;
+
+/// `GET /nodes`
+pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let filters = request.query.filters()?;
+    filters.allow_only(&["name", "id", "label", "node.label", "role", "membership"])?;
+    for (filter, allowed) in [("role", ["worker", "manager"]), ("membership", ["accepted", "pending"])] {
+        if let Some(bad) = filters.values(filter).find(|v| !allowed.contains(&v.to_ascii_lowercase().as_str())) {
+            return Err(Failure::bad_request(format_args!("invalid {filter} filter: '{bad}'")));
+        }
+    }
+    let snapshot = api.read(request).await?;
+    let raft = api.deps().swarm.raft();
+    let found = snapshot.nodes().filter(|n| matches(n, &filters));
+    Ok(json(&found.map(|n| convert::node(n, raft.as_ref())).collect::<Vec<_>>()))
+}
+
+fn matches(n: &Node, filters: &Filters) -> bool {
+    let description = n.description.as_ref();
+    let no_labels = Default::default();
+    filters.any("id", |id| n.id.as_str().starts_with(id))
+        && filters.any("name", |name| description.is_some_and(|d| d.hostname.starts_with(name)))
+        && filters.labels("label", description.map_or(&no_labels, |d| &d.engine.labels))
+        && filters.labels("node.label", &n.spec.labels)
+        && filters.any("role", |r| r.eq_ignore_ascii_case(n.spec.role.as_str()))
+        && filters.any("membership", |m| m.eq_ignore_ascii_case("accepted"))
+}
+
+/// `GET /nodes/{id}`
+pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
+    let snapshot = api.read(request).await?;
+    let found = lookup::node(&snapshot, id)?;
+    Ok(json(&convert::node(found, api.deps().swarm.raft().as_ref())))
+}
+
+/// `POST /nodes/{id}/update`
+pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
+    let sent: docker_api::NodeSpec = request.json().await?;
+    let version = request.query.version("node")?;
+    let spec = convert::node_spec(sent)?;
+    api.change(|state, now| {
+        let node = lookup::node(state, id)?;
+        let update = NodeUpdate { version, spec: spec.clone() };
+        Ok(node::update(state, node, update, group_of(api, node).as_ref(), now)?)
+    })
+    .await?;
+    Ok(empty())
+}
+
+/// `DELETE /nodes/{id}`
+pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
+    let force = request.query.is_on("force");
+    api.change(|state, now| {
+        let node = lookup::node(state, id)?;
+        Ok(node::remove(state, node, force, group_of(api, node).as_ref(), now)?)
+    })
+    .await?;
+    Ok(empty())
+}
+
+/// Returns the Raft group if the node is a member of it.
+fn group_of(api: &Api, node: &Node) -> Option<RaftGroup> {
+    let raft = api.deps().swarm.raft().filter(|raft| raft.managers.contains_key(&node.id));
+    raft.map(|raft| raft.group())
+}

@@ -1,0 +1,57 @@
+//! `POST /services/{id}/update`: applies a new spec, or rolls back to the previous one.
+
+use crate::handlers::services::{add_warnings, local_state_with, registry_auth};
+use crate::transport::reply::{Reply, json};
+use crate::transport::request::Request;
+use crate::{Api, convert, handlers::digests, state::lookup};
+use control::change::service::{self, AuthFrom, ServiceUpdate};
+use docker_api::{Failure, ServiceUpdateResponse};
+
+/// `POST /services/{id}/update`
+pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
+    let mut sent: docker_api::ServiceSpec = request.json().await?;
+    convert::adjust_for_version(request.path.version, &mut sent);
+    api.resolve_predefined_networks(&mut sent).await;
+    let version = request.query.version("service")?;
+    let rollback = match request.query.get("rollback") {
+        "" | "none" => false,
+        "previous" => true,
+        other => {
+            return Err(Failure::bad_request(format_args!(
+                "unrecognized rollback option {other:?}: use previous or none"
+            )));
+        }
+    };
+    let sent_auth = registry_auth(&request)?;
+    let mut warnings = digests::pin(api, &request, &mut sent).await;
+    let updated = api
+        .change_from(local_state_with(api, id)?, |state, now| {
+            let service = lookup::service(state, id)?;
+            let auth = match &sent_auth {
+                Some(auth) => Some(auth.clone()),
+                None => service::kept_auth(service, auth_from(&request)?)?,
+            };
+            let spec = convert::service_spec(state, sent.clone(), auth)?;
+            Ok(service::update(state, service, ServiceUpdate { version, spec, rollback }, now)?)
+        })
+        .await;
+    api.explain_local_network(updated).await?;
+    let state = api.store()?.local();
+    if let Ok(service) = lookup::service(&state, id) {
+        add_warnings(api, &service.id, &mut warnings)?;
+        if let Some(warning) = control::anonymous_volumes::warning(&state, service) {
+            warnings.get_or_insert_default().push(warning);
+        }
+    }
+    Ok(json(&ServiceUpdateResponse { warnings }))
+}
+
+fn auth_from(request: &Request) -> Result<AuthFrom, Failure> {
+    match request.query.get("registryAuthFrom") {
+        "" | "spec" => Ok(AuthFrom::Spec),
+        "previous-spec" => Ok(AuthFrom::PreviousSpec),
+        other => Err(Failure::bad_request(format_args!(
+            "unsupported registryAuthFrom value {other:?}: use spec or previous-spec"
+        ))),
+    }
+}

@@ -1,0 +1,177 @@
+//! `/services`: list, inspect, create, remove.
+
+use crate::transport::reply::{Reply, empty, json, json_bytes, json_with};
+use crate::transport::request::{ApiVersion, Request};
+use crate::{Api, convert, handlers::digests, state::json_cache, state::lookup};
+use base64::Engine as _;
+use control::change;
+use docker_api::{Failure, Filters, ServiceCreateResponse, ServiceStatus};
+use http::StatusCode;
+use model::{Mode, NodeState, RegistryAuth, Service, ServiceId, TaskState};
+use seams::RandExt as _;
+use store::Snapshot;
+
+/// The first API version that supports `GET /services?status=`.
+const STATUS_SINCE: ApiVersion = ApiVersion(1, 41);
+
+/// Clients of older versions expect a service's networks in its spec instead of its task template.
+const TASK_NETWORKS_SINCE: ApiVersion = ApiVersion(1, 25);
+
+/// `GET /services`
+pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let filters = request.query.filters()?;
+    filters.allow_only(&["name", "id", "label", "mode", "runtime"])?;
+    let snapshot = api.read(request).await?;
+    // Older clients do not know the parameter.
+    let knows_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
+    let status = knows_status && request.query.parsed_bool("status")?.unwrap_or(false);
+    if filters.is_empty() && !status {
+        return Ok(json_bytes(StatusCode::OK, api.0.json_cache.all_services(&snapshot)));
+    }
+    let found = snapshot.services().filter(|s| matches(s, &filters));
+    let rendered = found.map(|s| {
+        let plain = api.0.json_cache.service(&snapshot, s);
+        if status { json_cache::with_field(&plain, "ServiceStatus", &task_counts(&snapshot, s)) } else { plain }
+    });
+    Ok(json_bytes(StatusCode::OK, json_cache::list(rendered)))
+}
+
+fn matches(s: &Service, filters: &Filters) -> bool {
+    filters.any("name", |n| s.spec.name.as_str().starts_with(n))
+        && filters.any("id", |id| s.id.as_str().starts_with(id))
+        && filters.labels("label", &s.spec.labels)
+        && filters.any("mode", |m| m == s.spec.mode.as_str())
+        && convert::matches_runtime(filters, &s.spec.task)
+}
+
+/// Counts a service's tasks as SwarmKit does (manager/controlapi, `ListServiceStatuses`), except that tasks on a node
+/// that is down do not count as running.
+fn task_counts(snapshot: &Snapshot, s: &Service) -> ServiceStatus {
+    let on_node_that_is_down = |id| snapshot.node(id).is_none_or(|n| n.status.state == NodeState::Down);
+    let iteration = s.progress.job.map(|job| job.iteration);
+    let mut count = ServiceStatus::default();
+    match s.spec.mode {
+        Mode::Replicated { replicas } => count.desired_tasks = replicas,
+        // Report the concurrency limit even if fewer tasks remain.
+        Mode::ReplicatedJob { max_concurrent, .. } => count.desired_tasks = max_concurrent,
+        Mode::Global | Mode::GlobalJob => {}
+    }
+    // For a job, count only the current iteration.
+    for task in snapshot.tasks_of_service(&s.id).filter(|t| !s.spec.mode.is_job() || t.job_iteration == iteration) {
+        let state = task.status.state;
+        if state == TaskState::Running && !task.node_id.as_ref().is_some_and(on_node_that_is_down) {
+            count.running_tasks += 1;
+        }
+        if s.spec.mode.is_job() && state == TaskState::Complete {
+            count.completed_tasks += 1;
+        }
+        let is_desired = match task.desired {
+            TaskState::Running => true,
+            TaskState::Complete => state != TaskState::Complete,
+            _ => false,
+        };
+        if s.spec.mode.is_global() && is_desired {
+            count.desired_tasks += 1;
+        }
+    }
+    count
+}
+
+/// `GET /services/{id}`
+pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
+    let snapshot = api.read(request).await?;
+    let found = lookup::service(&snapshot, id)?;
+    let inserts_defaults = request.query.parsed_bool("insertDefaults")?.unwrap_or(false);
+    let knows_networks = request.path.version.is_none_or(|v| v >= TASK_NETWORKS_SINCE);
+    if !inserts_defaults && knows_networks {
+        return Ok(json_bytes(StatusCode::OK, api.0.json_cache.service(&snapshot, found)));
+    }
+    let mut service = convert::service(found);
+    if inserts_defaults {
+        convert::insert_defaults(&mut service.spec);
+    }
+    if !knows_networks {
+        // The client sends this spec back when it updates the service.
+        service.spec.networks = std::mem::take(&mut service.spec.task_template.networks);
+    }
+    Ok(json(&service))
+}
+
+/// Adds the warnings about a service's routes, published ports, volumes and network options, so that the user sees them
+/// immediately.
+pub(crate) fn add_warnings(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<String>>) -> Result<(), Failure> {
+    let state = api.store()?.local();
+    let mut found = control::routing::warnings(&state, id);
+    found.extend(state.service(id).and_then(|s| change::service::port_warning(&s.spec, s.previous_spec.as_ref())));
+    found.extend(state.service(id).into_iter().flat_map(|s| control::volumes::service_warnings(&state, s)));
+    found
+        .extend(state.service(id).into_iter().flat_map(|s| convert::ignored_attachment_options(&s.spec.task.networks)));
+    if !found.is_empty() {
+        warnings.get_or_insert_default().extend(found);
+    }
+    Ok(())
+}
+
+/// `POST /services/create`
+pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let mut sent: docker_api::ServiceSpec = request.json().await?;
+    convert::adjust_for_version(request.path.version, &mut sent);
+    api.resolve_predefined_networks(&mut sent).await;
+    let auth = registry_auth(&request)?;
+    let mut warnings = digests::pin(api, &request, &mut sent).await;
+    let local_state = api.store()?.local();
+    let rand = &*api.deps().env.rand;
+    let unnamed = sent.name.is_empty();
+    if unnamed {
+        sent.name = change::service::free_name(&local_state, rand).to_string();
+    }
+    let id: ServiceId = rand.id25().parse().expect("id25 makes ids");
+    let created = api
+        .change_from(Some(local_state), |state, now| {
+            // Another request may have taken the generated name in the meantime.
+            if unnamed && lookup::service_exact(state, &sent.name).is_some() {
+                sent.name = change::service::free_name(state, rand).to_string();
+            }
+            let spec = convert::service_spec(state, sent.clone(), auth.clone())?;
+            Ok(change::service::create(state, id.clone(), spec, now)?)
+        })
+        .await;
+    api.explain_local_network(created).await?;
+    add_warnings(api, &id, &mut warnings)?;
+    Ok(json_with(StatusCode::CREATED, &ServiceCreateResponse { id: id.to_string(), warnings }))
+}
+
+/// `DELETE /services/{id}`
+pub(crate) async fn remove(api: &Api, target: &str) -> Result<Reply, Failure> {
+    api.change_from(local_state_with(api, target)?, |state, now| {
+        Ok(change::service::remove(&lookup::service(state, target)?.id, now))
+    })
+    .await?;
+    Ok(empty())
+}
+
+/// Returns the local state if it contains a service with exactly this ID or name. The first attempt then needs no round
+/// trip to the leader.
+pub(crate) fn local_state_with(api: &Api, target: &str) -> Result<Option<Snapshot>, Failure> {
+    let local_state = api.store()?.local();
+    Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state))
+}
+
+/// Returns the registry credentials if the client sent a base64-encoded JSON object with at least one non-empty value.
+pub(crate) fn registry_auth(request: &Request) -> Result<Option<RegistryAuth>, Failure> {
+    let encoded = request.header("x-registry-auth");
+    if encoded.is_empty() {
+        return Ok(None);
+    }
+    // Clients differ in padding.
+    let unpadded = encoded.trim_end_matches('=');
+    let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD
+        .decode(unpadded)
+        .or_else(|_| base64::engine::general_purpose::STANDARD_NO_PAD.decode(unpadded));
+    let object = bytes.ok().and_then(|b| serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&b).ok());
+    let Some(object) = object else {
+        return Err(Failure::bad_request("invalid X-Registry-Auth header: it is not the base64 form of a JSON object"));
+    };
+    let has_value = object.values().any(|v| !v.is_null() && v.as_str() != Some(""));
+    Ok(has_value.then(|| RegistryAuth(encoded.to_owned())))
+}

@@ -1,0 +1,98 @@
+//! `/tasks`: list and inspect.
+
+use crate::transport::reply::{Reply, json_bytes};
+use crate::transport::request::Request;
+use crate::{Api, convert, state::json_cache, state::lookup};
+use docker_api::{Failure, Filters};
+use http::StatusCode;
+use model::{NodeId, ServiceId, Task, TaskState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use store::Snapshot;
+
+const FILTERS: [&str; 9] =
+    ["name", "id", "label", "service", "node", "desired-state", "_up-to-date", "runtime", "is-task"];
+
+/// Longer lists are serialized on the blocking pool, because that can take seconds and must not delay Raft heartbeats.
+const LONG_LIST_THRESHOLD: usize = 2_000;
+/// The maximum number of long lists serialized concurrently. Further requests wait.
+pub(crate) const MAX_CONCURRENT_LONG_LISTS: usize = 2;
+
+/// The task filters, with service and node names resolved to IDs.
+struct TaskFilter {
+    filters: Filters,
+    services: BTreeSet<ServiceId>,
+    nodes: BTreeSet<NodeId>,
+}
+
+/// `GET /tasks`
+pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let filters = request.query.filters()?;
+    filters.allow_only(&FILTERS)?;
+    let bad_state = filters.values("desired-state").find(|s| TaskState::parse(&s.to_ascii_lowercase()).is_none());
+    if let Some(state) = bad_state {
+        return Err(Failure::bad_request(format_args!("invalid desired-state filter: '{state}'")));
+    }
+    let snapshot = api.read(request).await?;
+    let services = filters.values("service").map(|s| lookup::service(&snapshot, s).map(|s| s.id.clone()));
+    let services = services.collect::<Result<BTreeSet<_>, _>>()?;
+    let nodes = filters.values("node").map(|n| lookup::node(&snapshot, n).map(|n| n.id.clone()));
+    let nodes = nodes.collect::<Result<BTreeSet<_>, _>>()?;
+    let task_filter = TaskFilter { filters, services, nodes };
+    let is_long = candidates(&snapshot, &task_filter).nth(LONG_LIST_THRESHOLD).is_some();
+    let (api, permits) = (api.clone(), Arc::clone(&api.0.long_lists));
+    let list = move || {
+        let found = candidates(&snapshot, &task_filter).filter(|t| task_filter.matches(&snapshot, t));
+        json_bytes(StatusCode::OK, json_cache::list(found.map(|t| api.0.json_cache.task(&snapshot, t))))
+    };
+    if is_long { crate::extensions::dry_run::run_bounded(permits, list).await } else { Ok(list()) }
+}
+
+/// Returns the tasks to filter, using an index where possible.
+fn candidates<'a>(snapshot: &'a Snapshot, task_filter: &'a TaskFilter) -> Box<dyn Iterator<Item = &'a Arc<Task>> + 'a> {
+    if !task_filter.services.is_empty() {
+        return Box::new(task_filter.services.iter().flat_map(|s| snapshot.tasks_of_service(s)));
+    }
+    if !task_filter.nodes.is_empty() {
+        return Box::new(task_filter.nodes.iter().flat_map(|n| snapshot.tasks_on_node(n)));
+    }
+    Box::new(snapshot.tasks())
+}
+
+/// `GET /tasks/{id}`
+pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
+    let snapshot = api.read(request).await?;
+    let found = lookup::task(&snapshot, id)?;
+    Ok(json_bytes(StatusCode::OK, api.0.json_cache.task(&snapshot, found)))
+}
+
+// === impl TaskFilter ===
+
+impl TaskFilter {
+    fn matches(&self, snapshot: &Snapshot, t: &Task) -> bool {
+        let f = &self.filters;
+        let is_current =
+            |t: &Task| snapshot.service(&t.service_id).is_some_and(|s| control::is_up_to_date(snapshot, s, t));
+        (self.services.is_empty() || self.services.contains(&t.service_id))
+            && (self.nodes.is_empty() || t.node_id.as_ref().is_some_and(|n| self.nodes.contains(n)))
+            && f.any("id", |id| t.id.as_str().starts_with(id))
+            && f.any("name", |name| t.name().starts_with(name))
+            && f.any("desired-state", |s| s.eq_ignore_ascii_case(t.desired.as_str()))
+            && convert::matches_runtime(f, &t.spec)
+            && f.any("_up-to-date", |yes| is_on(yes) == is_current(t))
+            && (!f.has("label") || labels(snapshot, t).is_some_and(|labels| f.labels("label", labels)))
+    }
+}
+
+/// Returns the labels that the `label` filter matches, which in Docker are the service's. After the service is removed,
+/// the container's labels still name the stack, so that `stack rm` can wait for the last task.
+fn labels<'a>(snapshot: &'a Snapshot, task: &'a Task) -> Option<&'a BTreeMap<String, String>> {
+    match snapshot.service(&task.service_id) {
+        Some(service) => Some(&service.spec.labels),
+        None => task.spec.container().map(|container| &container.labels),
+    }
+}
+
+fn is_on(text: &str) -> bool {
+    matches!(text, "1" | "t" | "T" | "true" | "TRUE" | "True")
+}

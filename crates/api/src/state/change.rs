@@ -1,0 +1,91 @@
+//! The loop that applies a user's change: validate it against a snapshot with [`control::change`], propose the
+//! transaction, and validate again after a conflict.
+
+use crate::state::rejection::ChangeError;
+use crate::{Api, state::store_access};
+use docker_api::Failure;
+use model::Timestamp;
+use std::future::ready;
+use store::{Conflict, ProposeError, Snapshot, Transaction};
+
+/// The maximum number of attempts per change. Conflicts are normal, because the swarm also writes to the objects that
+/// users change, for example update progress and joined nodes.
+const MAX_ATTEMPTS: usize = 8;
+
+// === impl Api ===
+
+impl Api {
+    /// Proposes the transaction that `build` returns, unless it is empty.
+    pub(crate) async fn change(
+        &self,
+        build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError>,
+    ) -> Result<(), Failure> {
+        self.change_from(None, build).await
+    }
+
+    /// Like [`Api::change`], but the first attempt uses `local_state`, which may be stale. This is safe because the
+    /// transaction checks its preconditions at commit, and a state-dependent rejection is retried with the leader's
+    /// current state.
+    pub(crate) async fn change_from(
+        &self,
+        local_state: Option<Snapshot>,
+        mut build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError>,
+    ) -> Result<(), Failure> {
+        self.change_async(local_state, |state, now| ready(build(&state, now))).await
+    }
+
+    /// Like [`Api::change_from`], for an asynchronous `build` that also consults something other than the state.
+    pub(crate) async fn change_async<F: Future<Output = Result<Transaction, ChangeError>>>(
+        &self,
+        mut local_state: Option<Snapshot>,
+        mut build: impl FnMut(Snapshot, Timestamp) -> F,
+    ) -> Result<(), Failure> {
+        if let Some(dry_run) = &self.0.dry_run {
+            return dry_run.record(build(dry_run.state(), self.now()).await?);
+        }
+        for attempt in 1.. {
+            let may_be_stale = local_state.is_some();
+            let (store, state) = match local_state.take() {
+                Some(state) => (self.store()?, state),
+                None => self.read_for_write().await?,
+            };
+            let tx = match build(state, self.now()).await {
+                Err(ChangeError::State(_)) if may_be_stale => continue,
+                result => result?,
+            };
+            if tx.is_empty() {
+                return Ok(());
+            }
+            match store.propose(Transaction { by: self.author(), ..tx }).await {
+                Ok(_) => return Ok(()),
+                Err(ProposeError::Conflict(conflict)) if attempt < MAX_ATTEMPTS && is_retryable(&conflict) => {}
+                Err(e) => return Err(store_access::propose_failure(e)),
+            }
+        }
+        unreachable!("the last attempt returns")
+    }
+
+    /// Returns the author that events show for this API's changes.
+    fn author(&self) -> String {
+        match &*self.1 {
+            "" => self.own_hostname().map_or("socket".into(), |name| format!("socket of {name}")),
+            name => name.to_owned(),
+        }
+    }
+
+    /// Returns this node's hostname, if it is known yet.
+    fn own_hostname(&self) -> Option<String> {
+        let swarm = &self.deps().swarm;
+        let described = || {
+            let id = swarm.local().node_id?;
+            let state = swarm.store().ok()?.local();
+            Some(state.node(&id)?.description.as_ref()?.hostname.clone())
+        };
+        swarm.hostname().or_else(described).filter(|name| !name.is_empty())
+    }
+}
+
+/// Returns whether a retry with a newer state could succeed. Retrying does not help when the store is full.
+fn is_retryable(conflict: &Conflict) -> bool {
+    !matches!(conflict, Conflict::Full { .. })
+}

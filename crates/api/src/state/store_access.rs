@@ -1,0 +1,114 @@
+//! Reads from the store, and converts store errors to API errors.
+
+use crate::Api;
+use crate::state::rejection::name_taken;
+use crate::transport::request::Request;
+use docker_api::errors::Code;
+use docker_api::{Failure, TlsInfo, errors};
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Conflict, Kind, ObjectId, ProposeError, ReadError, Snapshot, StoreClient};
+use tokio::time::timeout;
+
+/// How long to wait for a leader when the request can also be served without one. Longer than an election.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+// === impl Api ===
+
+impl Api {
+    /// Returns the store, or Docker's 503 error with the reason why this node has none.
+    pub(crate) fn store(&self) -> Result<Arc<dyn StoreClient>, Failure> {
+        self.deps().swarm.store().map_err(|e| Failure::new(503, e))
+    }
+
+    /// Returns the snapshot for a read-only request.
+    pub(crate) async fn read(&self, request: &Request) -> Result<Snapshot, Failure> {
+        let store = self.store()?;
+        if request.wants_stale() {
+            return Ok(store.local());
+        }
+        store.current().await.map_err(read_failure)
+    }
+
+    /// Like [`Api::read`], but fails fast without a leader, for requests that the engine can also serve.
+    pub(crate) async fn read_fail_fast(&self, request: &Request) -> Result<Snapshot, Failure> {
+        if request.wants_stale() { Ok(self.store()?.local()) } else { self.current_fail_fast().await }
+    }
+
+    /// Returns the current state, or fails after [`LEADER_TIMEOUT`] if there appears to be no leader.
+    pub(crate) async fn current_fail_fast(&self) -> Result<Snapshot, Failure> {
+        let store = self.store()?;
+        let mut pending = store.current();
+        let read = match timeout(LEADER_TIMEOUT, &mut pending).await {
+            Ok(read) => read,
+            Err(_) if self.seems_leaderless() => Err(ReadError::NoLeader { waited: LEADER_TIMEOUT }),
+            Err(_) => pending.await,
+        };
+        read.map_err(read_failure)
+    }
+
+    /// Returns whether no leader is known, or too few managers are reachable to elect one.
+    fn seems_leaderless(&self) -> bool {
+        let raft = self.deps().swarm.raft();
+        raft.is_none_or(|raft| raft.leader.is_none() || raft.group().fault_tolerance().is_none())
+    }
+
+    /// Returns the store and the current snapshot for a request that makes a change.
+    pub(crate) async fn read_for_write(&self) -> Result<(Arc<dyn StoreClient>, Snapshot), Failure> {
+        let store = self.store()?;
+        self.0.event_history.wait_until_recording().await;
+        let snapshot = store.current().await.map_err(read_failure)?;
+        Ok((store, snapshot))
+    }
+
+    /// Returns the CA information in Docker's format.
+    pub(crate) fn tls(&self) -> TlsInfo {
+        use base64::Engine as _;
+        let base64 = base64::engine::general_purpose::STANDARD;
+        self.deps().swarm.tls_info().map_or_else(TlsInfo::default, |t| TlsInfo {
+            trust_root: t.trust_root_pem,
+            cert_issuer_subject: base64.encode(t.issuer_subject_der),
+            cert_issuer_public_key: base64.encode(t.issuer_public_key_der),
+        })
+    }
+}
+
+/// Converts a read error. Without a leader the status is 500, which matches SwarmKit's code `Unknown` in the message.
+pub(crate) fn read_failure(e: ReadError) -> Failure {
+    match e {
+        ReadError::NoLeader { .. } => Failure::new(500, e),
+        ReadError::NotManager => Failure::new(503, errors::MANAGER_NOT_READY),
+    }
+}
+
+/// Converts the error of a proposal that failed or whose outcome is unknown.
+pub(crate) fn propose_failure(e: ProposeError) -> Failure {
+    match e {
+        ProposeError::Conflict(conflict) => conflict_failure(conflict),
+        ProposeError::TooLarge(too_large) => Failure::rpc(Code::InvalidArgument, too_large),
+        ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } | ProposeError::Deposed { .. } => {
+            Failure::new(500, e)
+        }
+        ProposeError::NotManager => Failure::new(503, errors::MANAGER_NOT_READY),
+    }
+}
+
+fn conflict_failure(conflict: Conflict) -> Failure {
+    match conflict {
+        Conflict::Changed { .. } => Failure::out_of_sequence(),
+        Conflict::Missing(id) => Failure::not_found(kind_name(&id), id.as_str()),
+        Conflict::NameTaken { kind, name } => name_taken(kind, &name),
+        // Removal normally reports the referencing services itself. This conflict means that a reference was added
+        // concurrently.
+        other @ Conflict::Referenced { .. } => Failure::rpc(Code::InvalidArgument, other),
+        full @ Conflict::Full { .. } => Failure::rpc(Code::ResourceExhausted, full),
+        other @ (Conflict::Exists(_) | Conflict::AddressTaken { .. }) => Failure::rpc(Code::AlreadyExists, other),
+    }
+}
+
+fn kind_name(id: &ObjectId) -> &'static str {
+    match id.kind() {
+        Kind::Cluster => "swarm",
+        kind => kind.as_str(),
+    }
+}

@@ -1,0 +1,111 @@
+//! Request dispatch: finds the route, authorizes the caller and runs the handler.
+
+use crate::routes::{ApiRoute, Handler};
+use crate::transport::access;
+use crate::transport::caller::Caller;
+use crate::transport::go_compat::Exchange;
+use crate::transport::reply::{Body, Reply, failure, redirect, with_permit};
+use crate::transport::request::{Path, Query, Request, WriteFn, clean_url};
+use crate::transport::timeout_stream::StallPolicy;
+use crate::{Api, extensions::dry_run, handlers::system};
+use docker_api::Failure;
+use http::{Method, request::Parts};
+use tokio::sync::OwnedSemaphorePermit;
+
+/// The state of the connection that a request arrived on.
+pub(crate) struct ConnectionContext {
+    /// The authenticated client.
+    pub(crate) caller: Caller,
+    /// Whether the connection times out when the client stops reading.
+    pub(crate) stall_policy: StallPolicy,
+    /// The progress of the current request and response.
+    pub(crate) exchange: Exchange,
+}
+
+/// Handles one request. The body is not read until the request has been authorized.
+pub(crate) async fn dispatch(api: &Api, connection: &ConnectionContext, parts: Parts, body: Body) -> Reply {
+    if let Some(clean) = clean_url(&parts.uri) {
+        return redirect(&clean);
+    }
+    let result = match admit(api, &connection.caller, &parts) {
+        Ok((route, path, permit)) => {
+            connection.stall_policy.allow_pause(route.allows_paused_reader());
+            connection.exchange.streaming(route.streaming);
+            let name = route.path_param(&path);
+            let request = Request {
+                method: parts.method,
+                path,
+                query: Query::parse(parts.uri.query()),
+                headers: parts.headers,
+                caller: connection.caller.clone(),
+                body,
+                uri: parts.uri,
+                http_version: parts.version,
+                extensions: parts.extensions,
+                may_upgrade: route.upgrades,
+                stream_permit: permit,
+            };
+            handle(api, route, request, name).await
+        }
+        Err(e) => Err(e),
+    };
+    let mut reply = result.unwrap_or_else(|e| failure(&e));
+    system::common_headers(api, reply.headers_mut()).await;
+    reply
+}
+
+/// Authorizes a request. Returns its route, its path and, for a streaming route, a stream permit.
+fn admit(
+    api: &Api,
+    caller: &Caller,
+    parts: &Parts,
+) -> Result<(&'static ApiRoute, Path, Option<OwnedSemaphorePermit>), Failure> {
+    let path = Path::parse(parts.uri.path())?;
+    let route = access::authorize(caller, &parts.method, &path, api.deps().env.clock.unix_now())?;
+    // An upgraded connection can change anything, regardless of its method.
+    if caller.expires_at.is_some() && (route.upgrades || !matches!(parts.method, Method::GET | Method::HEAD)) {
+        tracing::info!(caller = caller.name, method = %parts.method, path = path.rest, "write request on the API's TCP port");
+    }
+    let permit = route.streaming.then(|| api.acquire_stream_permit()).transpose()?;
+    Ok((route, path, permit))
+}
+
+/// Runs the route's handler. `name` is the value of the route's first path parameter.
+async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name: String) -> Result<Reply, Failure> {
+    match route.handler {
+        Handler::Read(read) => {
+            let reply = read(api, &request, &name).await?;
+            Ok(with_permit(reply, request.stream_permit.take()))
+        }
+        Handler::Write(write) => run_to_completion(api, route, write, request, name).await,
+        Handler::Engine => api.proxy(&mut request).await,
+        Handler::Both(handler) => {
+            let api = api.on_behalf_of(&request.caller);
+            handler(&api, request, &name).await
+        }
+    }
+}
+
+/// Runs a write handler in a separate task, so that it completes even if the client disconnects.
+async fn run_to_completion(
+    api: &Api,
+    route: &'static ApiRoute,
+    write: WriteFn,
+    request: Request,
+    name: String,
+) -> Result<Reply, Failure> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let api = api.on_behalf_of(&request.caller);
+    api.deps().tasks.clone().spawn_graceful("api request", async move {
+        let reply = match request.query.is_on("plan") {
+            true if route.plannable => dry_run::respond(&api, write, request, &name).await,
+            true => Err(dry_run::not_plannable()),
+            false => write(&api, request, &name).await,
+        };
+        let _client_is_gone = sender.send(reply);
+    });
+    receiver.await.unwrap_or_else(|_| {
+        let text = "the daemon is stopping, so the outcome of the request is unknown; check the current state before you retry";
+        Err(Failure::new(503, text))
+    })
+}

@@ -1,0 +1,279 @@
+//! Allocates network addresses to services and tasks, and ingress ports to services.
+//!
+//! The control loops run only on the leader, and one plan at a time. [`Allocations`] tracks what the current plan has
+//! allocated but not yet committed. Standalone containers get addresses concurrently (`change::attachment`), so a plan
+//! checks at commit time that its addresses are still free.
+
+use crate::{InjectedBugs, allocator::address};
+use ipnet::IpNet;
+use model::{
+    Attachment, Endpoint, EndpointMode, Network, NetworkId, NetworkName, PortConfig, Protocol, Service, ServiceId,
+    Task, VirtualIp,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use store::Snapshot;
+
+/// The range of automatically assigned published ports (SwarmKit `manager/allocator/portallocator.go`).
+const DYNAMIC_PORTS: RangeInclusive<u16> = 30000..=32767;
+
+/// The addresses and ports that one plan has allocated so far.
+#[derive(Default)]
+pub(crate) struct Allocations {
+    networks: BTreeMap<NetworkId, NetworkAllocations>,
+    /// The published ports and their services. Built on the first port allocation.
+    ports: Option<BTreeMap<(Protocol, u16), ServiceId>>,
+    bugs: InjectedBugs,
+}
+
+#[derive(Default)]
+struct NetworkAllocations {
+    addresses: BTreeSet<IpAddr>,
+    /// For the ingress network, the nodes' addresses. Its subnet may overlap theirs, and a node treats packets to its
+    /// own address as local.
+    nodes: BTreeSet<IpAddr>,
+    /// The last allocated IPv4 and IPv6 address.
+    newest: [Option<IpAddr>; 2],
+    /// Whether an allocation has failed because no address was free.
+    is_full: bool,
+}
+
+/// The reason why a task cannot be attached to its networks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AllocationError {
+    /// The network has no free address.
+    #[error(
+        "no address left on network {network} ({subnets}): remove tasks or services from it, or use a network with a larger subnet"
+    )]
+    Exhausted {
+        /// The network.
+        id: NetworkId,
+        /// Its name.
+        network: NetworkName,
+        /// Its subnets.
+        subnets: String,
+    },
+    /// The network no longer exists.
+    #[error("network {0} not found")]
+    NetworkNotFound(NetworkId),
+    /// The service publishes ports, but there is no ingress network.
+    #[error("no ingress network is present: create one with `network create --driver overlay --ingress`")]
+    NoIngress,
+}
+
+/// Returns the ingress network, which carries the traffic to published ports.
+pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
+    snapshot.networks().find(|n| n.spec.ingress)
+}
+
+/// Returns true if the task is attached to the ingress network, or if the service does not need it. The specific ports
+/// and routes do not affect tasks. Returns false for a task that is still attached to a removed ingress network.
+pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
+    let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
+    let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());
+    !is_stranded && (task.node_id.is_none() || !service.needs_ingress() || ingress(snapshot).is_none_or(is_on))
+}
+
+/// Returns the reason why a new task of the service would get no addresses now, or `None` if it would get them.
+pub(crate) fn allocation_error(snapshot: &Snapshot, service: &Service) -> Option<AllocationError> {
+    let mut allocations = Allocations::default();
+    let endpoint = allocations.endpoint(snapshot, service);
+    allocations.attach(snapshot, &Service { endpoint, ..service.clone() }).err()
+}
+
+/// Returns the service's ingress ports that are not allocated, because another service has them.
+pub(crate) fn missing_ports(service: &Service) -> impl Iterator<Item = &PortConfig> {
+    let ports = service.spec.match_mesh_ports(&service.endpoint.ports);
+    ports.filter_map(|(requested, allocated)| allocated.is_none().then_some(requested))
+}
+
+/// Returns the swarm networks of the service and its tasks. As in Docker, the ingress network comes first.
+fn networks<'a>(
+    snapshot: &'a Snapshot,
+    service: &'a Service,
+) -> impl Iterator<Item = Result<&'a Arc<Network>, AllocationError>> {
+    let ingress = service.needs_ingress().then(|| ingress(snapshot).ok_or(AllocationError::NoIngress));
+    let named = service.spec.task.swarm_networks();
+    ingress
+        .into_iter()
+        .chain(named.map(|id| snapshot.network(id).ok_or_else(|| AllocationError::NetworkNotFound(id.clone()))))
+}
+
+fn uses_vips(service: &Service) -> bool {
+    service.spec.endpoint.as_ref().is_none_or(|e| e.mode == EndpointMode::Vip)
+}
+
+// === impl AllocationError ===
+
+impl AllocationError {
+    /// Returns true if the task holds an address on the exhausted network.
+    pub(crate) fn is_held_by(&self, task: &Task) -> bool {
+        matches!(self, AllocationError::Exhausted { id, .. } if task.attachments.iter().any(|a| a.network == *id))
+    }
+}
+
+// === impl NetworkAllocations ===
+
+impl NetworkAllocations {
+    fn of(snapshot: &Snapshot, network: &Network) -> NetworkAllocations {
+        let nodes = snapshot.nodes().filter(|_| network.spec.ingress).filter_map(|node| node.data_path());
+        NetworkAllocations { nodes: nodes.collect(), ..NetworkAllocations::default() }
+    }
+}
+
+// === impl Allocations ===
+
+impl Allocations {
+    pub(crate) fn new(bugs: InjectedBugs) -> Allocations {
+        Allocations { bugs, ..Allocations::default() }
+    }
+
+    /// Returns the service's endpoint: the VIPs and ports that it has and still needs, plus the missing ones that can
+    /// be allocated.
+    pub(crate) fn endpoint(&mut self, snapshot: &Snapshot, service: &Service) -> Endpoint {
+        let mut addresses = Vec::new();
+        for network in networks(snapshot, service).flatten().filter(|_| uses_vips(service)) {
+            let known = addresses.len();
+            addresses.extend(service.endpoint.addresses.iter().filter(|a| a.network == network.id).cloned());
+            if addresses.len() > known {
+                continue;
+            }
+            if let Ok(new) = self.allocate_addresses(snapshot, network) {
+                let of_network = |address| VirtualIp { network: network.id.clone(), address };
+                addresses.extend(new.into_iter().map(of_network));
+            }
+        }
+        Endpoint { addresses, ports: self.allocate_ports(snapshot, service) }
+    }
+
+    /// Allocates addresses for a new task of the service on each of its networks.
+    ///
+    /// # Errors
+    /// Fails if a network has no address for the task, or had none for the service's VIP, without which clients could
+    /// not reach the task.
+    pub(crate) fn attach(
+        &mut self,
+        snapshot: &Snapshot,
+        service: &Service,
+    ) -> Result<Vec<Attachment>, AllocationError> {
+        let mut attachments = Vec::new();
+        for network in networks(snapshot, service) {
+            let has_own = |n: &Network| service.endpoint.addresses.iter().any(|a| a.network == n.id);
+            let addresses = network.and_then(|network| {
+                if uses_vips(service) && !has_own(network) {
+                    return Err(exhausted_error(network));
+                }
+                Ok((network, self.allocate_addresses(snapshot, network)?))
+            });
+            match addresses {
+                // Aliases belong to the service, not to the task.
+                Ok((network, addresses)) => {
+                    attachments.push(Attachment { network: network.id.clone(), addresses, aliases: Vec::new() });
+                }
+                Err(error) => {
+                    self.release(&attachments);
+                    return Err(error);
+                }
+            }
+        }
+        Ok(attachments)
+    }
+
+    /// Releases the addresses of a task that could not be scheduled.
+    pub(crate) fn release(&mut self, attachments: &[Attachment]) {
+        for attachment in attachments {
+            let Some(allocated) = self.networks.get_mut(&attachment.network) else { continue };
+            attachment.addresses.iter().for_each(|a| _ = allocated.addresses.remove(&a.addr()));
+            // Reset the cursor, so that the next task gets the same address.
+            (allocated.newest, allocated.is_full) = ([None; 2], false);
+        }
+    }
+
+    /// Allocates one address of each family that the network has.
+    fn allocate_addresses(&mut self, snapshot: &Snapshot, network: &Network) -> Result<Vec<IpNet>, AllocationError> {
+        let allocated =
+            self.networks.entry(network.id.clone()).or_insert_with(|| NetworkAllocations::of(snapshot, network));
+        if allocated.is_full {
+            return Err(exhausted_error(network));
+        }
+        let mut found = Vec::new();
+        for is_ipv6 in [false, true] {
+            let mut subnets = network.subnets.iter().filter(|s| s.subnet.addr().is_ipv6() == is_ipv6).peekable();
+            if subnets.peek().is_none() {
+                continue;
+            }
+            let last = allocated.newest[usize::from(is_ipv6)]
+                .or_else(|| snapshot.last_allocated_address(&network.id, is_ipv6));
+            let last = last.filter(|_| !self.bugs.reuse_addresses.is_on());
+            let is_held = |a: &IpAddr| {
+                allocated.addresses.contains(a) || allocated.nodes.contains(a) || snapshot.is_held(&network.id, *a)
+            };
+            // Tasks on the ingress network do not talk to each other, so it does not matter which subnet they are in.
+            let next = match network.spec.ingress {
+                true => address::next_free_across(subnets.collect(), last, is_held),
+                false => subnets.find_map(|s| Some((s, address::next_free(s, last, is_held)?))),
+            };
+            let next = next.and_then(|(s, address)| IpNet::new(address, s.subnet.prefix_len()).ok());
+            let Some(next) = next else {
+                allocated.is_full = true;
+                return Err(exhausted_error(network));
+            };
+            found.push(next);
+        }
+        for address in found.iter().map(IpNet::addr) {
+            allocated.addresses.insert(address);
+            allocated.newest[usize::from(address.is_ipv6())] = Some(address);
+        }
+        Ok(found)
+    }
+
+    /// Returns the service's ingress ports with their allocated numbers, omitting those that another service has.
+    fn allocate_ports(&mut self, snapshot: &Snapshot, service: &Service) -> Vec<PortConfig> {
+        let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect();
+        // Each search resumes where the previous one for its protocol ended.
+        let mut candidates = BTreeMap::new();
+        let mut ports = Vec::new();
+        for (requested, allocated) in service.spec.match_mesh_ports(&service.endpoint.ports) {
+            if let Some(allocated) = allocated {
+                ports.push(PortConfig { published_port: allocated.published_port, ..requested.clone() });
+                continue;
+            }
+            let taken = self.ports.get_or_insert_with(|| published_ports(snapshot));
+            let port = match requested.published_port {
+                0 => candidates.entry(requested.protocol).or_insert(DYNAMIC_PORTS).find(|port| {
+                    !taken.contains_key(&(requested.protocol, *port)) && !named.contains(&(requested.protocol, *port))
+                }),
+                named => {
+                    Some(named).filter(|n| taken.get(&(requested.protocol, *n)).is_none_or(|by| *by == service.id))
+                }
+            };
+            if let Some(published_port) = port {
+                taken.insert((requested.protocol, published_port), service.id.clone());
+                ports.push(PortConfig { published_port, ..requested.clone() });
+            }
+        }
+        ports
+    }
+}
+
+pub(crate) fn exhausted_error(network: &Network) -> AllocationError {
+    let subnets: Vec<String> = network.subnets.iter().map(|s| s.subnet.to_string()).collect();
+    AllocationError::Exhausted {
+        id: network.id.clone(),
+        network: network.spec.name.clone(),
+        subnets: subnets.join(", "),
+    }
+}
+
+/// Returns the ports that services publish, in ingress or host mode. No other service can use them as ingress ports.
+fn published_ports(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16), ServiceId> {
+    let mut taken = BTreeMap::new();
+    for service in snapshot.services() {
+        for port in service.host_ports().iter().filter(|p| p.published_port != 0).chain(&service.endpoint.ports) {
+            taken.insert((port.protocol, port.published_port), service.id.clone());
+        }
+    }
+    taken
+}

@@ -1,0 +1,88 @@
+//! The life cycle of the ingress network: it grows as it fills up, and can be removed once no service needs it.
+
+use crate::allocator::address;
+use crate::allocator::endpoint::ingress;
+use ipnet::IpNet;
+use model::persisted::FORMAT_WITH_INGRESS_GROWTH;
+use model::{Cluster, Network, Node, NodeState, Service, ServiceId, Subnet, Timestamp, UpdateState};
+use std::collections::BTreeSet;
+use store::{ObjectId, Snapshot, Transaction};
+
+/// The prefix length of the largest subnet that is added.
+const WIDEST_PREFIX: u8 = 16;
+/// The maximum number of subnets. A node may need an engine network for each.
+const SUBNETS_MAX: usize = 16;
+
+/// Adds a subnet to the ingress network if more than half of its addresses are in use and one of `services` is on it.
+/// The free half lets every service start a rolling update without waiting for an address.
+pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) -> Option<Transaction> {
+    services.iter().filter_map(|id| snapshot.service(id)).find(|service| service.needs_ingress())?;
+    let network = ingress(snapshot).filter(|n| n.is_growable() && n.subnets.len() < SUBNETS_MAX)?;
+    let prefixes = || network.subnets.iter().filter(|s| s.subnet.addr().is_ipv4()).map(|s| s.subnet.prefix_len());
+    // The network, gateway and broadcast addresses are not assignable.
+    let capacity: u64 = prefixes().map(|prefix| (1_u64 << (32 - prefix)).saturating_sub(3)).sum();
+    let used = snapshot.user_count(&ObjectId::from(&network.id)) as u64;
+    if used * 2 <= capacity || snapshot.nodes().any(|node| blocks_growth(node)) {
+        return None;
+    }
+    let cluster = snapshot.cluster()?;
+    let narrowest = prefixes().max()?;
+    let widest = prefixes().min()?.saturating_sub(2).max(WIDEST_PREFIX).min(narrowest);
+    let subnet = free_subnet(snapshot, cluster, widest..=narrowest)?;
+    let mut grown = Network::clone(network);
+    grown.subnets.push(Subnet { subnet, range: None, gateway: subnet.hosts().next()?, reserved: Vec::new() });
+    let mut transaction = Transaction::new(now);
+    // `network create` also writes the cluster, so the two cannot take the same addresses concurrently.
+    transaction.update(Cluster::clone(cluster)).update(grown);
+    Some(transaction)
+}
+
+/// An agent of an earlier release cannot start tasks in an added subnet. A node that is down may never return, so it is ignored.
+fn blocks_growth(node: &Node) -> bool {
+    let is_old = node.description.as_ref().is_some_and(|d| d.reads_format < FORMAT_WITH_INGRESS_GROWTH);
+    is_old && node.status.state != NodeState::Down
+}
+
+/// Finds the largest free subnet with one of the prefix lengths, preferably one that no node has a route to.
+///
+/// It is the upper half of a free block at the end of a pool. Other networks fill the pool from its start, and keep at least as
+/// many free addresses as the ingress network takes.
+fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::RangeInclusive<u8>) -> Option<IpNet> {
+    let pools = cluster.default_addr_pool.iter().filter_map(|pool| pool.parse::<IpNet>().ok());
+    let pools: Vec<IpNet> = pools.filter(|pool| pool.addr().is_ipv4()).collect();
+    let taken: Vec<IpNet> = snapshot.networks().flat_map(|n| &n.subnets).map(|s| s.subnet).collect();
+    let routes = snapshot.nodes().filter_map(|node| node.description.as_ref()).flat_map(|d| &d.routes);
+    let avoided: Vec<IpNet> = routes.chain(&taken).copied().collect::<BTreeSet<_>>().into_iter().collect();
+    prefixes.into_iter().find_map(|prefix| {
+        let block = |taken: &[IpNet]| address::last_free_subnet(&pools, prefix.checked_sub(1)?, taken);
+        block(&avoided).or_else(|| block(&taken))?.subnets(prefix).ok()?.last()
+    })
+}
+
+/// Returns true if a service or task still has an address on the ingress network that it no longer needs.
+///
+/// Removing the last published port does not restart a service's tasks. They do not block the removal of the network,
+/// because the updater then replaces them. It does not do so for a job, a paused update, or an update that waits for
+/// other services.
+pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectId) -> bool {
+    let service = match user {
+        ObjectId::Service(id) => snapshot.service(id),
+        ObjectId::Task(id) => snapshot.task(id).and_then(|task| snapshot.service(&task.service_id)),
+        _ => None,
+    };
+    let is_updated = |service: &Service| {
+        let state = service.current_update().map(|update| update.state);
+        let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
+        !is_paused && !service.spec.mode.is_job() && service.revision_before_pending_change().is_none()
+    };
+    network.spec.ingress && service.is_some_and(|s| !s.needs_ingress() && is_updated(s))
+}
+
+/// Returns the services that still have a VIP on a network that is being removed, with that VIP removed.
+pub(crate) fn without_virtual_ips(snapshot: &Snapshot, network: &Network) -> Vec<Service> {
+    let id = ObjectId::from(&network.id);
+    let mut services: Vec<Service> =
+        snapshot.services_referencing(&id).map(|service| Service::clone(service)).collect();
+    services.iter_mut().for_each(|service| service.endpoint.addresses.retain(|a| a.network != network.id));
+    services
+}

@@ -1,0 +1,40 @@
+//! Pure functions that attach the auth services named by `forwardauth` middlewares to the ingress network, where the
+//! proxies can reach them.
+
+use crate::allocator::endpoint::{ingress, is_in_mesh};
+use crate::change::service::with_spec;
+use crate::http_routes::forward_auth::AuthenticatorResolver;
+use model::{Service, ServiceId, Timestamp, UpdateState};
+use std::collections::BTreeSet;
+use store::{Snapshot, Transaction};
+
+/// Returns the next change that keeps exactly the authenticators reachable for the proxies, or `None` if there is nothing to do.
+pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
+    let resolver = AuthenticatorResolver::new(snapshot);
+    let resolved = snapshot.services().flat_map(|service| resolver.of(service)).filter_map(|(_, found)| found);
+    let needed: BTreeSet<&ServiceId> = resolved.map(|service| &service.id).collect();
+    let has_ingress = ingress(snapshot).is_some();
+    let changed = snapshot.services().find_map(|service| {
+        let is_needed = has_ingress && needed.contains(&service.id);
+        if is_needed != service.progress.is_authenticator {
+            let mut service = Service::clone(service);
+            service.progress.is_authenticator = is_needed;
+            return Some(service);
+        }
+        // A new version of the same spec makes the updater replace the tasks that are not on the ingress network.
+        (is_needed && needs_new_tasks(snapshot, service)).then(|| with_spec(service, service.spec.clone()))
+    })?;
+    let mut tx = Transaction::new(now);
+    tx.update(changed);
+    Some(tx)
+}
+
+/// Returns true if the service's tasks must be replaced to join the ingress network. A deferred, running or paused
+/// update or rollback must finish first.
+fn needs_new_tasks(snapshot: &Snapshot, service: &Service) -> bool {
+    let is_finished = |state| matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted);
+    let is_idle = service.revision_before_pending_change().is_none()
+        && service.current_update().is_none_or(|update| is_finished(update.state));
+    let mut current = snapshot.tasks_of_service(&service.id).filter(|task| task.spec_version == service.spec_version);
+    is_idle && current.any(|task| task.should_run() && !is_in_mesh(snapshot, service, task))
+}

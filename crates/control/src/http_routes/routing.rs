@@ -1,0 +1,213 @@
+//! Pure functions that derive the HTTP routes from the labels of all services.
+
+use crate::http_routes::forward_auth::AuthenticatorResolver;
+use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
+use routes::{AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteTable};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use store::Snapshot;
+
+/// The default HTTP port.
+const HTTP: u16 = 80;
+/// The ports that serve routes, unless the daemons are configured with others.
+pub(crate) const WEB_PORTS: [u16; 2] = [HTTP, 443];
+/// The most overridden routes that the warnings for one service list.
+const OVERRIDES_MAX: usize = 10;
+
+/// Returns the services that have routing labels, with those labels. The oldest service comes first and wins any
+/// conflict. The list is empty if no node serves routes.
+pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
+    let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
+    let Some(policy) = policy else { return Vec::new() };
+    let resolver = AuthenticatorResolver::new(snapshot);
+    let services = snapshot.services().map(|service| (service, resolved_labels(&resolver, service, &policy.routes)));
+    // The proxies need the tasks of an authenticator even if it has no labels.
+    let mut found: Vec<_> =
+        services.filter(|(service, labels)| !labels.is_empty() || service.progress.is_authenticator).collect();
+    found.sort_by_key(|(service, _)| (service.meta.created_at, &service.id));
+    found
+}
+
+/// Returns a service's routing labels.
+pub fn labels(service: &Service, policy: &RoutePolicy) -> Labels {
+    labels_of(service.effective_spec(), policy)
+}
+
+/// Returns [`labels`], and the services that the addresses of its `forwardauth` middlewares resolve to.
+pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> Labels {
+    let mut labels = labels(service, policy);
+    for (host, found) in resolver.of(service) {
+        let name = found.map(|found| found.spec.name.to_string()).unwrap_or_default();
+        labels.insert(format!("{AUTHENTICATOR_PREFIX}{host}"), name);
+    }
+    labels
+}
+
+/// Returns the services with routing labels and their parsed labels, without inactive routes.
+pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLabels)> {
+    let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
+    let mut readings = routes::read(&labels);
+    readings.iter_mut().for_each(|parsed| parsed.routes.retain(|route| route.is_active));
+    services.into_iter().zip(readings).collect()
+}
+
+/// Describes where a service's routes block or redirect requests that Traefik might serve, or lose requests in that way.
+pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
+    let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
+    let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
+    if !labels.iter().flat_map(Labels::keys).any(|label| label.to_ascii_lowercase().contains("traefik.")) {
+        return Vec::new();
+    }
+    let (table, _) = RouteTable::new(routes::read(&labels));
+    let describe = |Override { route, by, is_redirect }: Override<'_>| {
+        let (own, other) = (&services.get(route.0)?.spec.name, &services.get(by.0)?.spec.name);
+        let (loser, winner) =
+            (format!("route {} of service {own}", route.1.name), format!("route {} of service {other}", by.1.name));
+        Some(match (is_redirect, by.1.is_active) {
+            (true, _) => format!(
+                "some requests for {loser} are redirected to HTTPS, where {winner} restricts access: give both the same middlewares to serve them on port 80"
+            ),
+            (false, true) => format!(
+                "some requests for {loser} are rejected, because {winner} takes precedence and is closed: `service why {other}` names the label to correct"
+            ),
+            (false, false) => format!(
+                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive: see `service why {other}`, or give it the label traefik.enable=false"
+            ),
+        })
+    };
+    let all: BTreeSet<String> = table.overrides(at).into_iter().filter_map(describe).collect();
+    let more = all.len().checked_sub(OVERRIDES_MAX).filter(|more| *more > 0);
+    all.into_iter()
+        .take(OVERRIDES_MAX)
+        .chain(more.map(|more| format!("{more} more routes lose requests in this way")))
+        .collect()
+}
+
+/// Returns warnings, one sentence each, about routing problems that a service causes: labels that block requests when
+/// combined with those of all other services, and published ports that take traffic away from all routes.
+pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
+    let (own, others): (Vec<_>, Vec<_>) =
+        parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
+    let errors = own.into_iter().flat_map(|(_, parsed)| parsed.errors).map(|error| error.to_string());
+    let ports = others.iter().find(|(_, parsed)| !parsed.routes.is_empty()).into_iter().flat_map(|(other, _)| {
+        let taken = WEB_PORTS.into_iter().filter(|port| snapshot.service(id).is_some_and(|service| publishes(service, *port)));
+        taken.map(|port| {
+            let name = &other.spec.name;
+            format!("the service receives all requests on port {port}, including those for the routes of other services, such as {name}")
+        })
+    });
+    errors.chain(override_warnings(snapshot, id)).chain(ports).collect()
+}
+
+/// Returns true if the service publishes this TCP port, which takes precedence over all routes.
+pub(crate) fn publishes(service: &Service, port: u16) -> bool {
+    let specified = service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let is_match = |p: &PortConfig| p.protocol == Protocol::Tcp && p.published_port == port;
+    service.endpoint.ports.iter().chain(specified).any(is_match)
+}
+
+/// Returns a reserved host that the spec has a route for but is not entitled to.
+pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> Option<&'a ReservedHost> {
+    if policy.reserved.is_empty() || !spec.has_routes() {
+        return None;
+    }
+    let hosts = hosts(spec, policy);
+    let is_entitled = |reserved: &&ReservedHost| spec.labels.get(&reserved.label) == Some(&reserved.value);
+    policy
+        .reserved
+        .iter()
+        .filter(|r| !is_entitled(r))
+        .find(|reserved| hosts.iter().any(|host| host.overlaps(&reserved.host)))
+}
+
+/// Returns the hosts of the active routes in a service's own labels.
+pub(crate) fn hosts(spec: &ServiceSpec, policy: &RoutePolicy) -> Vec<Host> {
+    let parsed = routes::read([&labels_of(spec, policy)]);
+    let active = parsed.iter().flat_map(|r| &r.routes).filter(|route| route.is_active);
+    active.flat_map(|route| route.rule.hosts()).cloned().collect()
+}
+
+/// Infers the HTTP port from the published TCP ports: 80 if it is a target port, otherwise the first target port, or
+/// `None` if there is none.
+pub(crate) fn http_port(spec: &ServiceSpec) -> Option<u16> {
+    let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let mut ports = ports.filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target_port);
+    let first = ports.next()?;
+    Some(if ports.any(|port| port == HTTP) { HTTP } else { first })
+}
+
+fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
+    let mut labels = match policy.ignores_traefik {
+        true => Labels::new(),
+        false => routes::traefik_labels(&spec.labels, spec.has_traefik_routes),
+    };
+    if !policy.ignores_traefik && !spec.has_traefik_routes && !spec.mode.is_job() {
+        labels.extend(routes::inactive_labels(&spec.labels));
+    }
+    if !spec.routes.is_empty() {
+        let routes: Vec<String> = spec.routes.iter().map(ToString::to_string).collect();
+        labels.insert(ROUTE_LABEL.to_owned(), routes.join(","));
+    }
+    if spec.has_routes() {
+        labels.extend(http_port(spec).map(|port| (PORT_LABEL.to_owned(), port.to_string())));
+        labels.extend(spec.route_limits.labels());
+    }
+    labels
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{labels, reserved_host, warnings};
+    use model::{EndpointMode, EndpointSpec, PortConfig, PublishMode, ReservedHost, RoutePolicy, Timestamp, testing};
+    use routes::PORT_LABEL;
+    use store::{Store, Transaction};
+
+    #[test]
+    fn host_mode_port_sets_route_target() {
+        let mut web = testing::service("web");
+        web.spec.routes = vec!["a.org".parse().unwrap()];
+        let ports = vec![PortConfig { target_port: 3000, mode: PublishMode::Host, ..testing::port(8080) }];
+        web.spec.endpoint = Some(EndpointSpec { mode: EndpointMode::Vip, ports });
+        assert_eq!(labels(&web, &RoutePolicy::default())[PORT_LABEL], "3000");
+    }
+
+    #[test]
+    fn publishing_a_route_port_warns() {
+        let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+        let (mut cluster, mut web, mut alone) =
+            (testing::cluster(), testing::service("web"), testing::service("alone"));
+        cluster.spec.policy.route_nodes = Some(Vec::new());
+        web.spec.routes = vec!["a.org".parse().unwrap()];
+        alone.endpoint.ports = vec![testing::port(443), testing::port(8080)];
+        let ids = [web.id.clone(), alone.id.clone()];
+        tx.create(cluster);
+        tx.create(web);
+        tx.create(alone);
+        store.apply(1, &tx).unwrap();
+        let warning = "the service receives all requests on port 443, including those for the routes of other services, such as web";
+        assert_eq!(ids.map(|id| warnings(&store.snapshot(), &id)), [vec![], vec![warning.to_owned()]]);
+    }
+
+    // Promise: route-reserved
+    #[test]
+    fn reserved_host_requires_label() {
+        let reservation =
+            ReservedHost { host: "pay.a.org".parse().unwrap(), label: "team".into(), value: "pay".into() };
+        let policy = RoutePolicy { reserved: vec![reservation], ..RoutePolicy::default() };
+        let mut spec = testing::service("web").spec;
+        for (route, team, is_rejected) in
+            [("pay.a.org/x", "", true), ("pay.a.org", "pay", false), ("*.a.org", "shop", true), ("b.a.org", "", false)]
+        {
+            spec.routes = vec![route.parse().unwrap()];
+            spec.labels = [("team".to_owned(), team.to_owned())].into();
+            assert_eq!(reserved_host(&spec, &policy).is_some(), is_rejected, "{route} {team}");
+            let rule = format!("Host(`{route}`)");
+            if !route.contains('/') {
+                (spec.routes, spec.has_traefik_routes) = (Vec::new(), true);
+                spec.labels.insert("traefik.http.routers.a.rule".into(), rule);
+                assert_eq!(reserved_host(&spec, &policy).is_some(), is_rejected, "{route} {team}");
+                spec.has_traefik_routes = false;
+            }
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The keys of encrypted networks: decides the next step of their rotation (see `key_ring`).
+//!
+//! One key ring serves all networks. Nodes never receive it: each network's keys are derived from it and sent only to
+//! the nodes on that network.
+
+use crate::keys::key_ring::{KeyReport, KeyRing, ROTATION_INTERVAL, RotationStep, apply_to_keys, elapsed};
+use model::{Cluster, Network, NodeId, NodeState, Timestamp};
+use std::collections::BTreeSet;
+use store::{ObjectId, Snapshot};
+
+/// Returns the next rotation step, if one is due. `held` returns the keys that a node reports. A node outside gossip
+/// has an empty report, and delays a step until the timeout like any unresponsive node.
+pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Timestamp) -> Option<RotationStep> {
+    let cluster = state.cluster()?;
+    // A manager of a release without networks would drop the keys.
+    cluster.newest_vni?;
+    let ring = &cluster.tunnel_keys;
+    let (staged, age) = (elapsed(ring.staged_at, now), elapsed(ring.since, now));
+    let is_used = || state.networks().any(|network| network.spec.is_encrypted());
+    // The first key is created in advance, so that no container has to wait for it.
+    let is_due = ring.keys.is_empty() || (ring.asked || age >= ROTATION_INTERVAL) && is_used();
+    let ring = KeyRing { keys: &ring.keys, staged, age };
+    // Look up the affected nodes only if they are needed.
+    let reported = std::iter::once_with(|| nodes_with_keys(state)).flatten().map(|node| held(&node));
+    ring.next_step(reported, is_due)
+}
+
+/// Returns the ready nodes on encrypted networks: those with a task on one, or all nodes if one is attachable.
+fn nodes_with_keys(state: &Snapshot) -> BTreeSet<NodeId> {
+    let on = |network: &Network| -> Vec<NodeId> {
+        if network.spec.attachable {
+            return state.nodes().map(|node| node.id.clone()).collect();
+        }
+        let id = ObjectId::from(&network.id);
+        let tasks =
+            state.users_of(&id).filter_map(|user| if let ObjectId::Task(id) = user { state.task(id) } else { None });
+        tasks.filter_map(|task| task.node_id.clone()).collect()
+    };
+    let nodes = state.networks().filter(|network| network.spec.is_encrypted()).flat_map(|network| on(network));
+    let is_ready = |id: &NodeId| state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
+    nodes.filter(is_ready).collect()
+}
+
+/// Returns the cluster after a rotation step. `key` is used only by the step that creates a key.
+pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Timestamp) -> Cluster {
+    let mut next = cluster.clone();
+    next.security.prune_tokens(now);
+    let ring = &mut next.tunnel_keys;
+    let is_first = ring.keys.is_empty();
+    apply_to_keys(&mut ring.keys, step, key);
+    match step {
+        RotationStep::Stage => (ring.asked, ring.staged_at) = (false, now),
+        RotationStep::Activate | RotationStep::Retire => {}
+    }
+    if is_first || step == RotationStep::Activate {
+        ring.since = now;
+    }
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::key_ring::{ACK_TIMEOUT, MAX_KEYS};
+    use model::testing::{self, id};
+    use model::{Attachment, NetworkSpec, Node, NodeStatus, SharedKey, Task, TunnelKeys, Vni};
+    use std::time::Duration;
+    use store::{Object, Store, Transaction};
+
+    const T0: Timestamp = Timestamp(1_700_000_000_000_000_000);
+
+    fn cluster(keys: &[u32]) -> Cluster {
+        let keys = keys.iter().map(|id| SharedKey { id: *id, key: [0; 32] }).collect();
+        let tunnel_keys = TunnelKeys { keys, since: T0, staged_at: T0, asked: false };
+        Cluster { newest_vni: Some(Vni::FIRST), tunnel_keys, ..testing::cluster() }
+    }
+
+    fn network(is_encrypted: bool) -> Network {
+        let mut network = testing::network("front");
+        network.spec.options.extend(is_encrypted.then(|| (NetworkSpec::ENCRYPTED.into(), String::new())));
+        network
+    }
+
+    /// Returns nodes 1 to 3 with one task each. Node 2 is down, and the task on node 3 has no network.
+    fn nodes() -> Vec<Object> {
+        let mut objects = Vec::new();
+        for n in 1..=3 {
+            let state = if n == 2 { NodeState::Down } else { NodeState::Ready };
+            objects.push(
+                Node { id: id(n), status: NodeStatus { state, ..Default::default() }, ..testing::node("h") }.into(),
+            );
+            let on = Attachment { network: network(true).id, addresses: Vec::new(), aliases: Vec::new() };
+            let attachments = if n == 3 { Vec::new() } else { vec![on] };
+            objects.push(Task { id: id(10 + n), slot: n, node_id: Some(id(n)), attachments, ..testing::task() }.into());
+        }
+        objects
+    }
+
+    fn state(objects: impl IntoIterator<Item = Object>) -> Snapshot {
+        let store = Store::new();
+        let changes = objects.into_iter().map(store::Change::Put).collect();
+        store.apply(1, &Transaction { changes, ..Transaction::new(T0) }).unwrap();
+        store.snapshot()
+    }
+
+    /// Returns the next step when every node on the network reports these keys.
+    fn step(cluster: &Cluster, network: Network, reported: &[u32], later: Duration) -> Option<RotationStep> {
+        let state = state([cluster.clone().into(), network.into()].into_iter().chain(nodes()));
+        let held = |node: &NodeId| {
+            assert_eq!(*node, id(1), "the other nodes are down or need no keys");
+            KeyReport { installed: reported.to_vec(), primary: reported.first().copied(), exhausted: None }
+        };
+        next_step(&state, held, T0.plus(later))
+    }
+
+    // Promise: network-keys
+    #[test]
+    fn first_key_is_created_in_advance() {
+        let minute = Duration::from_secs(60);
+        let old = Cluster { newest_vni: None, ..cluster(&[]) };
+        assert_eq!(
+            step(&old, network(false), &[], minute),
+            None,
+            "a manager without network support would drop the key"
+        );
+        assert_eq!(step(&cluster(&[]), network(false), &[], minute), Some(RotationStep::Stage));
+        let first = apply_step(&cluster(&[]), RotationStep::Stage, [9; 32], T0.plus(minute)).tunnel_keys;
+        assert_eq!((first.keys.len(), first.since), (1, T0.plus(minute)));
+        assert_eq!(step(&cluster(&[1]), network(false), &[], ROTATION_INTERVAL), None, "no network uses the key");
+        assert_eq!(step(&cluster(&[1]), network(true), &[], ROTATION_INTERVAL), Some(RotationStep::Stage));
+    }
+
+    // Promise: network-keys
+    #[test]
+    fn step_waits_for_network_members_or_timeout() {
+        let minute = Duration::from_secs(60);
+        type Case<'a> = (&'a [u32], &'a [u32], Duration, Option<RotationStep>);
+        let cases: [Case<'_>; 8] = [
+            (&[1], &[1], minute, None),
+            (&[1, 2], &[1], minute, None),
+            (&[1, 2], &[], ACK_TIMEOUT, Some(RotationStep::Activate)),
+            (&[1, 2], &[1, 2], minute, Some(RotationStep::Activate)),
+            (&[2, 1], &[1, 2], minute, None),
+            (&[2, 1], &[1, 2], ACK_TIMEOUT, Some(RotationStep::Retire)),
+            (&[2, 1], &[2, 1], minute, Some(RotationStep::Retire)),
+            (&[2], &[2], minute, None),
+        ];
+        for (keys, reported, later, expected) in cases {
+            assert_eq!(
+                step(&cluster(keys), network(true), reported, later),
+                expected,
+                "{keys:?} {reported:?} {later:?}"
+            );
+        }
+    }
+
+    // Promise: network-keys
+    #[test]
+    fn requested_rotation_runs_exactly_once() {
+        let mut cluster = cluster(&[1]);
+        cluster.tunnel_keys.asked = true;
+        let ids = |cluster: &Cluster| cluster.tunnel_keys.keys.iter().map(|key| key.id).collect::<Vec<_>>();
+        let mut orders = Vec::new();
+        while let Some(step) = step(&cluster, network(true), &ids(&cluster), Duration::ZERO) {
+            cluster = apply_step(&cluster, step, [9; 32], T0);
+            assert!(cluster.tunnel_keys.keys.len() <= MAX_KEYS);
+            orders.push(ids(&cluster));
+        }
+        assert_eq!(orders, [vec![1, 2], vec![2, 1], vec![2]]);
+    }
+}

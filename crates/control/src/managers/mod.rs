@@ -1,0 +1,5 @@
+//! Decides which nodes are managers and members of the Raft group.
+
+pub mod autopilot;
+pub mod membership;
+pub(crate) mod quorum;

@@ -1,0 +1,237 @@
+//! Secrets and configs: decides which version of their data a service uses, and when an old version is deleted.
+//!
+//! A service's spec names its secrets and configs, and also the data version that its tasks use (`given`). A data
+//! update is therefore an ordinary service change, which the updater rolls out, pauses or rolls back. [`pin_versions`]
+//! makes that change when newer data exists and the update policy does not keep the old version.
+//!
+//! Nothing in use is ever removed. A transaction that stores a service checks that its references exist
+//! ([`check_references`]), and a removal checks that no service references the object (`Check::Unreferenced`). Both
+//! checks run when the log is applied, so the later of two racing transactions fails.
+
+use crate::orchestrator::dirty::is_up_to_date;
+use crate::planning::context::ServiceContext;
+use crate::planning::plan::Planner;
+use crate::planning::slot::{SlotTask, Slots};
+use model::{DataSelection, DependencyId, PayloadId, Service, ServiceSpec, Signal, TaskSpec, UpdateBy};
+use std::sync::Arc;
+use store::{Check, ObjectId, Snapshot, Transaction};
+
+/// Adds checks that the spec's secrets, configs and networks exist. Every transaction that stores a service with a new
+/// or restored spec needs them.
+pub fn check_references(tx: &mut Transaction, spec: &ServiceSpec) {
+    for of in spec.task.dependencies() {
+        tx.check(Check::Exists { id: (&of).into() });
+    }
+    for network in spec.task.swarm_networks() {
+        tx.check(Check::Exists { id: network.into() });
+    }
+}
+
+// === Selecting data versions ===
+
+/// The change to the data version that a service uses for one secret or config.
+enum VersionChange {
+    /// Keep the current version.
+    Keep,
+    /// Set the first version, which no task uses yet.
+    Initial(u64),
+    /// Update the data in running tasks and send them a signal.
+    Signal(u64, Signal),
+    /// Replace the tasks, once no update is in progress.
+    Roll(u64),
+    /// Replace the tasks now, because their version no longer exists.
+    Replace(u64),
+}
+
+/// Returns the service with the data versions that its next tasks must use, or `None` if it already has them.
+pub(crate) fn pin_versions(snapshot: &Snapshot, service: &Service, slots: &Slots) -> Option<Service> {
+    let old = service.spec.task.container()?;
+    if old.secrets.is_empty() && old.configs.is_empty() {
+        return None;
+    }
+    let timing = rollout_timing(snapshot, service, slots);
+    let mut container = old.clone();
+    let mut rolls = false;
+    for (of, given) in container.data_selections_mut() {
+        let (version, signal) = match version_change(snapshot, service, &of, given) {
+            VersionChange::Keep => continue,
+            VersionChange::Roll(_) if timing == RolloutTiming::Later => continue,
+            VersionChange::Initial(version) => (version, None),
+            VersionChange::Signal(version, signal) => (version, Some(signal)),
+            VersionChange::Roll(version) | VersionChange::Replace(version) => {
+                rolls = true;
+                (version, None)
+            }
+        };
+        let templating = snapshot.dependency(&of).and_then(|d| d.spec.templating);
+        *given = DataSelection { version: Some(version), signal, templating };
+    }
+    if container == *old {
+        return None;
+    }
+    let mut new = service.clone();
+    if rolls {
+        if timing != RolloutTiming::Merged {
+            new.previous_spec = Some(service.spec.clone());
+        }
+        new.spec_version += 1;
+        new.update_status = None;
+    }
+    Arc::make_mut(&mut new.spec.task).runtime = container.into();
+    Some(new)
+}
+
+/// When newer data is rolled out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RolloutTiming {
+    /// Now, as a separate update.
+    Now,
+    /// Now, merged into a user's recent change or into a data rollout that is in progress. The rollback target stays
+    /// the same.
+    Merged,
+    /// After the current update has finished, or after the user has resolved a paused one. Otherwise a rollback could
+    /// only return to the half-finished update.
+    Later,
+}
+
+fn rollout_timing(snapshot: &Snapshot, service: &Service, slots: &Slots) -> RolloutTiming {
+    use model::UpdateState::{Completed, Paused, RollbackCompleted, RollbackPaused, RollbackStarted, Updating};
+    let is_outdated = |i: &SlotTask| !is_up_to_date(snapshot, service, &i.task);
+    match service.current_update().map(|u| u.state) {
+        Some(Completed | RollbackCompleted) => RolloutTiming::Now,
+        Some(Paused | RollbackStarted | RollbackPaused) => RolloutTiming::Later,
+        Some(Updating)
+            if service.previous_spec.as_ref().is_some_and(|p| service.spec.matches_ignoring_data_versions(p)) =>
+        {
+            RolloutTiming::Merged
+        }
+        Some(Updating) => RolloutTiming::Later,
+        None if slots.values().any(|s| s.is_occupied() && s.newest().is_some_and(is_outdated)) => RolloutTiming::Merged,
+        None => RolloutTiming::Now,
+    }
+}
+
+fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, given: &DataSelection) -> VersionChange {
+    // The object was removed despite all checks. The tasks will report the error.
+    let Some(current) = snapshot.dependency(of) else { return VersionChange::Keep };
+    let version = current.data_version;
+    let Some(pinned) = given.version else { return VersionChange::Initial(version) };
+    if pinned == version {
+        return VersionChange::Keep;
+    }
+    if snapshot.payload(&PayloadId { of: of.clone(), version: pinned }).is_none() {
+        // The service was rolled back to data that no longer exists, so use the current version.
+        return VersionChange::Replace(version);
+    }
+    match UpdateBy::effective(&service.spec.labels, &current.spec.labels) {
+        UpdateBy::Keep => VersionChange::Keep,
+        _ if was_rolled_back(service, of, version) => VersionChange::Keep,
+        UpdateBy::Signal(signal) => VersionChange::Signal(version, signal),
+        UpdateBy::Roll => VersionChange::Roll(version),
+    }
+}
+
+/// Replaces the deleted data versions in a restored spec with the current ones. Nothing retained the old versions while
+/// the service did not reference the secret or config.
+pub(crate) fn replace_pruned_versions(snapshot: &Snapshot, spec: &mut ServiceSpec) {
+    let is_pruned = |id: &PayloadId| snapshot.payload(id).is_none();
+    if !spec.task.payloads().any(|id| is_pruned(&id)) {
+        return;
+    }
+    let Some(container) = Arc::make_mut(&mut spec.task).container_mut() else { return };
+    for (of, given) in container.data_selections_mut() {
+        let pruned = given.version.is_some_and(|version| is_pruned(&PayloadId { of: of.clone(), version }));
+        if let (true, Some(now)) = (pruned, snapshot.dependency(&of)) {
+            *given = DataSelection { version: Some(now.data_version), signal: None, templating: now.spec.templating };
+        }
+    }
+}
+
+/// Returns true if the service was rolled back from this data version and has not changed since. That version is not
+/// tried again.
+fn was_rolled_back(service: &Service, of: &DependencyId, version: u64) -> bool {
+    use model::UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
+    let back = |u: &model::UpdateStatus| matches!(u.state, RollbackStarted | RollbackPaused | RollbackCompleted);
+    let before = service.previous_spec.as_ref().filter(|_| service.current_update().is_some_and(back));
+    before.is_some_and(|spec| spec.task.payloads().any(|p| p.of == *of && p.version == version))
+}
+
+/// Adds checks that the service's data and networks still exist at commit time. Another leader or a user may be
+/// removing them.
+pub(crate) fn check_still_exist(planner: &mut Planner<'_>, service: &Service) {
+    let task = &service.spec.task;
+    task.dependencies().for_each(|of| planner.check(Check::Exists { id: (&of).into() }));
+    task.payloads().for_each(|id| planner.check(Check::Exists { id: id.into() }));
+    let networks = task.swarm_networks().chain(service.endpoint.addresses.iter().map(|a| &a.network));
+    networks.for_each(|id| planner.check(Check::Exists { id: id.into() }));
+}
+
+/// Updates the data versions of tasks that accept new data in place, if their spec differs in nothing else that
+/// matters.
+pub(crate) fn update_in_place(context: &ServiceContext<'_>, slots: &mut Slots) {
+    let service = context.service;
+    let desired = &service.spec.task;
+    if desired.dependencies().next().is_none() {
+        return;
+    }
+    for item in slots.values_mut().flat_map(|s| &mut s.items).filter(|i| i.is_wanted()) {
+        let current = &item.task.spec;
+        if Arc::ptr_eq(current, desired) || current == desired || item.task.status.state.is_terminal() {
+            continue;
+        }
+        if all_by_signal(current, desired)
+            && let Some(new) = with_data_of(current, desired).filter(|new| new != current)
+        {
+            item.edit().spec = new;
+        }
+    }
+}
+
+/// Returns the task's spec with the desired data versions, or `None` if more than the data differs. A task keeps the
+/// credentials that its image was pulled with.
+fn with_data_of(current: &TaskSpec, desired: &Arc<TaskSpec>) -> Option<Arc<TaskSpec>> {
+    let mut like = desired.as_ref().clone();
+    like.set_registry_auth(current.registry_auth().cloned());
+    current.matches_ignoring_data_versions(&like).then(|| {
+        let mut new = current.clone();
+        new.copy_data_selections(desired);
+        if new == **desired { desired.clone() } else { Arc::new(new) }
+    })
+}
+
+fn all_by_signal(current: &TaskSpec, desired: &TaskSpec) -> bool {
+    let had: Vec<PayloadId> = current.payloads().collect();
+    desired.container().is_some()
+        && desired
+            .dependency_refs()
+            .all(|g| g.payload().is_none_or(|p| had.contains(&p)) || g.selection.signal.is_some())
+}
+
+// === Pruning old versions ===
+
+/// Removes the outdated data versions that no referencing service and no active task uses.
+pub(crate) fn prune(planner: &mut Planner<'_>) {
+    let snapshot = planner.snapshot;
+    for payload in snapshot.outdated_payloads() {
+        let of = &payload.id.of;
+        if snapshot.is_payload_in_use(&payload.id) || planner.remaining_changes() == 0 {
+            continue;
+        }
+        // This plan rolls a service back to this version.
+        if planner.relies_on(&(&payload.id).into()) {
+            continue;
+        }
+        let named = ObjectId::from(of);
+        let named_by = || snapshot.services_referencing(&named);
+        let uses_version = |spec: &ServiceSpec| spec.task.payloads().any(|p| p == payload.id);
+        if named_by().any(|s| s.specs().any(uses_version)) {
+            continue;
+        }
+        // A referencing service could start to use this version only by changing. A service that newly references the
+        // object gets the current version.
+        for service in named_by() {
+            planner.check(Check::Unchanged { id: (&service.id).into(), version: service.meta.version });
+        }
+        planner.remove(&payload.id, payload.meta.version);
+    }
+}

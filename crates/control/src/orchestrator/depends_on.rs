@@ -1,0 +1,207 @@
+//! Service dependencies (`depends_on`): a change to a service is deferred until its dependencies are running or
+//! complete.
+//!
+//! Until then, the tasks of a new service are not assigned to nodes. For an existing service, the control loops keep
+//! using the spec from before the change, so the service recovers from a node failure with its previous data, networks
+//! and ports. Each change waits only once. After the change has started, neither a removed migration job nor an
+//! unhealthy database prevents the service from recovering.
+
+use crate::orchestrator::dirty::SpecMatchCache;
+use crate::orchestrator::eligibility::{Eligibility, eligibility, is_down};
+use crate::planning::slot::{self, Slot, Slots};
+use crate::plural::pluralize;
+use model::{
+    DependencyCondition, Mode, PendingChange, PortConfig, PublishMode, Service, ServiceName, ServiceProgress,
+    ServiceRevision, ServiceSpec, Task, TaskState,
+};
+use std::collections::BTreeSet;
+use store::Snapshot;
+
+// === Handling a user's change ===
+
+/// Defers a new or updated service if it has dependencies. The rollback target remains the spec from before all
+/// deferred changes.
+pub(crate) fn defer_change(old: Option<&Service>, new: &mut Service) {
+    let earlier = old.and_then(Service::revision_before_pending_change);
+    let is_same_as = |spec: &ServiceSpec| spec.task == new.spec.task && spec.endpoint == new.spec.endpoint;
+    let waits = match old {
+        // A scheduled job waits only for its schedule.
+        _ if new.spec.after.is_empty() || new.spec.cron.is_some() => None,
+        None => Some(PendingChange { before: None }),
+        // Each update of a job starts a new run.
+        Some(_) if new.spec.mode.is_job() => Some(PendingChange { before: None }),
+        // The deferred change was reverted.
+        Some(_) if earlier.is_some_and(|earlier| is_same_as(&earlier.spec)) => {
+            new.previous_spec = earlier.and_then(|earlier| earlier.previous_spec.clone());
+            None
+        }
+        Some(old) if old.progress.waits.is_some() => {
+            new.previous_spec.clone_from(&old.previous_spec);
+            let mut waits = old.progress.waits.clone();
+            if let Some(PendingChange { before: Some(earlier) }) = &mut waits
+                && only_closes_ports(&old.spec, &new.spec)
+            {
+                close_ports(&mut earlier.spec, &old.spec, &new.spec);
+            }
+            waits
+        }
+        Some(old) if is_same_as(&old.spec) || only_closes_ports(&old.spec, &new.spec) => None,
+        Some(old) => Some(PendingChange { before: Some(Box::new(old.clone().into())) }),
+    };
+    if waits.is_none() {
+        clear_wait(new);
+    }
+    new.progress.waits = waits;
+}
+
+/// Returns true if a change only removes ingress ports. It starts nothing that could wait, and another service may need
+/// the ports.
+fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let [mut was, is] = [old, new].map(|spec| spec.endpoint.clone().unwrap_or_default());
+    let kept = BTreeSet::from_iter(&is.ports);
+    was.ports.retain(|port| port.mode == PublishMode::Host || kept.contains(port));
+    old.task == new.task && was == is
+}
+
+/// Removes the ports that a change closes from the spec that is still in effect.
+fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
+    let [old, new]: [BTreeSet<&PortConfig>; 2] =
+        [old, new].map(|spec| spec.endpoint.iter().flat_map(|e| &e.ports).collect());
+    if let Some(endpoint) = &mut earlier.endpoint {
+        endpoint.ports.retain(|port| new.contains(port) || !old.contains(port));
+    }
+}
+
+/// Ends the wait on a rollback, unless the service has never started.
+pub(crate) fn roll_back(service: &mut Service) {
+    if service.progress.waits != Some(PendingChange { before: None }) || service.spec.mode.is_job() {
+        clear_wait(service);
+    }
+}
+
+fn clear_wait(service: &mut Service) {
+    // Tasks created during the wait use the old spec, so the new spec needs a higher version than theirs.
+    let min_version = service.revision_before_pending_change().map_or(0, |earlier| earlier.spec_version + 1);
+    service.spec_version = service.spec_version.max(min_version);
+    service.progress.waits = None;
+}
+
+// === The control loops' view ===
+
+/// The state of a service with respect to its dependencies.
+pub(crate) enum DependencyStatus {
+    /// The service is not waiting.
+    NotWaiting,
+    /// The dependencies are now satisfied. Contains the service with its wait cleared.
+    Satisfied(Service),
+    /// An update is deferred. Contains the service with the spec from before the update.
+    Deferred(Service),
+    /// The service is new and must not start yet. Contains the reason.
+    Blocked(String),
+}
+
+pub(crate) fn status(snapshot: &Snapshot, service: &Service) -> DependencyStatus {
+    let Some(waits) = &service.progress.waits else { return DependencyStatus::NotWaiting };
+    match (unmet_dependency(snapshot, service), &waits.before) {
+        (None, _) => {
+            let mut released = service.clone();
+            clear_wait(&mut released);
+            DependencyStatus::Satisfied(released)
+        }
+        (Some(why), None) => DependencyStatus::Blocked(why),
+        (Some(_), Some(earlier)) => {
+            let ServiceRevision { spec, spec_version, previous_spec, update_status } = earlier.as_ref().clone();
+            // Scaling is never deferred.
+            let spec = ServiceSpec { mode: service.spec.mode.clone(), ..spec };
+            let progress = ServiceProgress { waits: None, ..service.progress.clone() };
+            DependencyStatus::Deferred(Service {
+                spec,
+                spec_version,
+                previous_spec,
+                update_status,
+                progress,
+                ..service.clone()
+            })
+        }
+    }
+}
+
+/// Merges the control loops' changes to the pre-update view of a service back into the stored service.
+pub(crate) fn merge_deferred(service: &Service, changed: Service) -> Service {
+    let (endpoint, progress) = (changed.endpoint.clone(), changed.progress.clone());
+    let mut earlier = ServiceRevision::from(changed);
+    if let Some(was) = service.revision_before_pending_change() {
+        earlier.spec.mode.clone_from(&was.spec.mode);
+    }
+    // The control loops may have rolled back the earlier spec.
+    let previous_spec = Some(earlier.spec.clone());
+    let waits = Some(PendingChange { before: Some(Box::new(earlier)) });
+    Service { endpoint, previous_spec, progress: ServiceProgress { waits, ..progress }, ..service.clone() }
+}
+
+/// Removes the outdated, unassigned tasks of a new service, so that up-to-date replacements wait instead.
+pub(crate) fn remove_outdated(snapshot: &Snapshot, service: &Service, slots: &mut Slots) {
+    let spec_cache = SpecMatchCache::default();
+    let outdated =
+        |item: &slot::SlotTask| item.is_unplaced() && !spec_cache.is_up_to_date(snapshot, service, &item.task);
+    for item in slots.values_mut().flat_map(|slot| &mut slot.items).filter(|item| outdated(item)) {
+        item.remove();
+    }
+}
+
+// === Progress of the dependencies ===
+
+/// Describes the first unsatisfied dependency of a service, or returns `None` if all are satisfied.
+pub fn unmet_dependency(snapshot: &Snapshot, service: &Service) -> Option<String> {
+    service.spec.after.iter().find_map(|(name, until)| check_dependency(snapshot, name, *until))
+}
+
+fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCondition) -> Option<String> {
+    let Some(service) = snapshot.service_named(name) else {
+        return Some(format!("waiting for service {name}, which does not exist"));
+    };
+    if service.spec.cron.is_some() {
+        return None;
+    }
+    let run = service.spec.mode.is_job().then(|| service.progress.job.map_or(0, |job| job.iteration));
+    let slots = slot::load(snapshot, &service.id);
+    let of_run = slots.values().filter(|slot| slot.key.run == run && slot.is_occupied());
+    let spec_cache = SpecMatchCache::default();
+    let is_satisfied = |slot: &Slot| {
+        let has_progressed = |task: &Task| {
+            let is_available = || !is_down(task.node_id.as_ref().and_then(|node| snapshot.node(node)));
+            let runs =
+                until == DependencyCondition::Running && task.status.state == TaskState::Running && is_available();
+            runs || task.status.state == TaskState::Complete
+        };
+        match run {
+            // The job's orchestrator decides which spec a run uses, so outdated tasks count too.
+            Some(_) => slot.present().any(|item| has_progressed(&item.task)),
+            None => slot
+                .newest()
+                .is_some_and(|i| has_progressed(&i.task) && spec_cache.is_up_to_date(snapshot, service, &i.task)),
+        }
+    };
+    // A paused or unavailable node gets no new tasks, so do not wait for it.
+    let can_be_satisfied = |slot: &Slot| {
+        let open = |node| eligibility(snapshot, node, &service.spec.task) == Eligibility::Eligible;
+        slot.key.node().is_none_or(open) || is_satisfied(slot)
+    };
+    let slots: Vec<&Slot> = of_run.filter(|slot| can_be_satisfied(slot)).collect();
+    let satisfied = slots.iter().filter(|slot| is_satisfied(slot)).count() as u64;
+    let required = match service.spec.mode {
+        Mode::Replicated { replicas } => replicas,
+        // A job is running as soon as its first task is.
+        Mode::ReplicatedJob { .. } | Mode::GlobalJob if until == DependencyCondition::Running => 1,
+        Mode::ReplicatedJob { .. } => service.spec.mode.completions(),
+        Mode::Global | Mode::GlobalJob => (slots.len() as u64).max(1),
+    };
+    if satisfied >= required {
+        return None;
+    }
+    let condition = if until == DependencyCondition::Running { "is running" } else { "has completed" };
+    let tasks = pluralize(required, "task", "tasks");
+    let has_failed = run.is_some() && !slots.is_empty() && !slots.iter().any(|slot| slot.is_wanted());
+    let failure = if has_failed { "; it has failed and will not be retried" } else { "" };
+    Some(format!("waiting until service {name} {condition} ({satisfied} of {tasks}{failure})"))
+}

@@ -1,0 +1,103 @@
+//! The task reaper: deletes the tasks that are no longer needed.
+
+use crate::orchestrator::eligibility::{down_since, is_down};
+use crate::planning::context::ServiceContext;
+use crate::planning::slot::{Slot, SlotTask, Slots};
+use crate::{orchestrator::restart, orchestrator::update};
+use model::{Task, TaskId, TaskState, UpdateState, limits};
+use std::collections::BTreeSet;
+use store::Snapshot;
+
+/// The number of dead tasks per service that are kept for counting restarts when the state is at its size limit.
+const RESTART_HISTORY_WHEN_FULL: usize = 1000;
+
+/// Marks tasks as orphaned if their node was removed or has been down for a day.
+pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
+    for item in slots.values_mut().flat_map(|s| &mut s.items).filter(|i| i.is_present() && !i.is_wanted()) {
+        let Some(id) = item.task.node_id.as_ref().filter(|_| !item.task.status.state.is_terminal()) else { continue };
+        let lost = match context.snapshot.node(id) {
+            None => true,
+            node @ Some(n) => is_down(node) && context.has_elapsed(down_since(n), limits::NODE_ORPHAN_PERIOD),
+        };
+        if lost {
+            let now = context.now;
+            let status = &mut item.edit().status;
+            status.state = TaskState::Orphaned;
+            status.at = now;
+            status.message = "node is gone: the outcome of the task is unknown".into();
+        }
+    }
+}
+
+/// Deletes the tasks of removed slots once they have ended, or once no node can report on them. Until then they block
+/// the slot, in case it is created again.
+pub(crate) fn reap_removed(context: &mut ServiceContext<'_>, slots: &mut Slots) {
+    reap(slots, |task| restart::has_ended(context, task));
+}
+
+/// Deletes the tasks of a removed service. They have no successors, so tasks on nodes that are down are deleted
+/// immediately.
+pub(crate) fn reap_all(snapshot: &Snapshot, slots: &mut Slots) {
+    let is_unreachable = |t: &Task| t.node_id.as_ref().is_none_or(|n| is_down(snapshot.node(n)));
+    reap(slots, |task| is_unreachable(task) || task.status.state.is_terminal());
+}
+
+fn reap(slots: &mut Slots, mut has_ended: impl FnMut(&Task) -> bool) {
+    let removed = |i: &&mut SlotTask| i.is_present() && i.task.desired == TaskState::Remove;
+    for item in slots.values_mut().flat_map(|s| &mut s.items).filter(removed) {
+        if has_ended(&item.task) {
+            item.remove();
+        }
+    }
+}
+
+/// Deletes the oldest dead tasks of each slot beyond the cluster's history limit, which includes the current task.
+/// Keeps enough tasks to count the attempts of the restart policy.
+pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
+    let limit =
+        context.snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);
+    // When the state is at its size limit, drop the history to free space.
+    let is_full = context.snapshot.bytes() > limits::STATE_BYTES_MAX;
+    let Ok(limit) = usize::try_from(if is_full { 0 } else { limit }) else { return };
+    let update = context.service.current_update().map(|u| u.state);
+    let updating = update.is_some_and(UpdateState::is_in_progress);
+    // Typical policies allow only a few attempts, so they still work.
+    let share = if is_full { (RESTART_HISTORY_WHEN_FULL / slots.len().max(1)).max(10) } else { usize::MAX };
+    for slot in slots.values_mut() {
+        // A completed update keeps retrying in the slots where it failed.
+        let is_retrying = updating || update.is_some() && update::keeps_old(context, slot);
+        let evidence = if is_retrying { update_evidence(context, slot) } else { BTreeSet::new() };
+        let counted = restart::history_needed(context, slot).min(share);
+        prune_slot(slot, limit.max(counted), &evidence);
+    }
+}
+
+/// Returns the tasks that the updater needs to evaluate a slot: the last outdated task, the update's first failed task
+/// (which shows when the update reached the slot), its last failed task, and its latest task by time and by log index.
+/// The next task's ID derives from the latest one ([`Slot::add`]), even if the old task is still running. Without these
+/// tasks, the outcome of an update would depend on when the reaper runs.
+fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId> {
+    let of_update = |i: &SlotTask| i.task.spec_version == context.service.spec_version;
+    let before = slot.present().rev().find(|i| !of_update(i) && i.is_dirty(context));
+    let mut failed = slot.present().filter(|i| of_update(i) && i.ended_on_its_own());
+    let (first, last) = (failed.next(), failed.next_back());
+    let of_update = || slot.present().filter(|i| of_update(i));
+    let (youngest, changed) =
+        (of_update().max_by_key(|i| i.task.meta.created_at), of_update().max_by_key(|i| i.task.meta.version));
+    [before, first, last, youngest, changed].into_iter().flatten().map(|i| i.task.id.clone()).collect()
+}
+
+fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>) {
+    let present = slot.present().count();
+    // Always keep the newest task, which represents the slot, even if it is dead and the limit is zero.
+    let excess = present.saturating_sub(keep).min(present.saturating_sub(1));
+    if excess == 0 {
+        return;
+    }
+    let newest = slot.newest().map(|i| i.task.id.clone());
+    let dead = |i: &&mut SlotTask| {
+        let is_protected = Some(&i.task.id) == newest.as_ref() || evidence.contains(&i.task.id);
+        !i.task.should_run() && i.task.status.state.is_terminal() && !is_protected
+    };
+    slot.present_mut().filter(dead).take(excess).for_each(SlotTask::remove);
+}

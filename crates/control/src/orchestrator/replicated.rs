@@ -1,0 +1,65 @@
+//! The replicated orchestrator: keeps the number of slots equal to the service's replica count.
+
+use crate::planning::context::ServiceContext;
+use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
+use crate::volumes::volume_location::VolumeLocator;
+use model::{SlotId, SlotKey, TaskState};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Creates the lowest free slots, or removes the least valuable ones. Returns true if the work exceeded the budget.
+pub(crate) fn scale(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
+    let desired = usize::try_from(context.service.spec.replicas().unwrap_or(0)).unwrap_or(usize::MAX);
+    let occupied = slots.values().filter(|s| s.is_occupied()).count();
+    if occupied < desired {
+        let to_create = (desired - occupied).min(context.slot_budget);
+        scale_up(context, slots, to_create);
+        to_create < desired - occupied
+    } else {
+        if occupied > desired {
+            scale_down(context, slots, desired);
+        }
+        false
+    }
+}
+
+fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
+    let taken: BTreeSet<&SlotKey> = slots.values().filter(|s| s.is_occupied()).map(|s| &s.key).collect();
+    let keys = (1..).map(|n| SlotKey { run: None, slot: SlotId::Number(n) });
+    let free: Vec<SlotKey> = keys.filter(|k| !taken.contains(k)).take(count).collect();
+    for key in free {
+        slot::get_or_insert(slots, key).add(context, RestartState::default());
+    }
+}
+
+/// Removes all but `keep` slots. Running slots are kept first, and among them the first task on each node before the
+/// second on any, so the nodes with the most replicas lose one first.
+///
+/// Data takes precedence: with per-slot volumes the lowest slots stay, and a single remaining replica stays on the node
+/// of its volume.
+fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
+    let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
+    let home = (keep == 1).then(|| VolumeLocator::new(context.snapshot).home_node(context.service)).flatten();
+    let is_home = |slot: &Slot| home.is_some() && slot.present().any(|i| i.is_wanted() && i.task.node_id == home);
+    let mut copies: BTreeMap<_, usize> = BTreeMap::new();
+    let mut order: Vec<(bool, usize, SlotKey)> = Vec::new();
+    for (key, slot) in slots.iter().filter(|(_, s)| s.is_occupied()) {
+        let on = running_on(slot);
+        let copy = on.as_ref().map_or(0, |node| {
+            let copies = copies.entry(node.clone()).or_default();
+            *copies += 1;
+            *copies
+        });
+        let has_data = by_number || is_home(slot);
+        order.push(if has_data { (false, 0, key.clone()) } else { (on.is_none(), copy + 1, key.clone()) });
+    }
+    order.sort_unstable();
+    for (_, _, key) in order.into_iter().skip(keep) {
+        let items = slots.get_mut(&key).map(|s| &mut s.items);
+        items.into_iter().flatten().for_each(|i| i.stop(StopMode::Remove));
+    }
+}
+
+fn running_on(slot: &Slot) -> Option<model::NodeId> {
+    let running = |i: &&crate::planning::slot::SlotTask| i.is_wanted() && i.task.status.state == TaskState::Running;
+    slot.present().find(running).and_then(|i| i.task.node_id.clone())
+}

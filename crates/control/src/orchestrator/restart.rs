@@ -1,0 +1,243 @@
+//! The restart supervisor: replaces tasks that ended or lost their node, and starts replacements once they may run.
+
+use crate::orchestrator::eligibility::{down_since, is_down};
+use crate::orchestrator::enforce;
+use crate::planning::context::ServiceContext;
+use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
+use model::{
+    Availability, Concurrency, RestartCondition, Service, SlotKey, StopReason, Task, TaskState, Timestamp, limits,
+};
+use std::sync::Arc;
+use std::time::Duration;
+use store::Snapshot;
+
+/// The maximum expected clock skew between nodes.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+
+/// Replaces ended tasks after the restart delay, and tasks on down or drained nodes immediately.
+pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
+    for slot in slots.values_mut().filter(|s| s.is_occupied()) {
+        retire(context, slot);
+        // In a start-first update the old task keeps running, and the updater decides whether to create another
+        // replacement.
+        if slot.is_wanted() {
+            slot.sort();
+            continue;
+        }
+        let Some(newest) = slot.newest().filter(|_| context.accepts_tasks(&slot.key)) else { continue };
+        if !may_restart(slot, newest) {
+            continue;
+        }
+        let carry = carryover(context, newest);
+        slot.add(context, carry);
+    }
+}
+
+/// Shuts down the tasks that have ended or cannot stay on their node.
+fn retire(context: &mut ServiceContext<'_>, slot: &mut Slot) {
+    // A completed task of a job is in its desired state.
+    for item in slot.present_mut().filter(|i| i.is_wanted() && !is_done(i)) {
+        let ended = item.task.status.state.is_terminal() && !is_in_restart_delay(context, item);
+        if ended || lost_its_node(context, item) {
+            item.stop(StopMode::Shutdown);
+        } else if enforce::must_leave(context.snapshot, context.service, &item.task) {
+            item.stop(StopMode::Because(StopReason::NodeUnsuitable));
+        }
+    }
+}
+
+fn is_done(item: &SlotTask) -> bool {
+    item.task.job_iteration.is_some() && item.task.status.state == TaskState::Complete
+}
+
+/// Returns true if the task ended during its restart delay, for example because its image cannot be pulled. The delay
+/// still runs to its end, or the task would be replaced as fast as it fails.
+fn is_in_restart_delay(context: &mut ServiceContext<'_>, item: &SlotTask) -> bool {
+    let wait = restart_delay(context.service, item.task.failures);
+    item.task.run_after.is_some_and(|at| !context.is_due(at, wait))
+}
+
+fn lost_its_node(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
+    item.task.node_id.as_ref().is_some_and(|id| {
+        let node = context.snapshot.node(id);
+        is_down(node)
+            || !context.bugs.keep_drained.is_on() && node.is_some_and(|n| n.spec.availability == Availability::Drain)
+    })
+}
+
+/// Returns true if the restart policy allows a replacement for the slot's newest task. A task that was evicted from its
+/// node does not count as an attempt. As in Docker, the condition `none` never allows a replacement.
+pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
+    let policy = newest.task.spec.restart_policy();
+    match policy.condition() {
+        RestartCondition::None => return false,
+        RestartCondition::OnFailure if newest.task.status.state == TaskState::Complete => return false,
+        RestartCondition::Any if is_done(newest) => return false,
+        RestartCondition::OnFailure | RestartCondition::Any => {}
+    }
+    let max_attempts = policy.max_attempts.unwrap_or(0);
+    if max_attempts == 0 || !newest.ended_on_its_own() {
+        return true;
+    }
+    let window = policy.window.filter(|w| !w.is_zero());
+    let end = newest.task.status.at;
+    let counts = |i: &&SlotTask| {
+        let recent = window.is_none_or(|w| end.since(i.task.status.at) <= w);
+        i.ended_on_its_own() && i.task.spec_version == newest.task.spec_version && recent
+    };
+    // The first task was not a restart.
+    slot.present().filter(counts).count() as u64 <= max_attempts
+}
+
+/// Returns how many tasks of the slot the restart policy needs: the dead ones that may still count as attempts, plus
+/// their replacement.
+pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize {
+    let policy = context.service.spec.task.restart_policy();
+    let Some(attempts) = policy.max_attempts.filter(|n| *n > 0) else { return 0 };
+    let window = policy.window.filter(|w| !w.is_zero()).map(|w| w.saturating_add(MAX_CLOCK_SKEW));
+    let counts = |i: &&SlotTask| {
+        let recent = window.is_none_or(|w| context.now.since(i.task.status.at) <= w);
+        i.ended_on_its_own() && recent
+    };
+    let counted = slot.present().filter(counts).count();
+    counted.min(usize::try_from(attempts).unwrap_or(usize::MAX)).saturating_add(1)
+}
+
+/// Returns the replacement's earliest start time (`None`: as soon as the slot is free) and its count of consecutive
+/// failures.
+fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> RestartState {
+    if !newest.ended_on_its_own() {
+        // The task had not started, so moving to another node does not shorten its delay.
+        return RestartState { run_after: newest.task.run_after, failures: newest.task.failures };
+    }
+    // A spec change may have fixed the cause, so reset the backoff.
+    let failures = if newest.is_dirty(context) { 0 } else { failures_with(context.service, newest) };
+    let wait = restart_delay(context.service, failures);
+    RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
+}
+
+/// Returns the slot's consecutive failures, including this task. The count restarts if the task ran for at least a
+/// minute and at least as long as the delay before it.
+fn failures_with(service: &Service, item: &SlotTask) -> u32 {
+    let (task, status) = (&item.task, &item.task.status);
+    let ran = status.running_at.map_or(Duration::ZERO, |since| status.at.since(since));
+    let long = limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures));
+    match status.state {
+        TaskState::Failed | TaskState::Rejected if ran >= long => 1,
+        TaskState::Failed | TaskState::Rejected => task.failures.saturating_add(1),
+        _ => 0,
+    }
+}
+
+/// Returns the restart delay after this many consecutive failures. The first delay is the policy's, as in Docker. It
+/// then doubles with each failure, up to the service's maximum or the policy's delay, whichever is longer. A policy
+/// that counts attempts within a window gets no backoff, because longer delays would keep it from ever reaching its
+/// limit.
+pub(crate) fn restart_delay(service: &Service, failures: u32) -> Duration {
+    let policy = service.spec.task.restart_policy();
+    let (delay, backoff) = (policy.delay(), &service.spec.backoff);
+    let counts = policy.max_attempts.is_some_and(|n| n > 0) && policy.window.is_some_and(|w| !w.is_zero());
+    let grows = backoff.on && !counts;
+    let Some(doublings) = failures.checked_sub(1).filter(|n| *n > 0 && grows) else { return delay };
+    let grown = delay.max(limits::RESTART_BACKOFF_MIN).saturating_mul(1 << doublings.min(20));
+    grown.min(backoff.max).max(delay)
+}
+
+/// Starts the replacements whose delay has passed and whose predecessors have ended.
+pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
+    let of_runs = stopping_runs(context, slots);
+    for slot in slots.values_mut().filter(|s| s.handover().is_none()) {
+        let Some(i) = slot.items.iter().rposition(|i| i.is_wanted() && i.task.desired == TaskState::Ready) else {
+            continue;
+        };
+        let waiting = slot.items[i].task.clone();
+        let wait = restart_delay(context.service, waiting.failures);
+        let delay_elapsed = waiting.run_after.is_none_or(|at| context.is_due(at, wait));
+        let is_free =
+            is_free(context, slot) && !of_runs.iter().any(|old| must_precede(context.service, old, &slot.key));
+        if delay_elapsed && is_free {
+            let task = slot.items[i].edit();
+            task.desired = if task.job_iteration.is_some() { TaskState::Complete } else { TaskState::Running };
+            task.run_after = None;
+        }
+    }
+}
+
+// === Waiting for predecessors ===
+
+/// Whether a task that was told to stop may still be running. Two tasks of one slot write to the same volume, so the
+/// next one starts only once this one is known to have stopped, however long that takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ShutdownState {
+    /// The task has stopped, or waiting would reveal nothing: its node was removed, or went down before the task was
+    /// told to stop.
+    Ended,
+    /// The task's node will report when it has stopped.
+    Stopping,
+    /// The node went down while it was stopping the task. The task is presumed killed once the duration has passed
+    /// since the timestamp.
+    Unconfirmed(Timestamp, Duration),
+}
+
+/// Returns the shutdown state of a task that was told to stop.
+pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState {
+    let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
+    let Some(node) = node.filter(|_| !task.status.state.is_terminal()) else { return ShutdownState::Ended };
+    if !is_down(Some(node)) {
+        return ShutdownState::Stopping;
+    }
+    // A node that is down can be edited at any time, so only the time at which it went down shows which updates it may
+    // have received.
+    let was_notified = |t: &&Arc<Task>| !t.should_run() && t.meta.updated_at < down_since(node);
+    match snapshot.task(&task.id).filter(was_notified) {
+        Some(stored) => {
+            let time = stored.spec.stop_grace_period().saturating_add(limits::KILL_MARGIN);
+            ShutdownState::Unconfirmed(stored.meta.updated_at, time.saturating_add(shutdown_delay(snapshot, stored)))
+        }
+        None => ShutdownState::Ended,
+    }
+}
+
+/// Returns how long the agent may keep the task running before it stops it.
+fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
+    let service = snapshot.service(&task.service_id).filter(|_| !task.attachments.is_empty());
+    service.map_or(Duration::ZERO, |s| s.effective_spec().shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT))
+}
+
+/// Returns true if a task that was told to stop has ended. If it is only presumed to end later, requests a wake-up for
+/// that time.
+pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
+    match shutdown_state(context.snapshot, task) {
+        ShutdownState::Ended => true,
+        ShutdownState::Stopping => false,
+        ShutdownState::Unconfirmed(since, time) => context.has_elapsed(since, time),
+    }
+}
+
+/// Returns true if none of the slot's earlier tasks can still be running.
+pub(crate) fn is_free(context: &mut ServiceContext<'_>, slot: &Slot) -> bool {
+    slot.present().filter(|i| !i.is_wanted()).all(|i| has_ended(context, &i.task))
+}
+
+/// Returns the slots of a job's runs in which a task is still stopping.
+fn stopping_runs(context: &mut ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey> {
+    if !context.service.spec.mode.is_job() {
+        return Vec::new();
+    }
+    let mut stopping: Vec<SlotKey> = Vec::new();
+    for slot in slots.values() {
+        // For a replicated job, one slot represents its whole run.
+        let is_covered = stopping.last().is_some_and(|k| k.run == slot.key.run && k.node().is_none());
+        if !is_covered && !is_free(context, slot) {
+            stopping.push(slot.key.clone());
+        }
+    }
+    stopping
+}
+
+/// Returns true if a stopping task in slot `old` must end before a task starts in slot `new`: the slots are the same,
+/// or belong to job runs that must not overlap.
+pub(crate) fn must_precede(service: &Service, old: &SlotKey, new: &SlotKey) -> bool {
+    let may_overlap = service.spec.cron.as_ref().is_some_and(|c| c.concurrency == Concurrency::Allow);
+    old == new || old.run != new.run && old.node() == new.node() && !may_overlap
+}

@@ -1,0 +1,379 @@
+//! The updater: replaces outdated tasks, a few at a time. It derives its progress from the tasks, and stores only the
+//! outcome (paused, completed or rolled back) in the service's update status.
+
+use crate::change::service::{begin_rollback, check_host_access, with_spec};
+use crate::orchestrator::restart::{may_restart, restart_delay};
+use crate::planning::context::ServiceContext;
+use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
+use crate::{orchestrator::data_versions, orchestrator::rebalance, orchestrator::standby};
+use model::{
+    DependencyId, FailureAction, NetworkId, Service, SlotKey, TaskId, TaskState, Timestamp, UpdateConfig, UpdateOrder,
+    UpdateState, UpdateStatus, limits,
+};
+use std::time::Duration;
+
+/// The progress of an update, derived from the tasks.
+struct UpdateProgress {
+    /// The slots that the update has not reached yet. Those with a running old task come last.
+    outdated: Vec<SlotKey>,
+    /// The number of updated slots whose new task is not running yet or whose update delay has not passed.
+    busy: usize,
+    /// Slots in which a standby is tried after a failure. They count against the parallelism, because each stops an old task, but
+    /// do not keep the update from completing.
+    retrying: usize,
+    /// The slots whose old task still runs because its replacement failed, and whose restart delay for the next attempt
+    /// has passed.
+    due_for_retry: Vec<SlotKey>,
+    /// The number of slots that the update affects.
+    slots: usize,
+    /// For each slot that has one, a task that failed during its monitoring period.
+    failed: Vec<TaskId>,
+    /// Whether the monitoring period of all updated tasks has ended.
+    monitoring_done: bool,
+}
+
+/// How long new tasks are monitored for failure.
+#[derive(Debug, Clone, Copy)]
+struct MonitorPeriod {
+    /// The period for each task, from when it starts running.
+    each: Duration,
+    /// Once the last new task has started: its start time, and the period that applies to each task from then on. As in
+    /// Docker, this period exceeds the update delay, so that a failure during the last delay is noticed.
+    last: Option<(Timestamp, Duration)>,
+}
+
+/// Advances the update by one step. Returns the service if its update status changes, or its spec in a rollback.
+pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<Service> {
+    let service = context.service;
+    let changed = replace_next(context, slots);
+    standby::advance(context, slots, changed.as_ref().unwrap_or(service));
+    changed
+}
+
+/// Evaluates the update's failures, and creates replacements for as many outdated tasks as its parallelism allows.
+fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<Service> {
+    finish_start_first(context, slots);
+    let service = context.service;
+    let status = service.current_update();
+    let state = status.map(|u| u.state);
+    let any_outdated = slots.values().any(|s| is_outdated(context, s) && context.accepts_tasks(&s.key));
+    match state {
+        Some(UpdateState::Paused | UpdateState::RollbackPaused) => return None,
+        None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) if !any_outdated => return None,
+        _ => {}
+    }
+    let config = effective_config(service);
+    let progress = measure_progress(context, slots, &config);
+    if !progress.failed.is_empty()
+        && state.is_some_and(UpdateState::is_in_progress)
+        && exceeds_failure_ratio(&progress, &config)
+    {
+        match config.failure_action {
+            FailureAction::Pause => return Some(paused(context, &progress.failed[0])),
+            FailureAction::Rollback if rolling_back(service) => return Some(paused(context, &progress.failed[0])),
+            FailureAction::Rollback => {
+                let rolled_back = roll_back(context, &progress.failed[0]);
+                return Some(rolled_back.unwrap_or_else(|| paused(context, &progress.failed[0])));
+            }
+            FailureAction::Continue => {}
+        }
+    }
+    let is_unlimited = config.parallelism == 0 || context.bugs.ignore_parallelism.is_on();
+    let width = if is_unlimited { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
+    let free = width.saturating_sub(progress.busy + progress.retrying).min(context.slot_budget);
+    let keeps_running = free > 0 && (config.order == UpdateOrder::StartFirst || standby::is_supported(context));
+    // Retries come last, or they would block all other slots.
+    for key in progress.outdated.iter().chain(&progress.due_for_retry).take(free) {
+        if let Some(slot) = slots.get_mut(key) {
+            replace(context, slot, config.order, keeps_running);
+        }
+    }
+    // As in Docker, an update is complete once every slot has been tried. From then on, tolerated failures are handled
+    // as restarts.
+    let done = progress.outdated.is_empty()
+        && progress.busy == 0
+        && progress.monitoring_done
+        && !awaits_first_start(context, slots);
+    let in_progress = state.is_some_and(UpdateState::is_in_progress);
+    match state {
+        Some(_) if in_progress => done.then(|| complete(context, slots)),
+        Some(_) if progress.outdated.is_empty() => None,
+        _ => Some(with_status(context, UpdateState::Updating, "update in progress".into())),
+    }
+}
+
+/// Returns true if a task that replaced an unassigned one has not started yet. An unassigned task is deleted without a
+/// trace, so its slot does not count as part of the update, but the user still expects the update to wait for it. The
+/// wait for a node is bounded, because data rollouts and rebalancing also wait for the update.
+fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
+    let Some(since) = context.service.current_update().map(|u| u.started_at) else { return false };
+    let mut any = false;
+    for slot in slots.values().filter(|s| s.present().count() == 1) {
+        let Some(SlotTask { task, .. }) = slot.newest().filter(|i| i.is_wanted() && !i.is_dirty(context)) else {
+            continue;
+        };
+        let began = task.status.running_at.is_some() || task.status.state >= TaskState::Running;
+        if context.accepts_tasks(&slot.key) && !began && task.meta.created_at >= since {
+            any |=
+                task.node_id.is_some() || !context.has_elapsed(task.meta.created_at, limits::UPDATE_SCHEDULING_TIMEOUT);
+        }
+    }
+    any
+}
+
+/// Returns the update or rollback configuration in effect. A rollback is never rolled back, and its configuration also
+/// applies to retries after it has completed. With another order, the old task could be stopped for a replacement that
+/// has already failed, and with another monitoring period, that failure could be missed.
+fn effective_config(service: &Service) -> UpdateConfig {
+    let state = service.current_update().map(|u| u.state);
+    let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
+    let configured = if rolled_back { &service.spec.rollback } else { &service.spec.update };
+    configured.clone().unwrap_or_default()
+}
+
+fn rolling_back(service: &Service) -> bool {
+    service.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted)
+}
+
+/// Returns true if the slot's newest task does not match the service's spec.
+fn is_outdated(context: &ServiceContext<'_>, slot: &Slot) -> bool {
+    slot.is_occupied() && slot.newest().is_some_and(|i| i.is_dirty(context))
+}
+
+/// Returns true if an outdated task is still active in the slot, whatever replacements are being tried.
+pub(crate) fn keeps_old(context: &ServiceContext<'_>, slot: &Slot) -> bool {
+    slot.present().any(|i| i.is_wanted() && i.is_dirty(context))
+}
+
+fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &UpdateConfig) -> UpdateProgress {
+    let service = context.service;
+    let monitor = monitor_period(context, slots, config);
+    let (outdated, failed) = (Vec::new(), Vec::new());
+    let mut progress = UpdateProgress {
+        outdated,
+        busy: 0,
+        retrying: 0,
+        due_for_retry: Vec::new(),
+        slots: 0,
+        failed,
+        monitoring_done: true,
+    };
+    let mut running_outdated = Vec::new();
+    for slot in slots.values() {
+        let Some(newest) = slot.newest().filter(|_| is_in_update(context, slot)) else { continue };
+        progress.slots += 1;
+        let failed = failure(service, slot, monitor, newest.is_dirty(context));
+        progress.failed.extend(failed.map(|i| i.task.id.clone()));
+        if newest.is_dirty(context) {
+            let Some(failed) = failed else {
+                let runs = newest.is_wanted() && newest.task.status.state == TaskState::Running;
+                if runs { &mut running_outdated } else { &mut progress.outdated }.push(slot.key.clone());
+                continue;
+            };
+            let retry_delay = restart_delay(service, failures(context, slot));
+            // Evaluate both, so that each sets its wake-up.
+            match (
+                has_delay_elapsed(context, slot, newest, config.delay),
+                context.has_elapsed(failed.task.status.at, retry_delay),
+            ) {
+                (false, _) => progress.busy += 1,
+                (true, false) => {}
+                (true, true) => progress.due_for_retry.push(slot.key.clone()),
+            }
+            continue;
+        }
+        // As in Docker, a tolerated failure, or one after the monitoring period, is handled as a restart. The update
+        // does not wait for it.
+        let is_final = !newest.is_wanted() && !may_restart(slot, newest);
+        if is_final || failures(context, slot) > 0 {
+            let failed = |i: &SlotTask| i.ended_on_its_own() && i.task.spec_version == service.spec_version;
+            if has_delay_elapsed(context, slot, newest, config.delay) {
+                progress.retrying += usize::from(standby::is_taking_over(context, slot, failed));
+            } else {
+                progress.busy += 1;
+            }
+            continue;
+        }
+        let since = newest.since();
+        if newest.task.status.state != TaskState::Running || !context.has_elapsed(since, config.delay) {
+            progress.busy += 1;
+        } else if !context.has_elapsed(since, monitor.last.map_or(monitor.each, |(_, longer)| longer)) {
+            progress.monitoring_done = false;
+        }
+    }
+    progress.outdated.append(&mut running_outdated);
+    progress
+}
+
+/// Returns true if the update delay has passed since the slot's first new task ran, or failed before running. Tasks
+/// after a failed one are restarts and do not start a new delay.
+fn has_delay_elapsed(context: &mut ServiceContext<'_>, slot: &Slot, newest: &SlotTask, delay: Duration) -> bool {
+    let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
+    context.has_elapsed(slot.present().find(of_update).unwrap_or(newest).since(), delay)
+}
+
+/// Returns true if the slot is part of the update: it has had an outdated task, and it either accepts a new task or
+/// already has one. A new task continues even if its node has been paused since.
+fn is_in_update(context: &ServiceContext<'_>, slot: &Slot) -> bool {
+    let in_progress = || slot.newest().is_some_and(|i| i.is_wanted() && !i.is_dirty(context));
+    let dirty = slot.is_occupied() && slot.present().any(|i| i.is_dirty(context));
+    dirty && (context.accepts_tasks(&slot.key) || in_progress())
+}
+
+fn monitor_period(context: &ServiceContext<'_>, slots: &Slots, config: &UpdateConfig) -> MonitorPeriod {
+    let each = config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT);
+    let longer = if config.delay >= each { config.delay + limits::UPDATE_MONITOR_BEYOND_DELAY } else { each };
+    let is_new = |i: &&SlotTask| i.task.spec_version == context.service.spec_version;
+    let began = |slot: &Slot| {
+        let began = |i: &&SlotTask| i.task.status.running_at.is_some() || i.task.status.state.is_terminal();
+        slot.present().filter(is_new).filter(began).map(SlotTask::since).min()
+    };
+    let mut last = Some(Timestamp::default());
+    for slot in slots.values().filter(|s| is_in_update(context, s)) {
+        last = last.and_then(|at| Some(began(slot)?.max(at)));
+    }
+    MonitorPeriod { each, last: last.map(|at| (at, longer)) }
+}
+
+/// Returns the update's last task that failed in the slot while it was monitored. Once a task has outlived its
+/// monitoring period, its successors are restarts whose failures do not count. But while the old task still runs, every
+/// replacement counts as an attempt of the update.
+fn failure<'a>(
+    service: &Service,
+    slot: &'a Slot,
+    monitor: MonitorPeriod,
+    old_is_running: bool,
+) -> Option<&'a SlotTask> {
+    let ended = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == service.spec_version;
+    slot.present().find(ended).filter(|first| old_is_running || failed_while_monitored(service, first, monitor))?;
+    slot.present().rev().find(|i| failed_while_monitored(service, i, monitor))
+}
+
+/// Returns true if a task of this update ended before it ran or within its monitoring period.
+fn failed_while_monitored(service: &Service, item: &SlotTask, monitor: MonitorPeriod) -> bool {
+    let status = &item.task.status;
+    let soon = |ran: Timestamp| {
+        let age = status.at.since(ran);
+        age <= monitor.each || monitor.last.is_some_and(|(began, longer)| status.at >= began && age <= longer)
+    };
+    item.ended_on_its_own() && item.task.spec_version == service.spec_version && status.running_at.is_none_or(soon)
+}
+
+/// Returns the number of this update's tasks that have failed in the slot.
+fn failures(context: &ServiceContext<'_>, slot: &Slot) -> u32 {
+    let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
+    u32::try_from(slot.present().filter(of_update).count()).unwrap_or(u32::MAX)
+}
+
+fn exceeds_failure_ratio(progress: &UpdateProgress, config: &UpdateConfig) -> bool {
+    progress.failed.len() as u128 * 1_000_000 > progress.slots as u128 * u128::from(config.max_failure_ratio_ppm)
+}
+
+/// Adds the slot's new task. With `keeps_running` a running task stays: until the new one runs (start-first) or is ready (stop-first).
+fn replace(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder, keeps_running: bool) {
+    let running = |i: &SlotTask| i.is_wanted() && i.task.status.state == TaskState::Running;
+    let keep = keeps_running && slot.present().any(running);
+    let mut kept = false;
+    for item in slot.present_mut().filter(|i| i.is_wanted()) {
+        if keep && !kept && running(item) {
+            kept = true;
+        } else {
+            item.stop(StopMode::Shutdown);
+        }
+    }
+    let failures = failures(context, slot);
+    slot.add(context, RestartState { failures, ..RestartState::default() });
+    if kept
+        && order == UpdateOrder::StartFirst
+        && let Some(new) = slot.items.last_mut()
+    {
+        new.edit().desired = TaskState::Running;
+    }
+}
+
+/// Stops the old task once the new one runs, for start-first updates and moves. A slot never has more than two active
+/// tasks.
+fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
+    for slot in slots.values_mut() {
+        let wanted = slot.present().filter(|i| i.is_wanted()).count();
+        if wanted < 2 {
+            continue;
+        }
+        let newest = rebalance::task_to_keep(context.service, slot);
+        let newest_is_good = newest.is_some_and(|i| i.task.status.state == TaskState::Running);
+        let newest = newest.map(|i| i.task.id.clone());
+        let outdated = is_outdated(context, slot);
+        for item in slot.present_mut().filter(|i| i.is_wanted()) {
+            let is_newest = Some(&item.task.id) == newest.as_ref();
+            // Either the new task is running, or it became outdated itself before it started.
+            if newest_is_good && !is_newest || !newest_is_good && outdated && is_newest {
+                item.stop(StopMode::Shutdown);
+            }
+        }
+        slot.sort();
+    }
+}
+
+fn with_status(context: &ServiceContext<'_>, state: UpdateState, message: String) -> Service {
+    let mut service = context.service.clone();
+    let started_at = service.current_update().map_or(context.now, |u| u.started_at);
+    let spec_version = service.spec_version;
+    service.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
+    service
+}
+
+fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
+    let (state, message) = if rolling_back(context.service) {
+        (UpdateState::RollbackCompleted, "rollback completed")
+    } else {
+        (UpdateState::Completed, "update completed")
+    };
+    // An ineligible node keeps its old task, which is not a failure.
+    let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s));
+    let message = match tolerated.count() {
+        0 => message.to_owned(),
+        1 => format!("{message}, but 1 old task is still running because its replacement failed"),
+        n => format!("{message}, but {n} old tasks are still running because their replacements failed"),
+    };
+    let mut service = with_status(context, state, message);
+    if let Some(status) = &mut service.update_status {
+        status.completed_at = Some(context.now);
+    }
+    service
+}
+
+fn paused(context: &ServiceContext<'_>, failed: &TaskId) -> Service {
+    let (state, operation) = if rolling_back(context.service) {
+        (UpdateState::RollbackPaused, "rollback")
+    } else {
+        (UpdateState::Paused, "update")
+    };
+    with_status(context, state, format!("{operation} paused due to failure or early termination of task {failed}"))
+}
+
+/// Returns the service rolled back to its previous spec. Returns `None` if there is no previous spec, if it references
+/// a removed secret, config or network, or if the cluster's policy no longer allows its host access.
+fn roll_back(context: &ServiceContext<'_>, failed: &TaskId) -> Option<Service> {
+    let service = context.service;
+    let mut previous = service.previous_spec.clone()?;
+    let is_gone = |of: &DependencyId| context.snapshot.get(&of.into()).is_none();
+    let has_network = |id: &NetworkId| context.snapshot.network(id).is_some();
+    if previous.task.dependencies().any(|of| is_gone(&of)) || !previous.task.swarm_networks().all(has_network) {
+        return None;
+    }
+    // The cluster's policy may have changed since that spec was accepted.
+    check_host_access(context.snapshot, &previous).ok()?;
+    data_versions::replace_pruned_versions(context.snapshot, &mut previous);
+    let mut rolled_back = with_spec(service, previous);
+    if service.spec.task.payloads().eq(rolled_back.spec.task.payloads()) {
+        // If the data differs, the previous spec is kept as a record of the rolled-back versions, so that they are not
+        // rolled out again.
+        rolled_back.previous_spec = None;
+    }
+    begin_rollback(
+        &mut rolled_back,
+        format!("update rolled back due to failure or early termination of task {failed}"),
+        context.now,
+    );
+    Some(rolled_back)
+}

@@ -1,0 +1,356 @@
+//! Plans, and the planner that builds one transaction within a size budget.
+
+use crate::InjectedBugs;
+use crate::allocator::endpoint::{AllocationError, Allocations};
+use crate::orchestrator::eligibility::is_down;
+use crate::scheduler::ClusterView;
+use crate::volumes::volume_location::VolumeLocator;
+use model::{
+    Attachment, Availability, NodeId, RebalancePolicy, Service, ServiceId, StopReason, Task, TaskMove, TaskSpec,
+    TaskState, Timestamp, Volume, limits,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Change, Check, Object, ObjectId, Snapshot, Transaction, bytes_of, bytes_of_task};
+
+/// The result of one reconcile pass.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    /// The changes, with the checks that make them safe; may be empty.
+    pub transaction: Transaction,
+    /// When to reconcile again even if nothing changes: when a delay expires, or `now` if the work exceeded the budget.
+    pub wake_at: Option<Timestamp>,
+}
+
+/// The result of a reconcile pass over several services.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Batch {
+    /// The changes, with the checks that make them safe; may be empty.
+    pub transaction: Transaction,
+    /// When to reconcile each service again. `now` means that its work exceeded the budget.
+    pub wakes: BTreeMap<ServiceId, Timestamp>,
+}
+
+/// The size limits of one transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Budget {
+    /// The number of changes.
+    pub changes: usize,
+    /// The number of bytes, by a conservative estimate.
+    pub bytes: usize,
+}
+
+/// Builds one transaction.
+pub(crate) struct Planner<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) now: Timestamp,
+    /// Injected bugs, which only the simulation turns on.
+    pub(crate) bugs: InjectedBugs,
+    budget: Budget,
+    transaction: Transaction,
+    /// Whether a change group has been added.
+    has_groups: bool,
+    checked: BTreeSet<ObjectId>,
+    wakes: BTreeMap<ServiceId, Timestamp>,
+    view: Option<ClusterView>,
+    /// The nodes on which this plan stops a task. They are applied to the view when it is next used.
+    vacated: Vec<NodeId>,
+    /// Whether the view already excludes the tasks that are being moved away.
+    moves_counted: bool,
+    /// The most recently joined node, if it should trigger a rebalance. Computed once.
+    joined: Option<Option<(NodeId, Timestamp)>>,
+    /// The addresses and ports that this plan has allocated.
+    pub(crate) allocations: Allocations,
+    /// The locations of volumes, including this plan's placements.
+    pub(crate) volumes: VolumeLocator<'a>,
+    /// The last task spec that was measured, and the size of a task with that spec.
+    measured: Option<(Arc<TaskSpec>, usize)>,
+}
+
+/// Task changes that must be committed together.
+#[derive(Default)]
+pub(crate) struct ChangeGroup {
+    pub(crate) create: Vec<Arc<Task>>,
+    pub(crate) update: Vec<Arc<Task>>,
+    pub(crate) remove: Vec<Arc<Task>>,
+    /// The nodes that may run a task of the slot. The changes may depend on these nodes being down.
+    pub(crate) nodes: BTreeSet<NodeId>,
+    /// The node that the slot belongs to, whose properties the changes depend on.
+    pub(crate) owner_node: Option<NodeId>,
+}
+
+/// How long after a node starts to accept tasks it can trigger a rebalance. This bounds the effects of a join without a
+/// write to each service that needs no rebalance.
+const JOIN_WINDOW: Duration = Duration::from_secs(600);
+
+/// The size of a change in addition to its task: the field names, IDs and versions of the change and its check.
+const CHANGE_OVERHEAD_BYTES: usize = 300;
+
+// === impl Budget ===
+
+impl Default for Budget {
+    /// Returns the limits of a log entry, less a margin for checks.
+    fn default() -> Self {
+        Budget { changes: limits::TRANSACTION_CHANGES_MAX, bytes: limits::TRANSACTION_BYTES_MAX * 3 / 4 }
+    }
+}
+
+impl Budget {
+    /// Returns half of the budget, but always enough for one slot.
+    pub fn halved(self) -> Budget {
+        Budget { changes: (self.changes / 2).max(16), bytes: (self.bytes / 2).max(64 * 1024) }
+    }
+}
+
+// === impl ChangeGroup ===
+
+impl ChangeGroup {
+    /// Returns the group's position in the transaction: 0 if it starts nothing, 1 if it both stops and starts tasks,
+    /// and 2 if it only creates or assigns tasks.
+    pub(crate) fn order(&self, snapshot: &Snapshot) -> u8 {
+        let had_node = |t: &Arc<Task>| snapshot.task(&t.id).is_some_and(|b| b.node_id.is_some());
+        let starts = !self.create.is_empty() || self.update.iter().any(|t| t.node_id.is_some() && !had_node(t));
+        let stops = !self.remove.is_empty() || self.update.iter().any(|t| !t.should_run());
+        match (stops, starts) {
+            (_, false) => 0,
+            (true, true) => 1,
+            (false, true) => 2,
+        }
+    }
+}
+
+// === impl Planner ===
+
+impl<'a> Planner<'a> {
+    pub(crate) fn new(snapshot: &'a Snapshot, now: Timestamp, budget: Budget, bugs: InjectedBugs) -> Self {
+        Planner {
+            snapshot,
+            now,
+            bugs,
+            budget,
+            transaction: Transaction::new(now),
+            has_groups: false,
+            checked: BTreeSet::new(),
+            wakes: BTreeMap::new(),
+            view: None,
+            vacated: Vec::new(),
+            moves_counted: false,
+            joined: None,
+            allocations: Allocations::new(bugs),
+            volumes: VolumeLocator::new(snapshot),
+            measured: None,
+        }
+    }
+
+    pub(crate) fn finish(self) -> Batch {
+        Batch { transaction: self.transaction, wakes: self.wakes }
+    }
+
+    /// Returns how many more changes fit. A loop need not plan more than this.
+    pub(crate) fn remaining_changes(&self) -> usize {
+        self.budget.changes.saturating_sub(self.transaction.changes.len())
+    }
+
+    /// Returns true if the budget is exhausted.
+    pub(crate) fn is_full(&self) -> bool {
+        self.remaining_changes() == 0 || self.budget.bytes == 0
+    }
+
+    /// Requests that the service is reconciled again no later than `at`.
+    pub(crate) fn wake(&mut self, service: &ServiceId, at: Timestamp) {
+        self.wakes.entry(service.clone()).and_modify(|w| *w = at.min(*w)).or_insert(at);
+    }
+
+    /// Returns the scheduler's view of the nodes, including this plan's placements.
+    pub(crate) fn view(&mut self) -> &mut ClusterView {
+        let view = self.view.get_or_insert_with(|| ClusterView::new(self.snapshot));
+        for node in self.vacated.drain(..) {
+            view.discount_task(&node);
+        }
+        view
+    }
+
+    /// Returns the view as it will be once the moves in progress have finished, for rebalancing.
+    pub(crate) fn view_after_moves(&mut self) -> &mut ClusterView {
+        if !std::mem::replace(&mut self.moves_counted, true) {
+            self.vacated.extend(move_sources(self.snapshot));
+        }
+        self.view()
+    }
+
+    /// Returns the node that recently started to accept tasks, and when, if the cluster's policy rebalances on joins.
+    pub(crate) fn recent_join(&mut self) -> Option<(NodeId, Timestamp)> {
+        self.joined.get_or_insert_with(|| recent_join(self.snapshot, self.now)).clone()
+    }
+
+    /// Allocates addresses for a new task of the service.
+    pub(crate) fn attach(&mut self, service: &Service) -> Result<Vec<Attachment>, AllocationError> {
+        self.allocations.attach(self.snapshot, service)
+    }
+
+    /// Records that this plan stops a task on the node.
+    pub(crate) fn discount_task(&mut self, node: &NodeId) {
+        self.vacated.push(node.clone());
+    }
+
+    /// Adds a check, unless the object is already checked.
+    pub(crate) fn check(&mut self, check: Check) {
+        let id = match &check {
+            Check::Unchanged { id, .. } | Check::Exists { id } | Check::Absent { id } => id,
+            Check::NameFree { .. } | Check::Unreferenced { .. } | Check::AddressFree { .. } => {
+                self.transaction.check(check);
+                return;
+            }
+        };
+        if self.checked.insert(id.clone()) {
+            self.transaction.check(check);
+        }
+    }
+
+    /// Returns true if the transaction has a check on this object.
+    pub(crate) fn relies_on(&self, id: &ObjectId) -> bool {
+        self.checked.contains(id)
+    }
+
+    /// Removes an object, provided that it is unchanged.
+    pub(crate) fn remove(&mut self, id: impl Into<ObjectId>, version: u64) {
+        self.take_bytes(CHANGE_OVERHEAD_BYTES);
+        self.transaction.remove(id, version);
+    }
+
+    /// Replaces a service. This always fits, but later changes may not.
+    pub(crate) fn update(&mut self, service: Service) {
+        self.check(Check::Unchanged { id: (&service.id).into(), version: service.meta.version });
+        let service = Object::from(service);
+        self.check_addresses(&service);
+        self.take_bytes(bytes_of(&service) as usize + CHANGE_OVERHEAD_BYTES);
+        self.transaction.changes.push(Change::Put(service));
+    }
+
+    /// Creates or replaces the record of a volume. Groups that follow have to fit the remaining budget.
+    pub(crate) fn put_volume(&mut self, volume: Volume) {
+        let id = ObjectId::from(&volume.id);
+        self.check(match self.snapshot.volume(&volume.id) {
+            Some(stored) => Check::Unchanged { id, version: stored.meta.version },
+            None => Check::Absent { id },
+        });
+        let volume = Object::from(volume);
+        self.has_groups = true;
+        self.take_bytes(bytes_of(&volume) as usize + CHANGE_OVERHEAD_BYTES);
+        self.transaction.changes.push(Change::Put(volume));
+    }
+
+    /// Returns true if the plan creates or replaces the record of a volume.
+    pub(crate) fn writes_volumes(&self) -> bool {
+        self.transaction.changes.iter().any(|change| matches!(change, Change::Put(Object::Volume(_))))
+    }
+
+    /// Adds the group if it fits, and returns false otherwise. The first group always fits, even after a change to its
+    /// service: that change may record progress that depends on the group, and would be reverted if the group were
+    /// never committed.
+    pub(crate) fn add(&mut self, group: ChangeGroup) -> bool {
+        let changes = group.create.len() + group.update.len() + group.remove.len();
+        let puts: Vec<Arc<Task>> = group.create.iter().chain(&group.update).cloned().collect();
+        let bytes = puts.iter().map(|t| self.measure(t)).sum::<usize>() + changes * CHANGE_OVERHEAD_BYTES;
+        if self.has_groups && (changes > self.remaining_changes() || bytes > self.budget.bytes) {
+            // The remaining budget is not worth a pass over all other services.
+            self.budget.bytes = 0;
+            return false;
+        }
+        self.has_groups = true;
+        self.take_bytes(bytes);
+        puts.iter().for_each(|t| self.check_placement(t));
+        puts.iter().for_each(|t| self.check_addresses(&Object::Task(Arc::clone(t))));
+        group.nodes.iter().for_each(|n| self.check_absence(n));
+        group.owner_node.iter().for_each(|n| self.check_node(n));
+        group.create.into_iter().for_each(|t| _ = self.transaction.create(t));
+        group.update.into_iter().for_each(|t| _ = self.transaction.update(t));
+        for task in group.remove {
+            self.transaction.remove(&task.id, task.meta.version);
+        }
+        true
+    }
+
+    /// Checks that newly allocated addresses are still free at commit time, because standalone containers can get
+    /// addresses at any time.
+    fn check_addresses(&mut self, to: &Object) {
+        let had = self.snapshot.get(&to.id()).map(|before| before.addresses()).unwrap_or_default();
+        for (network, address) in to.addresses().into_iter().filter(|held| !had.contains(held)) {
+            self.check(Check::AddressFree { network, address });
+        }
+    }
+
+    /// Checks that the node is unchanged if this plan assigns the task to it, or evicts the task because of the node's
+    /// properties.
+    fn check_placement(&mut self, task: &Task) {
+        let placed_before = self.snapshot.task(&task.id).is_some_and(|t| t.node_id.is_some());
+        let node = task.node_id.as_ref().and_then(|n| self.snapshot.node(n));
+        let is_evicted = !task.should_run() && task.status.stop_reason() == Some(StopReason::NodeUnsuitable);
+        if let (true, Some(node)) = (!placed_before || is_evicted, node) {
+            self.check(Check::Unchanged { id: (&node.id).into(), version: node.meta.version });
+        }
+        if !placed_before {
+            task.attachments.iter().for_each(|a| self.check(Check::Exists { id: (&a.network).into() }));
+        }
+    }
+
+    /// Checks that a removed, down or drained node is still in that state, because the changes may depend on it.
+    fn check_absence(&mut self, id: &NodeId) {
+        let node = self.snapshot.node(id);
+        match node {
+            None => self.check(Check::Absent { id: id.into() }),
+            Some(n) if is_down(node) || n.spec.availability == Availability::Drain => {
+                self.check(Check::Unchanged { id: id.into(), version: n.meta.version });
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Checks that the node is unchanged, or still absent.
+    fn check_node(&mut self, id: &NodeId) {
+        self.check(match self.snapshot.node(id) {
+            Some(node) => Check::Unchanged { id: id.into(), version: node.meta.version },
+            None => Check::Absent { id: id.into() },
+        });
+    }
+
+    fn take_bytes(&mut self, bytes: usize) {
+        self.budget.bytes = self.budget.bytes.saturating_sub(bytes);
+    }
+
+    /// Estimates the size of a task. Its spec is measured once, and the rest is small.
+    fn measure(&mut self, task: &Task) -> usize {
+        let texts = task.status.message.len() + task.status.err.len();
+        let ports = 120 * (task.host_ports.len() + task.status.ports.len() + task.attachments.len());
+        let with_spec = match &self.measured {
+            Some((measured, size)) if Arc::ptr_eq(measured, &task.spec) => *size,
+            _ => {
+                let size = bytes_of_task(&task.spec) as usize;
+                self.measured = Some((task.spec.clone(), size));
+                size
+            }
+        };
+        with_spec + texts + ports
+    }
+}
+
+// === Rebalancing state shared by all services ===
+
+/// Returns the nodes that lose a task once the moves in progress have finished.
+fn move_sources(snapshot: &Snapshot) -> Vec<NodeId> {
+    let moves = snapshot.moving_services().filter_map(|s| s.progress.rebalance.as_ref()?.moving.as_ref());
+    // Once the new task runs, the old one is already being stopped.
+    let in_progress =
+        |m: &&TaskMove| snapshot.task(&m.task).is_some_and(|t| t.is_active() && t.status.state < TaskState::Running);
+    moves.filter(in_progress).map(|m| m.from.clone()).collect()
+}
+
+/// Returns the node that most recently started to accept tasks, if that was within `JOIN_WINDOW` and the cluster's
+/// policy rebalances on joins.
+fn recent_join(snapshot: &Snapshot, now: Timestamp) -> Option<(NodeId, Timestamp)> {
+    snapshot.cluster().filter(|c| c.spec.policy.rebalance == RebalancePolicy::OnJoin)?;
+    let last = snapshot.newest_schedulable_node()?;
+    let at = last.status.takes_tasks_since;
+    (at != Timestamp::default() && now.since(at) <= JOIN_WINDOW).then(|| (last.id.clone(), at))
+}

@@ -1,0 +1,279 @@
+//! A working copy of one service's tasks, grouped by slot. The control loops edit it, and the edits then become a
+//! transaction.
+
+use crate::planning::context::ServiceContext;
+use crate::planning::plan::ChangeGroup;
+use crate::planning::task_id::{TaskIdSeed, next_task_id};
+use model::{Meta, ServiceId, SlotId, SlotKey, StopReason, Task, TaskId, TaskState, TaskStatus, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::Snapshot;
+
+/// The maximum number of a slot's dead tasks in one change group, which leaves space in the transaction for other
+/// changes.
+const MAX_PRUNED_PER_GROUP: usize = 1000;
+
+/// The slots of a service that have tasks.
+pub(crate) type Slots = BTreeMap<SlotKey, Slot>;
+
+/// The tasks of one slot, oldest first.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    pub(crate) key: SlotKey,
+    pub(crate) items: Vec<SlotTask>,
+}
+
+/// A task and its pending edit.
+#[derive(Debug)]
+pub(crate) struct SlotTask {
+    pub(crate) task: Arc<Task>,
+    edit: Edit,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Edit {
+    None,
+    Created,
+    Changed,
+    Removed,
+    /// Created and removed by the same plan.
+    Dropped,
+}
+
+/// Loads the tasks of a service, which may have been removed.
+pub(crate) fn load(snapshot: &Snapshot, id: &ServiceId) -> Slots {
+    let mut slots = Slots::new();
+    for task in snapshot.tasks_of_service(id) {
+        get_or_insert(&mut slots, task.slot_key()).items.push(SlotTask { task: task.clone(), edit: Edit::None });
+    }
+    slots.values_mut().for_each(Slot::sort);
+    slots
+}
+
+/// Returns the slot with this key, creating it if necessary.
+pub(crate) fn get_or_insert(slots: &mut Slots, key: SlotKey) -> &mut Slot {
+    slots.entry(key.clone()).or_insert_with(|| Slot { key, items: Vec::new() })
+}
+
+/// How a task is stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StopMode {
+    /// Shuts the task down and keeps it in the history.
+    Shutdown,
+    /// Shuts the task down and records the reason.
+    Because(StopReason),
+    /// Shuts the task down and deletes it, because its slot is removed.
+    Remove,
+}
+
+/// The restart state that a new task inherits from its predecessors.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RestartState {
+    /// The earliest start time.
+    pub(crate) run_after: Option<Timestamp>,
+    /// The number of consecutive failures.
+    pub(crate) failures: u32,
+}
+
+/// A running task and the standby that is to replace it.
+pub(crate) struct Handover<'a> {
+    pub(crate) old: &'a Task,
+    pub(crate) standby: &'a Task,
+}
+
+// === impl SlotTask ===
+
+impl SlotTask {
+    pub(crate) fn edit(&mut self) -> &mut Task {
+        if self.edit == Edit::None {
+            self.edit = Edit::Changed;
+        }
+        Arc::make_mut(&mut self.task)
+    }
+
+    /// Returns true if this plan creates the task.
+    pub(crate) fn is_new(&self) -> bool {
+        self.edit == Edit::Created
+    }
+
+    pub(crate) fn is_present(&self) -> bool {
+        !matches!(self.edit, Edit::Removed | Edit::Dropped)
+    }
+
+    /// Returns true if the task has not been told to stop, whether or not it has ended.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.is_present() && self.task.should_run()
+    }
+
+    /// Returns true if the task does not match the service's spec.
+    pub(crate) fn is_dirty(&self, context: &ServiceContext<'_>) -> bool {
+        !context.is_up_to_date(&self.task)
+    }
+
+    /// Returns true if the task needs a node.
+    pub(crate) fn is_unplaced(&self) -> bool {
+        self.is_wanted() && self.task.node_id.is_none() && !self.task.status.state.is_terminal()
+    }
+
+    pub(crate) fn remove(&mut self) {
+        self.edit = if self.edit == Edit::Created { Edit::Dropped } else { Edit::Removed };
+    }
+
+    /// Requests that the task stops. A task that was never assigned is deleted instead.
+    pub(crate) fn stop(&mut self, mode: StopMode) {
+        let desired = if mode == StopMode::Remove { TaskState::Remove } else { TaskState::Shutdown };
+        if self.task.node_id.is_none() && !self.task.status.state.is_terminal() {
+            self.remove();
+        } else if self.task.desired < desired {
+            let task = self.edit();
+            task.desired = desired;
+            if let StopMode::Because(reason) = mode {
+                task.status.set_stop_reason(reason);
+            }
+        }
+    }
+
+    /// Returns the time at which the task started running, or else reached its current state. The node's clock may
+    /// differ from the leader's, so the time is clamped between the task's creation and its last update.
+    pub(crate) fn since(&self) -> Timestamp {
+        let (status, meta) = (&self.task.status, &self.task.meta);
+        status.running_at.unwrap_or(status.at).max(meta.created_at).min(meta.updated_at)
+    }
+
+    /// Returns true if the task ended without being told to stop.
+    pub(crate) fn ended_on_its_own(&self) -> bool {
+        matches!(self.task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
+    }
+}
+
+// === impl Slot ===
+
+impl Slot {
+    /// Sorts the tasks by age. Clocks can jump, so a task that has not been told to stop is always the newest.
+    pub(crate) fn sort(&mut self) {
+        self.items.sort_by(|a, b| {
+            let age = |i: &SlotTask| (i.task.should_run(), i.task.spec_version, i.task.meta.created_at);
+            age(a).cmp(&age(b)).then_with(|| a.task.id.cmp(&b.task.id))
+        });
+    }
+
+    pub(crate) fn present(&self) -> impl DoubleEndedIterator<Item = &SlotTask> {
+        self.items.iter().filter(|i| i.is_present())
+    }
+
+    pub(crate) fn present_mut(&mut self) -> impl Iterator<Item = &mut SlotTask> {
+        self.items.iter_mut().filter(|i| i.is_present())
+    }
+
+    /// Returns true if the slot counts as one of the service's replicas.
+    pub(crate) fn is_occupied(&self) -> bool {
+        self.present().any(|i| i.task.desired < TaskState::Remove)
+    }
+
+    /// Returns true if the slot has a task that has not been told to stop.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.present().any(SlotTask::is_wanted)
+    }
+
+    /// Returns the newest task, which represents the slot whatever its state.
+    pub(crate) fn newest(&self) -> Option<&SlotTask> {
+        self.present().next_back()
+    }
+
+    /// Returns the slot's standby and the task that it replaces, if the slot has a standby.
+    pub(crate) fn handover(&self) -> Option<Handover<'_>> {
+        let wanted = || self.present().filter(|i| i.is_wanted()).map(|i| i.task.as_ref());
+        let standby = wanted().rfind(|t| t.is_held_back())?;
+        let old = wanted().find(|t| !t.is_held_back() && t.node_id.is_some())?;
+        Some(Handover { old, standby })
+    }
+
+    /// Adds the slot's next task, unassigned and with the desired state `Ready`.
+    pub(crate) fn add(&mut self, context: &ServiceContext<'_>, next: RestartState) {
+        let service = context.service;
+        let id = self.next_id(context);
+        let (slot, for_node) = match &self.key.slot {
+            SlotId::Number(n) => (*n, None),
+            SlotId::Node(id) => (0, Some(id.clone())),
+        };
+        let task = Task {
+            id,
+            meta: Meta { created_at: context.now, updated_at: context.now, ..Meta::default() },
+            service_id: service.id.clone(),
+            service_name: service.spec.name.clone(),
+            slot,
+            for_node,
+            job_iteration: self.key.run,
+            failures: next.failures,
+            inherited: context.inherited(),
+            spec: service.spec.task.clone(),
+            spec_version: service.spec_version,
+            host_ports: service.host_ports(),
+            node_id: None,
+            generic: Vec::new(),
+            attachments: Vec::new(),
+            desired: TaskState::Ready,
+            run_after: next.run_after,
+            status: TaskStatus {
+                state: TaskState::Pending,
+                at: context.now,
+                message: "pending task scheduling".into(),
+                ..TaskStatus::default()
+            },
+        };
+        self.items.push(SlotTask { task: Arc::new(task), edit: Edit::Created });
+    }
+
+    /// Derives the next task's ID. A clock jump can hide which task was last, so if the ID is taken, it is used as the
+    /// predecessor for another attempt.
+    fn next_id(&self, context: &ServiceContext<'_>) -> TaskId {
+        let node = self.key.node().and_then(|id| context.snapshot.node(id));
+        let seed = TaskIdSeed {
+            service: &context.service.id,
+            service_version: context.service.meta.version,
+            slot: &self.key,
+            node_version: node.map_or(0, |n| n.meta.version),
+            predecessor: self.predecessor().map(|i| &i.task.id),
+        };
+        let mut id = next_task_id(seed);
+        while self.items.iter().any(|i| i.task.id == id) {
+            id = next_task_id(TaskIdSeed { predecessor: Some(&id), ..seed });
+        }
+        id
+    }
+
+    /// Returns the task from which the next ID is derived, normally the newest. If the newest is an old task that is
+    /// still running (start-first), failed replacements may already derive from it. The last of those is used instead,
+    /// so that no ID repeats.
+    fn predecessor(&self) -> Option<&SlotTask> {
+        let age = |i: &&SlotTask| (i.task.spec_version, i.task.meta.created_at);
+        match self.items.last() {
+            Some(last) if last.is_wanted() => self.items.iter().max_by_key(age),
+            last => last,
+        }
+    }
+
+    /// Converts the edits to change groups. Pruning a long history may take several transactions.
+    pub(crate) fn into_groups(self) -> Vec<ChangeGroup> {
+        let in_doubt = self.items.iter().filter(|i| !i.task.status.state.is_terminal() || i.edit == Edit::Changed);
+        let nodes = in_doubt.filter_map(|i| i.task.node_id.clone()).collect();
+        let mut group = ChangeGroup { nodes, owner_node: self.key.node().cloned(), ..ChangeGroup::default() };
+        let mut dead = Vec::new();
+        for item in self.items {
+            match item.edit {
+                Edit::None | Edit::Dropped => {}
+                Edit::Created => group.create.push(item.task),
+                Edit::Changed => group.update.push(item.task),
+                Edit::Removed if item.task.status.state.is_terminal() => dead.push(item.task),
+                Edit::Removed => group.remove.push(item.task),
+            }
+        }
+        let rest = dead.split_off(dead.len().min(MAX_PRUNED_PER_GROUP));
+        group.remove.append(&mut dead);
+        let any = !(group.create.is_empty() && group.update.is_empty() && group.remove.is_empty());
+        let rest = rest
+            .chunks(MAX_PRUNED_PER_GROUP)
+            .map(|chunk| ChangeGroup { remove: chunk.to_vec(), ..ChangeGroup::default() });
+        any.then_some(group).into_iter().chain(rest).collect()
+    }
+}

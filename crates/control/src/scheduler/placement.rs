@@ -1,0 +1,236 @@
+//! Assigns a service's pending tasks to nodes.
+
+use crate::orchestrator::restart::{self, ShutdownState};
+use crate::orchestrator::standby;
+use crate::planning::context::ServiceContext;
+use crate::planning::plan::Planner;
+use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
+use crate::scheduler::{
+    ClusterView, HeldResources, NodeAssignment, ScheduleResult, TaskDistribution, TaskRequirements,
+};
+use crate::volumes::{Affinity, previous_node};
+use model::{Attachment, NodeId, Task, TaskState, Timestamp, UpdateState, limits};
+use std::sync::Arc;
+use std::time::Duration;
+use store::Snapshot;
+
+/// Assigns unplaced tasks to nodes, and records the reason on those that cannot be placed.
+pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, planner: &mut Planner<'_>) {
+    let snapshot = context.snapshot;
+    slots.values().flat_map(|s| vacated_nodes(snapshot, s)).for_each(|n| planner.discount_task(n));
+    if !slots.values().flat_map(|s| &s.items).any(SlotTask::is_unplaced) {
+        return;
+    }
+    if let Some(reason) = context.blocked_reason {
+        let unplaced = slots.values_mut().flat_map(|s| &mut s.items).filter(|i| i.is_unplaced());
+        unplaced.for_each(|item| assign(item, None, Some(reason), context.now));
+        return;
+    }
+    let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref());
+    let mut spread = TaskDistribution::of(tasks, context.service.spec_version, context.now);
+    standby::discount_old_tasks(slots, &mut spread);
+    // A plan can be truncated after any slot that starts a task. With a per-node replica limit, a task that stops in
+    // such a slot therefore frees capacity only for that slot.
+    let is_limited =
+        |i: &SlotTask| i.is_unplaced() && i.task.spec.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
+    let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
+    let kept_by = |slot: &Slot| -> Vec<NodeId> {
+        let keeps = is_limited && slot.present().any(|i| i.is_new() || i.is_unplaced());
+        // The old task stays if its standby fails, so no other slot may take its place yet.
+        let vacated = standby::vacated_node(slot).filter(|_| is_limited);
+        vacated_nodes(snapshot, slot).filter(|_| keeps).chain(vacated).cloned().collect()
+    };
+    slots.values().flat_map(kept_by).for_each(|node| spread.add(&node));
+    let mut fresh: Vec<&mut SlotTask> = Vec::new();
+    for slot in slots.values_mut() {
+        // A start-first replacement runs alongside the old task, so it cannot reuse that task's resources.
+        let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
+        // The task would start as soon as it is assigned, but its predecessor's node has returned and still runs the
+        // predecessor.
+        let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
+        if alone && slot.present().any(would_run) && !restart::is_free(context, slot) {
+            continue;
+        }
+        let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
+        // Only resources on schedulable nodes matter, because nothing is placed on the others.
+        let view = planner.view();
+        let old: Vec<HeldResources> = old.into_iter().filter(|h| view.takes_tasks(&h.node)).collect();
+        let mut kept = kept_by(slot);
+        let previous = slot.present().any(SlotTask::is_unplaced).then(|| previous_node(slot)).flatten();
+        for item in slot.present_mut().filter(|i| i.is_unplaced()) {
+            let affinity = Affinity::of(context, planner, &item.task, previous.as_ref());
+            if old.is_empty() && item.task.for_node.is_none() && matches!(affinity, Affinity::None) {
+                fresh.push(item);
+                continue;
+            }
+            kept.iter().for_each(|node| spread.subtract(node));
+            place_one(item, context, planner, |view, task| affinity.place(view, task, &mut spread, &old));
+            if let Some(taken) = kept.iter().position(|node| item.task.node_id.as_ref() == Some(node)) {
+                kept.swap_remove(taken);
+            }
+            kept.iter().for_each(|node| spread.add(node));
+        }
+    }
+    while !fresh.is_empty() {
+        let sample = fresh[0].task.clone();
+        let (equal, others) = fresh.into_iter().partition(|i| {
+            let same = Arc::ptr_eq(&i.task.spec, &sample.spec) || i.task.spec == sample.spec;
+            same && i.task.host_ports == sample.host_ports
+        });
+        fresh = others;
+        let equal: Vec<&mut SlotTask> = equal;
+        let request = TaskRequirements::new(&sample.spec, &sample.host_ports);
+        // Allocate addresses first, because a task without one needs no node.
+        let (mut addresses, mut address_error) = (Vec::new(), None);
+        while addresses.len() < equal.len() && address_error.is_none() {
+            match planner.attach(context.service) {
+                Ok(attachments) => addresses.push(attachments),
+                Err(reason) => address_error = Some(reason.to_string()),
+            }
+        }
+        let placed = planner.view().place(&request, &mut spread, addresses.len());
+        let left = addresses.split_off(placed.assignments.len());
+        left.iter().for_each(|attachments| planner.allocations.release(attachments));
+        let unplaced_reason = placed.unplaced_reason.or(address_error);
+        let mut assignments = placed.assignments.into_iter().zip(addresses);
+        for item in equal {
+            assign(item, assignments.next(), unplaced_reason.as_deref(), context.now);
+            planner.volumes.record_placement(&item.task, &context.service.spec.mode);
+        }
+    }
+    fall_back_to_stop_first(context, slots, planner, &mut spread);
+    standby::resolve_deadlocks(context, slots, planner, &spread);
+}
+
+/// Returns the nodes of the slot's tasks that this plan stops.
+fn vacated_nodes<'a>(snapshot: &'a Snapshot, slot: &'a Slot) -> impl Iterator<Item = &'a NodeId> {
+    let was_active = |i: &&SlotTask| snapshot.task(&i.task.id).is_some_and(|t| t.is_active());
+    slot.items.iter().filter(|i| !i.task.should_run()).filter(was_active).filter_map(|i| i.task.node_id.as_ref())
+}
+
+/// Allocates one task's addresses and assigns it to the node that `find` selects.
+fn place_one(
+    item: &mut SlotTask,
+    context: &ServiceContext<'_>,
+    planner: &mut Planner<'_>,
+    find: impl FnOnce(&mut ClusterView, &Task) -> ScheduleResult,
+) {
+    let attachments = match planner.attach(context.service) {
+        Ok(attachments) => attachments,
+        Err(address_error) => return assign(item, None, Some(&address_error.to_string()), context.now),
+    };
+    let placed = find(planner.view(), &item.task);
+    match placed.assignments.into_iter().next() {
+        Some(assignment) => {
+            assign(item, Some((assignment, attachments)), None, context.now);
+            planner.volumes.record_placement(&item.task, &context.service.spec.mode);
+        }
+        None => {
+            planner.allocations.release(&attachments);
+            assign(item, None, placed.unplaced_reason.as_deref(), context.now);
+        }
+    }
+}
+
+/// Falls back to stop-first when a start-first replacement fits nowhere alongside its old task and would wait
+/// indefinitely. If it fits in place of the old task, it becomes a standby and the old task stops first.
+fn fall_back_to_stop_first(
+    context: &mut ServiceContext<'_>,
+    slots: &mut Slots,
+    planner: &mut Planner<'_>,
+    spread: &mut TaskDistribution,
+) {
+    let state = context.service.current_update().map(|u| u.state);
+    if !state.is_none_or(UpdateState::is_in_progress) {
+        return;
+    }
+    let is_old = |i: &&SlotTask| i.is_wanted() && i.task.node_id.is_some() && !i.task.status.state.is_terminal();
+    let starts_first = |i: &SlotTask| i.is_unplaced() && !i.task.is_held_back();
+    let waits = |s: &Slot| s.present().any(starts_first) && s.present().any(|i| is_old(&i));
+    if !slots.values().any(waits) {
+        return;
+    }
+    // Tasks that are already stopping will also free capacity.
+    let stops =
+        |i: &SlotTask| !i.is_wanted() && restart::shutdown_state(context.snapshot, &i.task) == ShutdownState::Stopping;
+    if slots.values().flat_map(Slot::present).any(stops) {
+        return;
+    }
+    for slot in slots.values_mut().filter(|s| waits(s)) {
+        let (Some(new), Some(old)) = (slot.present().find(|i| i.is_unplaced()), slot.present().find(is_old)) else {
+            continue;
+        };
+        let (new, old) = (new.task.clone(), old.task.clone());
+        let request = TaskRequirements::new(&new.spec, &new.host_ports);
+        let attachments = planner.attach(context.service);
+        // Reservations and addresses may be freed by other services, so wait for them. The other limits depend only on
+        // this service.
+        let timeout = if request.reserves() || attachments.is_err() {
+            limits::START_FIRST_CAPACITY_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
+        let Some(from) = old.node_id.clone().filter(|_| context.has_elapsed(new.meta.created_at, timeout)) else {
+            attachments.iter().for_each(|a| planner.allocations.release(a));
+            continue;
+        };
+        let attachments = match attachments {
+            Ok(attachments) => attachments,
+            Err(address_error) => {
+                // The old task's addresses are freed when it ends, and the new task waits for that.
+                if address_error.is_held_by(&old) {
+                    slot.present_mut().filter(|i| i.task.id == old.id).for_each(|i| i.stop(StopMode::Shutdown));
+                }
+                continue;
+            }
+        };
+        let held = HeldResources::by([old.as_ref()]);
+        spread.subtract(&from);
+        let affinity = Affinity::of(context, planner, &new, Some(&from));
+        let placed = affinity.place(planner.view(), &new, spread, &held);
+        let Some(assignment) = placed.assignments.into_iter().next() else {
+            planner.allocations.release(&attachments);
+            spread.add(&from);
+            continue;
+        };
+        let keeps_old = old.status.state == TaskState::Running && standby::is_supported(context);
+        if assignment.node != from {
+            if keeps_old { spread.add(&from) } else { planner.discount_task(&from) }
+        }
+        for item in slot.present_mut().filter(|i| i.is_wanted() && !(keeps_old && i.task.id == old.id)) {
+            if item.is_unplaced() { item.remove() } else { item.stop(StopMode::Shutdown) }
+        }
+        slot.add(context, RestartState { failures: new.failures, ..RestartState::default() });
+        if let Some(new) = slot.items.last_mut() {
+            assign(new, Some((assignment, attachments)), None, context.now);
+            planner.volumes.record_placement(&new.task, &context.service.spec.mode);
+        }
+    }
+}
+
+/// Assigns the task to a node with its addresses, or records why it cannot be placed.
+pub(crate) fn assign(
+    item: &mut SlotTask,
+    assignment: Option<(NodeAssignment, Vec<Attachment>)>,
+    unplaced_reason: Option<&str>,
+    now: Timestamp,
+) {
+    if let Some((assignment, attachments)) = assignment {
+        let task = item.edit();
+        task.node_id = Some(assignment.node);
+        task.generic = assignment.generic;
+        task.attachments = attachments;
+        task.status.state = TaskState::Assigned;
+        task.status.at = now;
+        task.status.message = match task.for_node {
+            Some(_) => "scheduler confirmed task can run on preassigned node".into(),
+            None => "scheduler assigned task to node".into(),
+        };
+        task.status.err.clear();
+    } else if let Some(err) = unplaced_reason.filter(|e| item.task.status.err != **e) {
+        let task = item.edit();
+        task.status.state = TaskState::Pending;
+        task.status.at = now;
+        err.clone_into(&mut task.status.err);
+    }
+}

@@ -1,0 +1,501 @@
+//! Pure functions that decide which hosts need an ACME certificate, and when. The `acme` crate places the orders.
+
+use crate::change::Rejection;
+use crate::change::secret::{self, SecretUpdate};
+use crate::http_routes::routing;
+use crate::tls::renewal::{RenewalInfo, hash};
+use model::{
+    AcmePolicy, CertificateOrder, Cluster, Data, Dependency, DependencyId, DependencyName, DependencySpec, SecretId,
+    Timestamp,
+};
+use routes::Host;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use store::{Kind, Snapshot, Transaction};
+
+/// The delays between attempts. ACME servers allow only a few failures per hour.
+const RETRY_DELAYS: [Duration; 5] = [
+    Duration::from_secs(60),
+    Duration::from_secs(10 * 60),
+    Duration::from_secs(3600),
+    Duration::from_secs(6 * 3600),
+    Duration::from_secs(24 * 3600),
+];
+/// The lower bound to which an approaching expiry can shorten the retry delay.
+const MIN_URGENT_RETRY_DELAY: Duration = RETRY_DELAYS[1];
+/// The longest `Retry-After` that is honored. The rate limits of Let's Encrypt last up to a week.
+pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
+/// The maximum number of concurrent orders.
+const MAX_CONCURRENT_ORDERS: usize = 8;
+/// Identifies the directories of public CAs, which do not issue certificates for private names (RFC 6761, RFC 6762, RFC
+/// 8375).
+const PUBLIC_CA_MARKER: &str = "letsencrypt.org/";
+const PRIVATE_SUFFIXES: [&str; 8] =
+    [".localhost", ".local", ".internal", ".test", ".invalid", ".example", ".home.arpa", ".lan"];
+
+/// A certificate that is stored in the swarm.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Certificate {
+    /// The secret that contains it.
+    pub secret: SecretId,
+    /// The host names that it covers. `*.example.org` matches exactly one additional label.
+    pub names: Vec<String>,
+    /// The start and end of its validity period.
+    pub validity: (Timestamp, Timestamp),
+    /// The directory URL of the ACME server that issued it, or `None` if a user supplied it.
+    pub ordered_from: Option<String>,
+    /// The ACME renewal information (ARI), or `None` if the certificate has no ARI identifier.
+    pub renewal: Option<RenewalInfo>,
+}
+
+// === impl Certificate ===
+
+impl Certificate {
+    fn covers(&self, host: &str) -> bool {
+        let wildcard = host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default();
+        self.names.iter().any(|name| *name == host || *name == wildcard)
+    }
+}
+
+/// The ACME work that is due.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct DueWork {
+    /// A batch of hosts to order certificates for now, those with the fewest failures first.
+    pub hosts: Vec<String>,
+    /// A batch of certificates whose renewal information must be fetched now.
+    pub renewal_queries: Vec<RenewalInfo>,
+    /// When the next work is due.
+    pub next: Option<Timestamp>,
+}
+
+/// Explains in one sentence why a host's certificate has not been issued or renewed yet.
+pub(crate) fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
+    let order = cluster.acme.orders.get(&host.to_string())?;
+    match order.error.as_str() {
+        "" => Some(format!("a certificate for {host} has been ordered")),
+        _ => Some(crate::tls::certificate_health::describe(&host.to_string(), order, now)),
+    }
+}
+
+/// Returns the ACME directory URL from the label [`DependencySpec::CERTIFICATE`], or `None` for a certificate that a
+/// user supplied.
+pub fn ordered_from(spec: &DependencySpec) -> Option<&String> {
+    spec.labels.get(DependencySpec::CERTIFICATE).filter(|value| value.starts_with("https://"))
+}
+
+/// Returns the work that is due now, given the existing certificates.
+pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> DueWork {
+    let Some((cluster, policy)) = acme_policy(snapshot) else { return DueWork::default() };
+    let (mut hosts, mut renewal_queries, mut later) = (Vec::new(), Vec::new(), Vec::new());
+    let with_route = eligible_hosts(snapshot, policy);
+    let account = cluster.acme.account.as_ref().filter(|account| account.directory == policy.directory);
+    // Do not query renewal information for an expired or replaced certificate (RFC 9773, section 4.3).
+    let counts = |cert: &&Certificate| {
+        cert.ordered_from.as_ref() == account.map(|account| &account.directory)
+            && cert.validity.1 > now
+            && cert.names.iter().any(|name| with_route.contains(name))
+    };
+    for renewal in existing.iter().filter(counts).filter_map(|cert| cert.renewal.as_ref()) {
+        match renewal.next_poll_at {
+            at if at <= now => renewal_queries.push(renewal.clone()),
+            at => later.push(at),
+        }
+    }
+    renewal_queries.truncate(MAX_CONCURRENT_ORDERS);
+    for host in with_route {
+        let order = cluster.acme.orders.get(&host);
+        // A retry time further in the future was written by an incorrect clock.
+        let longest = if order.is_some_and(|order| order.is_limited) {
+            MAX_RETRY_AFTER
+        } else {
+            RETRY_DELAYS[RETRY_DELAYS.len() - 1]
+        };
+        let tried = order.map(|order| order.try_at).filter(|at| *at <= now.plus(longest)).unwrap_or_default();
+        let is_open = order.is_some_and(|order| order.open.is_some());
+        let at = if is_open { tried } else { needed_at(&host, policy, existing).max(tried) };
+        if at <= now {
+            hosts.push((order.map_or(0, |order| order.failures), host));
+        } else {
+            later.push(at);
+        }
+    }
+    hosts.sort();
+    let hosts = hosts.into_iter().take(MAX_CONCURRENT_ORDERS).map(|(_, host)| host).collect();
+    DueWork { hosts, renewal_queries, next: later.into_iter().min() }
+}
+
+/// Removes the orders for hosts that have no route or already have a certificate, and the expired certificates of hosts
+/// without a route.
+pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Option<Transaction> {
+    let cluster = snapshot.cluster()?;
+    let policy = acme_policy(snapshot).map(|(_, policy)| policy);
+    let hosts = policy.map(|policy| eligible_hosts(snapshot, policy)).unwrap_or_default();
+    let is_needed = |host: &String, order: &CertificateOrder| {
+        hosts.contains(host) && (order.open.is_some() || policy.is_some_and(|p| needed_at(host, p, existing) <= now))
+    };
+    let mut tx = Transaction::new(now);
+    if cluster.acme.orders.iter().any(|(host, order)| !is_needed(host, order)) {
+        let mut cluster = Cluster::clone(cluster);
+        cluster.acme.orders.retain(|host, order| is_needed(host, order));
+        tx.update(cluster);
+    }
+    let has_ended = |cert: &&Certificate| {
+        cert.ordered_from.is_some() && cert.validity.1 < now && !cert.names.iter().any(|name| hosts.contains(name))
+    };
+    for cert in existing.iter().filter(has_ended) {
+        let secret = snapshot.dependency(&DependencyId::Secret(cert.secret.clone()));
+        // A secret that a service references is kept.
+        if let Some(removal) = secret.and_then(|secret| secret::remove(snapshot, &secret, now).ok()) {
+            tx.checks.extend(removal.checks);
+            tx.changes.extend(removal.changes);
+        }
+    }
+    (!tx.changes.is_empty()).then_some(tx)
+}
+
+/// Returns the cluster and its ACME policy, if certificate ordering is enabled.
+fn acme_policy(snapshot: &Snapshot) -> Option<(&Cluster, &AcmePolicy)> {
+    let cluster = snapshot.cluster()?;
+    let policy = cluster.spec.policy.acme.as_ref().filter(|_| cluster.spec.policy.route_nodes.is_some())?;
+    Some((cluster, policy))
+}
+
+/// Returns the routed hosts that the ACME server can issue certificates for.
+fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy) -> BTreeSet<String> {
+    let is_eligible = |host: &String| {
+        let is_private = !host.contains('.') || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end));
+        !is_private || !policy.directory.contains(PUBLIC_CA_MARKER)
+    };
+    let parsed_labels = routing::parsed_labels(snapshot);
+    let routes = parsed_labels
+        .iter()
+        .flat_map(|(_, parsed)| &parsed.routes)
+        .filter(|route| route.is_open && route.entry_points.https);
+    let hosts = routes.flat_map(|route| route.rule.hosts()).filter(|host| !host.is_wildcard());
+    hosts.map(ToString::to_string).filter(is_eligible).collect()
+}
+
+/// Returns the time at which to order a certificate for a host. A user's certificate is replaced when it expires. An
+/// ACME certificate is renewed when the server suggests, or else with a third of its lifetime left.
+fn needed_at(host: &str, policy: &AcmePolicy, existing: &[Certificate]) -> Timestamp {
+    // A staging certificate does not count in production, but a production certificate counts in staging.
+    let is_staging = policy.directory.contains("staging");
+    let counts = |cert: &&Certificate| {
+        cert.ordered_from.as_ref().is_none_or(|directory| is_staging || *directory == policy.directory)
+    };
+    let at = existing.iter().filter(|cert| cert.covers(host)).filter(counts).map(|cert| match cert.ordered_from {
+        Some(_) => {
+            let suggested = cert.renewal.as_ref().and_then(|renewal| renewal.renewal_time(cert.validity));
+            suggested.unwrap_or_else(|| renew_at(host, cert.validity))
+        }
+        None => cert.validity.1,
+    });
+    at.max().unwrap_or(Timestamp(0))
+}
+
+/// Returns the time at which a third of the lifetime remains, with per-host jitter to spread the renewals.
+fn renew_at(host: &str, (from, until): (Timestamp, Timestamp)) -> Timestamp {
+    let lifetime = until.since(from);
+    let part = u32::try_from(hash(host) % 1000).unwrap_or_default();
+    let early = lifetime / 3 + lifetime / 10_000 * part;
+    Timestamp(until.0).since(Timestamp(0)).checked_sub(early).map_or(Timestamp(0), Timestamp::from_unix)
+}
+
+/// Returns the cluster with a host's order updated, or removed if `order` is `None`.
+pub fn with_order(cluster: &Cluster, host: &str, order: Option<CertificateOrder>) -> Cluster {
+    let mut cluster = cluster.clone();
+    match order {
+        Some(order) => drop(cluster.acme.orders.insert(host.to_owned(), order)),
+        None => drop(cluster.acme.orders.remove(host)),
+    }
+    cluster
+}
+
+/// Returns the ARI identifier of the certificate that a new order for the host replaces on this ACME server.
+pub fn replaced_id<'a>(host: &str, directory: &str, existing: &'a [Certificate]) -> Option<&'a str> {
+    let is_from_server = |cert: &&Certificate| cert.ordered_from.as_deref() == Some(directory) && cert.covers(host);
+    let last = existing.iter().filter(is_from_server).max_by_key(|cert| cert.validity.1)?;
+    last.renewal.as_ref().map(|renewal| renewal.id.as_str())
+}
+
+/// Returns the latest expiry time, past or future, among a host's certificates.
+pub fn expiry_of(host: &str, existing: &[Certificate]) -> Option<Timestamp> {
+    existing.iter().filter(|cert| cert.covers(host)).map(|cert| cert.validity.1).max()
+}
+
+/// Returns the order with one more failure recorded. Unless `is_final` is set, the order stays open and is resumed
+/// later. The server's `Retry-After` can lengthen the delay. The delay is shorter near the expiry of the current
+/// certificate, because some certificates are valid for only a day.
+pub fn record_failure(
+    order: &CertificateOrder,
+    error: String,
+    is_final: bool,
+    retry_after: Option<Duration>,
+    expires_at: Option<Timestamp>,
+    now: Timestamp,
+) -> CertificateOrder {
+    let delay = RETRY_DELAYS[usize::try_from(order.failures).unwrap_or(usize::MAX).min(RETRY_DELAYS.len() - 1)];
+    let to_end = expires_at.map(|end| end.since(now).max(now.since(end)));
+    let delay = to_end.map_or(delay, |to_end| delay.min((to_end / 4).max(MIN_URGENT_RETRY_DELAY)));
+    let try_at = now.plus(delay.max(retry_after.unwrap_or_default().min(MAX_RETRY_AFTER)));
+    let open = order.open.clone().filter(|_| !is_final);
+    let (failures, is_limited) = (order.failures.saturating_add(1), retry_after.is_some());
+    CertificateOrder { open, failures, error, try_at, is_limited, postponements: 0, expires_at }
+}
+
+/// Returns an order that the server postponed with `Retry-After`. The order stays open and has not failed. If the server keeps
+/// postponing it, the shortest delay doubles from one second to ten minutes.
+pub fn record_postponement(
+    order: &CertificateOrder,
+    error: String,
+    retry_after: Duration,
+    expires_at: Option<Timestamp>,
+    now: Timestamp,
+) -> CertificateOrder {
+    let backoff = Duration::from_secs(2_u64.saturating_pow(order.postponements)).min(RETRY_DELAYS[1]);
+    let try_at = now.plus(retry_after.clamp(backoff, MAX_RETRY_AFTER));
+    let postponements = order.postponements.saturating_add(1);
+    CertificateOrder { error, try_at, is_limited: true, postponements, expires_at, ..order.clone() }
+}
+
+/// Stores a certificate issued by the ACME server with this directory URL, and completes its order.
+///
+/// # Errors
+/// Fails if the secret cannot be written, for example because a size limit is reached.
+pub fn store_certificate(
+    state: &Snapshot,
+    host: &str,
+    directory: &str,
+    pem: Data,
+    new: SecretId,
+    now: Timestamp,
+) -> Result<Transaction, String> {
+    let labels = BTreeMap::from([(DependencySpec::CERTIFICATE.to_owned(), directory.to_owned())]);
+    let named = |name: &DependencyName| state.named(Kind::Secret, name.as_str()).and_then(|object| object.dependency());
+    let is_free = |name: &DependencyName| named(name).is_none_or(|old| ordered_from(&old.spec).is_some());
+    // The fallback for a name that is too long or that belongs to a user's secret.
+    let short = || format!("certificate.{:016x}", hash(host)).parse().expect("letters and digits");
+    let name = format!("certificate.{host}").parse().ok().filter(is_free).unwrap_or_else(short);
+    let result = match named(&name) {
+        Some(old) => {
+            let update = SecretUpdate { version: old.meta.version, labels, data: Some(pem) };
+            secret::update(state, &old, update, now)
+        }
+        None => {
+            let spec = DependencySpec { name, labels, templating: None };
+            secret::create(state, Dependency::new(new.into(), spec), pem, now)
+        }
+    };
+    let mut tx = result.map_err(|rejection| match rejection {
+        Rejection::DataQuotaExceeded(error) => error.to_string(),
+        Rejection::TooManyVersions(error) => error.to_string(),
+        _ => format!("failed to write the secret for the certificate of {host}"),
+    })?;
+    if let Some(cluster) = state.cluster() {
+        tx.update(with_order(cluster, host, None));
+    }
+    Ok(tx)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::change::service;
+    use crate::tls::renewal::RenewalSuggestion;
+    use model::{AcmeAccount, OpenOrder, Service, testing};
+    use store::Store;
+
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DIRECTORY: &str = "https://acme.letsencrypt.org/dir";
+
+    fn at(days: u32) -> Timestamp {
+        Timestamp::from_unix(DAY * days)
+    }
+
+    fn state(directory: &str, routes: &[&str], orders: &[(&str, CertificateOrder)]) -> Snapshot {
+        store(directory, routes, orders).snapshot()
+    }
+
+    fn store(directory: &str, routes: &[&str], orders: &[(&str, CertificateOrder)]) -> Store {
+        let store = Store::new();
+        let mut cluster = testing::cluster();
+        cluster.spec.policy.route_nodes = Some(Vec::new());
+        cluster.spec.policy.acme = Some(AcmePolicy { directory: directory.into(), email: None, root_pem: None });
+        cluster.acme.account = Some(AcmeAccount { directory: directory.into(), credentials: String::new() });
+        cluster.acme.orders = orders.iter().map(|(host, order)| ((*host).to_owned(), order.clone())).collect();
+        let mut service: Service = testing::service("web");
+        service.spec.routes = routes.iter().map(|route| route.parse().unwrap()).collect();
+        let mut tx = Transaction::new(Timestamp(1));
+        tx.create(cluster);
+        tx.create(service);
+        store.apply(1, &tx).unwrap();
+        store
+    }
+
+    fn certificate(name: &str, from: u32, until: u32, ordered_from: Option<&str>) -> Certificate {
+        let (secret, validity) = (testing::id(1), (at(from), at(until)));
+        let ordered_from = ordered_from.map(str::to_owned);
+        Certificate { secret, names: vec![name.into()], validity, ordered_from, renewal: None }
+    }
+
+    // Promise: certificate-ordered
+    #[test]
+    fn orders_only_hosts_the_ca_can_issue_for() {
+        let routes = ["a.org/x", "a.org", "*.b.org", "c.internal", "intranet", "d.org"];
+        let public = state(DIRECTORY, &routes, &[]);
+        assert_eq!(due(&public, &[], at(1)).hosts, ["a.org", "d.org"]);
+        let own = state("https://ca.internal/dir", &routes, &[]);
+        assert_eq!(due(&own, &[], at(1)).hosts, ["a.org", "c.internal", "d.org", "intranet"]);
+    }
+
+    // Promise: certificate-ordered
+    #[test]
+    fn user_certificate_is_kept_until_it_expires() {
+        let state = state(DIRECTORY, &["a.org", "x.b.org"], &[]);
+        let existing = [certificate("a.org", 0, 700, None), certificate("*.b.org", 0, 365, None)];
+        assert_eq!(
+            due(&state, &existing, at(364)),
+            DueWork { hosts: vec![], next: Some(at(365)), ..DueWork::default() }
+        );
+        assert_eq!(due(&state, &existing, at(366)).hosts, ["x.b.org"]);
+    }
+
+    // Promise: certificate-ordered
+    #[test]
+    fn staging_certificate_is_replaced_in_production() {
+        let staging = "https://acme-staging.letsencrypt.org/dir";
+        let staged = [certificate("a.org", 0, 90, Some(staging))];
+        assert_eq!(due(&state(DIRECTORY, &["a.org"], &[]), &staged, at(1)).hosts, ["a.org"]);
+        let real = [certificate("a.org", 0, 90, Some(DIRECTORY))];
+        assert_eq!(due(&state(staging, &["a.org"], &[]), &real, at(1)).hosts, [""; 0]);
+    }
+
+    // Promise: certificate-renewed
+    #[test]
+    fn renewals_are_timely_and_jittered() {
+        let hosts: Vec<String> = (0..60).map(|n| format!("h{n}.org")).collect();
+        let at_days = |host: &str| renew_at(host, (at(0), at(90))).since(at(0)).as_secs() / DAY.as_secs();
+        let days: BTreeSet<u64> = hosts.iter().map(|host| at_days(host)).collect();
+        assert!(days.iter().all(|day| (50..=60).contains(day)) && days.len() > 5, "{days:?}");
+        let state = state(DIRECTORY, &["h0.org"], &[]);
+        let existing = [certificate("h0.org", 0, 90, Some(DIRECTORY))];
+        assert_eq!((due(&state, &existing, at(50)).hosts.len(), due(&state, &existing, at(61)).hosts.len()), (0, 1));
+    }
+
+    // Promise: certificate-suggested
+    #[test]
+    fn renewal_info_is_queried_and_followed() {
+        let state = state(DIRECTORY, &["a.org"], &[]);
+        let with_renewal = |name: &str, from| {
+            let renewal = Some(RenewalInfo::new(format!("of {name}")));
+            Certificate { renewal, ..certificate(name, 0, 90, from) }
+        };
+        let mut own = [with_renewal("a.org", Some(DIRECTORY))];
+        let others = [
+            with_renewal("a.org", None),
+            with_renewal("a.org", Some("https://ca.internal/dir")),
+            with_renewal("b.org", Some(DIRECTORY)),
+        ];
+        assert_eq!(due(&state, &others, at(1)).renewal_queries, []);
+        let query = RenewalInfo::new("of a.org".into());
+        assert_eq!(due(&state, &own, at(1)).renewal_queries, std::slice::from_ref(&query));
+        assert_eq!(due(&state, &own, at(90)).renewal_queries, [], "the certificate has expired");
+        assert_eq!(replaced_id("a.org", DIRECTORY, &own), Some("of a.org"));
+        assert_eq!(replaced_id("a.org", DIRECTORY, &others), None);
+
+        let revoked = RenewalSuggestion { window: (at(5), at(6)), retry_after: DAY };
+        own[0].renewal = Some(query.with_response(Some(revoked), at(4)));
+        assert_eq!(due(&state, &own, at(4)), DueWork { next: Some(at(5)), ..DueWork::default() });
+        assert_eq!(due(&state, &own, at(6)).hosts, ["a.org"]);
+    }
+
+    // Promise: certificate-failed
+    #[test]
+    fn failed_order_is_retried_with_backoff() {
+        let open = Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: BTreeMap::new() });
+        let mut order = CertificateOrder { open, ..CertificateOrder::default() };
+        let mut attempts = vec![at(0)];
+        for _ in 0..6 {
+            order = record_failure(&order, "no".into(), false, None, None, *attempts.last().unwrap());
+            attempts.push(order.try_at);
+        }
+        let delays: Vec<u64> = attempts.windows(2).map(|t| t[1].since(t[0]).as_secs() / 60).collect();
+        assert_eq!((delays, order.open.is_some()), (vec![1, 10, 60, 360, 1440, 1440], true));
+        let rate_limited = record_failure(&order, "no".into(), true, Some(DAY * 7), None, at(0));
+        assert_eq!((rate_limited.try_at, &rate_limited.open), (at(7), &None));
+        let state = state(DIRECTORY, &["a.org", "b.org"], &[("a.org", rate_limited)]);
+        assert_eq!(
+            due(&state, &[], at(6)),
+            DueWork { hosts: vec!["b.org".into()], next: Some(at(7)), ..DueWork::default() }
+        );
+        assert_eq!(due(&state, &[], at(7)).hosts, ["b.org", "a.org"], "hosts without failures come first");
+        // The clock was a year ahead, so the ACME server's own certificate appeared to be expired.
+        let ahead = record_failure(&CertificateOrder::default(), "no".into(), false, None, None, at(365));
+        assert_eq!(due(&self::state(DIRECTORY, &["a.org"], &[("a.org", ahead)]), &[], at(1)).hosts, ["a.org"]);
+    }
+
+    // Promise: certificate-failed
+    #[test]
+    fn forced_update_retries_orders_immediately() {
+        let open = Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: BTreeMap::new() });
+        let order = CertificateOrder { open: open.clone(), failures: 4, ..CertificateOrder::default() };
+        let fail = |retry_after| record_failure(&order, "no".into(), false, retry_after, None, at(1));
+        let orders = [("a.org", fail(None)), ("limited.org", fail(Some(DAY))), ("other.org", fail(None))];
+        let store = store(DIRECTORY, &["a.org/x", "limited.org"], &orders);
+        let (mut tx, mut ingress) = (Transaction::new(at(1)), testing::network("ingress"));
+        ingress.spec.ingress = true;
+        tx.create(ingress);
+        store.apply(2, &tx).unwrap();
+        let state = store.snapshot();
+        let service = state.services().next().unwrap();
+        let due_after = |force: u64| {
+            let mut spec = service.spec.clone();
+            std::sync::Arc::make_mut(&mut spec.task).force_update += force;
+            let update = service::ServiceUpdate { version: service.meta.version, spec, rollback: false };
+            let store: std::sync::Arc<Store> = state.clone().into();
+            store.apply(3, &service::update(&state, service, update, at(1)).unwrap()).unwrap();
+            let orders = store.snapshot().cluster().unwrap().acme.orders.clone();
+            assert_eq!((&orders["a.org"].open, &orders["other.org"]), (&open, &fail(None)));
+            due(&store.snapshot(), &[], at(1))
+        };
+        assert_eq!(due_after(0), DueWork { hosts: vec![], next: Some(at(2)), ..DueWork::default() });
+        assert_eq!(due_after(1), DueWork { hosts: vec!["a.org".into()], next: Some(at(2)), ..DueWork::default() });
+    }
+
+    // Promise: certificate-renewed
+    #[test]
+    fn backoff_is_capped_near_certificate_expiry() {
+        let hour = Duration::from_secs(3600);
+        let existing = [certificate("*.b.org", 0, 1, Some("https://ca.internal/dir"))];
+        let end = expiry_of("a.b.org", &existing);
+        assert_eq!((end, expiry_of("b.org", &existing)), (Some(at(1)), None));
+        let (mut order, mut now, mut attempts) = (CertificateOrder::default(), at(0).plus(hour * 16), Vec::new());
+        while now < at(8) {
+            order = record_failure(&order, "it is away".into(), false, None, end, now);
+            attempts.push((now, order.try_at.since(now)));
+            now = order.try_at;
+        }
+        let longest = |from, until| attempts.iter().filter(|t| t.0 >= from && t.0 < until).map(|t| t.1).max().unwrap();
+        assert!(longest(at(0), at(1)) <= hour * 2, "{attempts:?}");
+        assert!(
+            longest(at(1), at(1).plus(hour * 4)) <= hour,
+            "retries stay frequent just after the expiry: {attempts:?}"
+        );
+        assert!((15..50).contains(&attempts.len()) && longest(at(7), at(8)) == DAY, "{attempts:?}");
+        let rate_limited = record_failure(&order, "too many".into(), false, Some(hour * 3), end, at(1));
+        assert_eq!(rate_limited.try_at, at(1).plus(hour * 3), "the server's Retry-After is honored");
+    }
+
+    // Promise: certificate-forgotten
+    #[test]
+    fn obsolete_orders_are_pruned() {
+        let order = || record_failure(&CertificateOrder::default(), "no".into(), true, None, None, at(1));
+        let orders = [("a.org", order()), ("b.org", order()), ("gone.org", order())];
+        let store = store(DIRECTORY, &["a.org", "b.org"], &orders);
+        let existing = [certificate("b.org", 0, 90, None)];
+        store.apply(2, &prune(&store.snapshot(), &existing, at(1)).expect("some")).unwrap();
+        let orders: Vec<String> = store.snapshot().cluster().unwrap().acme.orders.keys().cloned().collect();
+        assert_eq!(orders, ["a.org"]);
+        assert_eq!(prune(&store.snapshot(), &existing, at(1)), None);
+    }
+}

@@ -1,0 +1,6 @@
+//! The TLS certificates of routes, including when to order or renew them and which routes depend on them.
+
+pub mod certificate_health;
+pub mod certificate_use;
+pub mod certificates;
+pub mod renewal;

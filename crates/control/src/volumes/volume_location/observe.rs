@@ -1,0 +1,181 @@
+//! Derives the location of a volume from its record and from the tasks that mount it.
+
+use super::pinned_volumes;
+use crate::orchestrator::eligibility::{down_since, is_down};
+use model::{
+    Availability, Meta, Node, NodeId, OnNodeLoss, Service, ServiceId, ServiceName, Task, TaskState, Timestamp, Volume,
+    VolumeCopy, VolumeName,
+};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use store::Snapshot;
+
+/// The longest time between a node leaving and the leader marking it as down. Its host can join again in between.
+const DOWN_DETECTED_WITHIN: Duration = Duration::from_secs(60);
+/// Docker's prefix for the error of a task whose container did not start. Agents of all releases use it.
+const START_FAILED: &str = "starting container failed";
+
+/// The tasks that count as evidence of a volume's location.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// Tasks that have started. The result can be stored.
+    Started,
+    /// Also tasks that have a node and may start at any moment. The result guides placement.
+    Assigned,
+}
+
+/// Returns the volume's record, updated with the evidence from its tasks. It has no copies if the volume was never
+/// used.
+pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Volume {
+    let empty = || Volume { id: name.clone(), meta: Meta::default(), copies: Vec::new() };
+    let mut volume = snapshot.volume(name).map_or_else(empty, |stored| Volume::clone(stored));
+    // A location is stored as soon as a task is starting. If that start fails, the copy has no data.
+    for task in snapshot.tasks_mounting(name).filter(|task| task.should_run() && failed_to_start(task)) {
+        volume.copies.retain(|copy| !is_first_user(task, copy));
+    }
+    let may_start = |task: &Task| !task.status.state.is_terminal() && !is_down(node_of(snapshot, task));
+    let counts = |task: &Task| task.has_started() || evidence == Evidence::Assigned && may_start(task);
+    let mut services: BTreeMap<&ServiceName, Vec<&Task>> = BTreeMap::new();
+    let mut single_slot = BTreeMap::new();
+    for task in snapshot.tasks_mounting(name).filter(|t| counts(t) && pins(snapshot, t, name, &mut single_slot)) {
+        services.entry(&task.service_name).or_default().push(task);
+    }
+    for tasks in services.values_mut() {
+        tasks.sort_by_key(|t| {
+            Reverse((
+                t.has_started(),
+                t.job_iteration,
+                t.should_run(),
+                Reverse(t.slot),
+                t.spec_version,
+                t.meta.created_at,
+            ))
+        });
+    }
+    // Task history fills gaps in the record. It overrides the record only with newer evidence: a task that started and
+    // ended, or lost its node, after the record was written and before the control loops reacted.
+    for (service, tasks) in &services {
+        let latest = tasks[0];
+        let is_newer = latest.should_run() && latest.has_started() && latest.meta.version > volume.meta.version;
+        if volume.copy_of(service).is_none() || is_newer && !tasks.iter().any(|t| is_live(snapshot, t)) {
+            relocate(snapshot, &mut volume, latest);
+        }
+    }
+    for (service, tasks) in &services {
+        let live = || tasks.iter().filter(|t| is_live(snapshot, t));
+        let recorded = volume.copy_of(service).map(|copy| &copy.node);
+        if let Some(task) = live().next().filter(|_| live().all(|t| t.node_id.as_ref() != recorded)) {
+            relocate(snapshot, &mut volume, task);
+        }
+    }
+    follow_hosts(snapshot, &mut volume);
+    volume
+}
+
+/// Returns true if the engine could not start the task's container, for example because a host port is in use.
+fn failed_to_start(task: &Task) -> bool {
+    task.status.state == TaskState::Failed && !task.has_started() && task.status.err.starts_with(START_FAILED)
+}
+
+/// Returns true if the copy was recorded for this task and no other service has used it.
+fn is_first_user(task: &Task, copy: &VolumeCopy) -> bool {
+    task.node_id.as_ref() == Some(&copy.node)
+        && copy.since == task.meta.created_at
+        && copy.services.iter().eq([&task.service_name])
+}
+
+/// Records that the task's service now has its data on the task's node.
+pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
+    let Some(node) = &task.node_id else { return };
+    let mut moving = BTreeSet::from([task.service_name.clone()]);
+    if let Some(old) = volume.copies.iter_mut().find(|copy| copy.services.contains(&task.service_name)) {
+        if old.node == *node {
+            return;
+        }
+        // Idle services move along. Otherwise a nightly backup job would keep reading the outdated copy.
+        let follows = |name: &&ServiceName| {
+            let Some(service) = snapshot.service_named(name) else { return false };
+            on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty
+                && snapshot.node(node).is_some_and(|n| service.spec.task.is_allowed_on(n))
+                && !snapshot.tasks_mounting(&volume.id).any(|t| t.service_id == service.id && is_live(snapshot, t))
+        };
+        moving.extend(old.services.iter().filter(follows).cloned());
+        old.services.retain(|name| !moving.contains(name));
+    }
+    add_services(volume, node, task.meta.created_at, moving);
+}
+
+/// Returns the behavior on node loss that applies to the service.
+pub(crate) fn on_node_loss(snapshot: &Snapshot, service: &Service) -> OnNodeLoss {
+    OnNodeLoss::of(&service.spec, snapshot.cluster().map(AsRef::as_ref))
+}
+
+fn add_services(volume: &mut Volume, node: &NodeId, since: Timestamp, services: BTreeSet<ServiceName>) {
+    match volume.copies.iter_mut().find(|copy| copy.node == *node) {
+        Some(copy) => copy.services.extend(services),
+        None => {
+            let (hostname, engine_id) = Default::default();
+            volume.copies.push(VolumeCopy { node: node.clone(), hostname, engine_id, since, services });
+        }
+    }
+}
+
+/// Moves copies to the new node of a host that joined again, and refreshes the identity of each host.
+fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
+    for copy in std::mem::take(&mut volume.copies) {
+        let node = rejoined(snapshot, &copy).map_or(&copy.node, |node| &node.id).clone();
+        if volume.copies.iter().any(|known| known.node == node) {
+            add_services(volume, &node, copy.since, copy.services);
+        } else {
+            volume.copies.push(VolumeCopy { node, ..copy });
+        }
+    }
+    for copy in &mut volume.copies {
+        if let Some(description) = snapshot.node(&copy.node).and_then(|node| node.description.as_ref()) {
+            copy.hostname.clone_from(&description.hostname);
+            copy.engine_id.clone_from(&description.engine.id);
+        }
+    }
+}
+
+/// Returns the new node of the copy's host, if the host left and joined again.
+///
+/// A rebuilt host has another engine ID. Cloned hosts can share both name and ID, so the new node must also have joined
+/// after the old one left, or the operator must have removed the old one.
+fn rejoined<'a>(snapshot: &'a Snapshot, copy: &VolumeCopy) -> Option<&'a Arc<Node>> {
+    let old = snapshot.node(&copy.node);
+    if copy.hostname.is_empty() || old.is_some() && (!is_down(old) || copy.engine_id.is_empty()) {
+        return None;
+    }
+    let is_successor = |joined: Timestamp| {
+        joined > copy.since
+            && old.is_none_or(|old| joined > old.meta.created_at && joined.plus(DOWN_DETECTED_WITHIN) > down_since(old))
+    };
+    let same_host = snapshot.nodes().filter(|n| is_successor(n.meta.created_at) && copy.matches_host(n));
+    same_host.max_by_key(|node| node.meta.created_at)
+}
+
+fn node_of<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Arc<Node>> {
+    task.node_id.as_ref().and_then(|id| snapshot.node(id))
+}
+
+/// Returns true if the task runs or will run, on a node that it can stay on.
+fn is_live(snapshot: &Snapshot, task: &Task) -> bool {
+    let node = node_of(snapshot, task);
+    task.is_active() && !is_down(node) && node.is_some_and(|n| n.spec.availability != Availability::Drain)
+}
+
+/// Returns true if the volume is pinned for the task. The mode of a removed service follows from the tasks that it left, and
+/// is cached in `single_slot`.
+fn pins(snapshot: &Snapshot, task: &Task, name: &VolumeName, single_slot: &mut BTreeMap<ServiceId, bool>) -> bool {
+    if let Some(service) = snapshot.service(&task.service_id) {
+        return pinned_volumes(task, &service.spec.mode).any(|pinned| pinned == *name);
+    }
+    let is_only_slot = || snapshot.tasks_of_service(&task.service_id).all(|t| !t.should_run() || t.slot == task.slot);
+    let is_per_slot = || task.local_mounts().any(|mount| mount.name == *name && mount.per_slot);
+    task.should_run()
+        && task.for_node.is_none()
+        && (is_per_slot() || *single_slot.entry(task.service_id.clone()).or_insert_with(is_only_slot))
+}

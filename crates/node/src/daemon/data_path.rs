@@ -1,0 +1,282 @@
+//! The node's networking: the engine's network driver on a socket, and the kernel configuration behind it. A separate
+//! data path process runs both, because the engine calls the driver whenever it has containers, whether or not a daemon
+//! is running.
+
+use crate::daemon::api_listener::{bind_socket, remove_socket};
+use crate::daemon::data_dir::lock_file;
+use crate::daemon::error::DaemonError;
+use crate::storage::state::Layout;
+use agent::NodeNetworks;
+use network::driver::{self, AddressAllocator};
+use network::ipc::{self, DaemonSessions, DataPathLauncher, DataPathStatus, StandIn};
+use network::linux::LinuxFabric;
+use network::{DataPath, DesiredNetworks, Fabric};
+use seams::{Env, Tasks};
+use std::ffi::OsString;
+use std::fs::{File, TryLockError};
+use std::future::Future;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::process::Command;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// The prefix for the names of Swarmlite's kernel objects.
+const KERNEL_NAME_PREFIX: &str = "swarmlite";
+/// Lists the upstream DNS servers for names outside the swarm.
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// How long to wait for the previous data path process to exit.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval for checking whether it has.
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long the engine's requests may take at shutdown. A request may be waiting for an address.
+const REQUEST_DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long all other work may take at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The location of a host's data path process. Nodes that share a host and its engine also share this process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataPathConfig {
+    /// The directory for its state and for the socket that daemons connect to.
+    pub dir: PathBuf,
+    /// The command that starts it.
+    pub command: Vec<OsString>,
+}
+
+// === Daemon side ===
+
+/// Starts the node's networking. If that fails, the node still runs containers, and tasks that need a network report
+/// the reason.
+pub(crate) async fn start(engine: &str, config: Option<&DataPathConfig>, tasks: &Tasks) -> Arc<NodeNetworks> {
+    let mut networks = NodeNetworks::default();
+    if let Err(reason) = connect(engine, config, &mut networks, tasks).await {
+        tracing::warn!("containers on this node cannot use swarm networks: {reason}");
+        networks.unavailable = Some(reason);
+    }
+    Arc::new(networks)
+}
+
+async fn connect(
+    engine: &str,
+    config: Option<&DataPathConfig>,
+    networks: &mut NodeNetworks,
+    tasks: &Tasks,
+) -> Result<(), String> {
+    if engine.contains("://") && !engine.starts_with("unix://") {
+        return Err(format!("its engine, {engine}, may be on another host: run the daemon on the engine's host"));
+    }
+    let DataPathConfig { dir, command } = config.cloned().ok_or("its daemon was started without a --network-socket")?;
+    let (desired, heard) = (networks.for_data_path(tasks), networks.synced.subscribe());
+    let layout = Layout::new(&dir);
+    let stand_in = stand_in(layout.networks(), desired.clone(), tasks.clone());
+    let launcher =
+        DataPathLauncher { socket: layout.networks_socket(), start: Box::new(move || spawn(&command)), stand_in };
+    let connection = launcher.connect(desired, heard, networks.standalone.clone(), tasks).await?;
+    networks.standalone.follow(networks.desired.subscribe(), connection.state);
+    networks.fabric_error = Some(connection.last_error);
+    networks.underlay = Some(Arc::new(LinuxFabric::new(KERNEL_NAME_PREFIX, tasks.clone())));
+    Ok(())
+}
+
+/// Lets the daemon answer containers' DNS queries while the data path is replaced. The driver's `state` file is only read.
+fn stand_in(state: PathBuf, desired: watch::Receiver<Option<Arc<DesiredNetworks>>>, tasks: Tasks) -> StandIn {
+    Box::new(move |pid| {
+        let (state, desired, tasks) = (state.clone(), desired.clone(), tasks.child());
+        Box::pin(async move {
+            let fabric = Arc::new(LinuxFabric::new(KERNEL_NAME_PREFIX, tasks.clone()));
+            let standby =
+                DataPath::open(fabric, seams::real::env(), state, RESOLV_CONF.into(), desired, &tasks).await?;
+            standby.stand_in_for(pid).await
+        })
+    })
+}
+
+/// Starts a process that outlives this one and does not receive the terminal's Ctrl-C.
+pub(crate) fn spawn(command: &[OsString]) -> io::Result<()> {
+    let (program, args) =
+        command.split_first().ok_or_else(|| io::Error::other("no command is configured to start the process"))?;
+    let mut command = Command::new(program);
+    command.args(args);
+    for variable in ["NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID", "INVOCATION_ID"] {
+        command.env_remove(variable);
+    }
+    command.stdin(Stdio::null()).process_group(0).spawn().map(drop)
+}
+
+// === Data path process side ===
+
+/// The options of the data path process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataPathOptions {
+    /// The directory for its state and for the socket that daemons connect to.
+    pub dir: PathBuf,
+    /// The socket at which the engine expects its network driver.
+    pub driver_socket: PathBuf,
+    /// Whether a service manager restarts the process when it exits with [`DataPathExit::Replaced`].
+    pub is_supervised: bool,
+}
+
+/// The reason why the data path process exited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DataPathExit {
+    /// It is no longer needed, or was asked to stop.
+    Done,
+    /// A daemon from a different build needs its own version.
+    Replaced,
+}
+
+/// Runs the host's data path until `stop` resolves, or until no daemon or container needs it. Calls `ready` once it
+/// serves daemons and the engine. If the host lacks a prerequisite for networking, that is reported to them.
+///
+/// # Errors
+/// Fails if the socket for daemons cannot be opened.
+pub async fn run_data_path(
+    options: DataPathOptions,
+    ready: impl FnOnce(),
+    stop: impl Future<Output = ()>,
+) -> Result<DataPathExit, DaemonError> {
+    let layout = Layout::new(&options.dir);
+    let Some(_lock) = acquire_lock(&layout).await? else {
+        tracing::info!(dir = %options.dir.display(), "another data path process is already running");
+        ready();
+        return Ok(DataPathExit::Done);
+    };
+    let (env, tasks, daemons) = (seams::real::env(), Tasks::new(), Arc::<DaemonSessions>::default());
+    // Only root may connect, because a client can change the host's networks.
+    let listener = bind_socket(&layout.networks_socket(), Some("0")).await?;
+    let (driver, driver_tasks) = (listen(&options.driver_socket).await, Tasks::new());
+    // If another process is the engine's driver, the kernel state belongs to that process.
+    let backend = match &driver {
+        Ok(_) => open_on_kernel(&layout, &env, &daemons, &tasks).await,
+        Err(reason) => Err(reason.clone()),
+    };
+    let mut follow = DataPathStatus { is_supervised: options.is_supervised, ..DataPathStatus::default() };
+    match &backend {
+        Ok(data_path) => (follow.state, follow.last_error) = (data_path.state(), data_path.last_error()),
+        Err(reason) => follow.unavailable = Some(reason.clone()),
+    }
+    let is_driver = driver.is_ok();
+    if let Ok(driver) = driver {
+        driver_tasks.spawn("network driver", driver::serve(driver, backend.clone(), driver_tasks.clone()));
+    }
+    let state = follow.state.clone();
+    tasks.spawn("daemons", Arc::clone(&daemons).serve(listener.into(), follow, tasks.clone()));
+    ready();
+    let is_replaced = tokio::select! {
+        biased;
+        () = stop => false,
+        is_replaced = daemons.wait_until_unneeded(state) => is_replaced,
+    };
+    tracing::info!(is_replaced, "the data path process is stopping");
+    // Daemons must still be connected, because the engine may be waiting for an address.
+    if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {
+        tracing::warn!("some of the engine's requests did not complete in time");
+    }
+    if let Ok(data_path) = &backend
+        && let Err(error) = data_path.reconcile().await
+    {
+        tracing::warn!(%error, "failed to reconcile networks before exiting; leaving them unchanged");
+    }
+    if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
+        tracing::warn!("some of the data path's background tasks did not stop in time");
+    }
+    if is_driver {
+        remove_socket(&options.driver_socket);
+    }
+    remove_socket(&layout.networks_socket());
+    Ok(if is_replaced { DataPathExit::Replaced } else { DataPathExit::Done })
+}
+
+/// Stops the data path process of a directory whose daemons are permanently gone, and reverts its changes. Returns
+/// `false` if containers still need it.
+///
+/// # Errors
+/// Fails if the process cannot be reached.
+pub async fn retire_data_path(dir: &Path) -> io::Result<bool> {
+    ipc::retire(&Layout::new(dir).networks_socket()).await
+}
+
+/// Acquires the data path lock, waiting for an exiting process to release it. Returns `None` if the existing process
+/// keeps running. The lock is released however this process exits.
+async fn acquire_lock(layout: &Layout) -> Result<Option<File>, DaemonError> {
+    let (file, since) = (lock_file(layout.root(), &layout.networks_lock())?, Instant::now());
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => {
+                let is_running = UnixStream::connect(layout.networks_socket()).await.is_ok();
+                if is_running || since.elapsed() >= LOCK_TIMEOUT {
+                    return Ok(None);
+                }
+                sleep(LOCK_POLL_INTERVAL).await;
+            }
+            Err(TryLockError::Error(source)) => {
+                return Err(DaemonError::DataDir { path: layout.root().to_owned(), source });
+            }
+        }
+    }
+}
+
+async fn open_on_kernel(
+    layout: &Layout,
+    env: &Env,
+    daemons: &Arc<DaemonSessions>,
+    tasks: &Tasks,
+) -> Result<Arc<DataPath>, String> {
+    let fabric = Arc::new(LinuxFabric::new(KERNEL_NAME_PREFIX, tasks.clone()));
+    fabric.check().await.map_err(|error| error.to_string())?;
+    let opened = open_data_path(fabric, layout.networks(), env, daemons.desired(), daemons.clone(), tasks).await;
+    opened.map_err(|error| error.to_string())
+}
+
+/// Binds the socket at which the engine expects its driver.
+async fn listen(path: &Path) -> Result<UnixListener, String> {
+    match bind_socket(path, Some("0")).await {
+        Ok(socket) => Ok(socket.into()),
+        Err(DaemonError::SocketInUse { path }) => {
+            Err(format!("another process is already the engine's network driver at {}", path.display()))
+        }
+        Err(DaemonError::Socket { path, source }) => Err(format!(
+            "its daemon cannot listen at {}, where the engine looks for the driver: {source}; run the daemon as root",
+            path.display()
+        )),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+async fn open_data_path(
+    fabric: Arc<dyn Fabric>,
+    state: PathBuf,
+    env: &Env,
+    desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
+    addresses: Arc<dyn AddressAllocator>,
+    tasks: &Tasks,
+) -> io::Result<Arc<DataPath>> {
+    let data_path = DataPath::open(fabric, env.clone(), state, RESOLV_CONF.into(), desired, tasks).await?;
+    data_path.set_allocator(addresses);
+    let runner = data_path.clone();
+    tasks.spawn("data path", async move { runner.run().await });
+    Ok(data_path)
+}
+
+/// Runs the data path inside the node's own process, following the managers' updates, until `tasks` stops.
+///
+/// # Errors
+/// Fails if the driver's saved state cannot be read.
+pub async fn start_data_path(
+    fabric: Arc<dyn Fabric>,
+    data_dir: &Path,
+    env: &Env,
+    networks: &mut NodeNetworks,
+    tasks: &Tasks,
+) -> io::Result<Arc<DataPath>> {
+    let (state, desired) = (Layout::new(data_dir).networks(), networks.for_data_path(tasks));
+    let data_path = open_data_path(fabric, state, env, desired, networks.standalone.clone(), tasks).await?;
+    networks.standalone.follow(networks.desired.subscribe(), data_path.state());
+    networks.fabric_error = Some(data_path.last_error());
+    Ok(data_path)
+}

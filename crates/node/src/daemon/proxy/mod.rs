@@ -1,0 +1,394 @@
+//! The node's HTTP proxy for services with routes. It is a separate process, so that it keeps serving while the daemon
+//! is upgraded, killed or partitioned.
+//!
+//! The daemon starts it when the managers assign routes to this node, and sends it every change. A proxy from a
+//! different build is replaced by a new one that takes over its ports, so no connection is refused in between.
+
+mod ports;
+mod privileges;
+mod process;
+mod wire;
+
+pub use privileges::drop_privileges;
+pub use process::{BoundProxy, ProxyOptions, open_proxy};
+
+use crate::daemon::data_path::spawn;
+use crate::daemon::error::DaemonError;
+use crate::storage::state::Layout;
+use agent::{NodeNetworks, RoutedService, Routing};
+use model::{Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
+use network::{DesiredNetworks, frames};
+use proxy::{Config, Pem, Service, TaskAddress};
+use seams::Tasks;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use wire::{ProxyCommand, ResponseCounts, Welcome};
+
+/// How long a newly started proxy may take to respond.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between attempts to connect to it.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The minimum interval between two starts.
+const RESTART_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval for polling the request counts.
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a new proxy may take to open its socket before the daemon checks whether the ports are free.
+const CHECK_PORTS_AFTER: Duration = Duration::from_secs(1);
+
+/// The location of a host's proxy. Nodes that share a host also share the proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyConfig {
+    /// The options of the proxy process.
+    pub options: ProxyOptions,
+    /// The command that starts it.
+    pub command: Vec<OsString>,
+}
+
+/// Stops the proxy of a directory whose daemons are permanently gone.
+pub async fn retire_proxy(dir: &Path) {
+    if let Err(error) = leave(&Layout::new(dir).proxy_socket()).await {
+        tracing::warn!(%error, "failed to ask the proxy to stop");
+    }
+}
+
+/// Tells the proxy, if there is one, that a node no longer needs it. It exits unless another node on this host does.
+async fn leave(socket: &Path) -> io::Result<()> {
+    match handshake(socket).await {
+        Ok((mut stream, _)) => frames::write(&mut stream, &ProxyCommand::Leave).await,
+        Err(_) => Ok(()),
+    }
+}
+
+/// The daemon's side: keeps the proxy running and forwards the managers' updates to it.
+struct ProxySupervisor {
+    config: ProxyConfig,
+    socket: PathBuf,
+    /// Whether this node serves routes.
+    routing: watch::Receiver<Routing>,
+    desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
+    /// The secret and config data on this node, which includes the certificates.
+    payloads: watch::Receiver<Option<Arc<BTreeMap<PayloadId, Data>>>>,
+    /// The reason why the proxy does not start, which the agent reports to the managers.
+    error: watch::Sender<Option<String>>,
+}
+
+/// Keeps a proxy running while this node serves routes, until `tasks` stops. The proxy outlives the daemon.
+pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) {
+    let socket = Layout::new(&config.options.dir).proxy_socket();
+    let supervisor = ProxySupervisor {
+        socket: socket.clone(),
+        config,
+        routing: networks.routing.subscribe(),
+        desired: networks.for_data_path(tasks),
+        payloads: networks.payloads.subscribe(),
+        error: networks.proxy_error.clone(),
+    };
+    tasks.spawn("proxy supervisor", supervisor.run());
+    tasks.spawn(
+        "route request counts",
+        poll_request_counts(networks.route_requests.clone(), socket, networks.routing.subscribe()),
+    );
+}
+
+/// Periodically polls the proxy's request counts.
+async fn poll_request_counts(
+    counts: watch::Sender<Option<[u64; 5]>>,
+    socket: PathBuf,
+    mut routing: watch::Receiver<Routing>,
+) {
+    let query = async || -> io::Result<[u64; 5]> {
+        let (mut stream, _) = handshake(&socket).await?;
+        frames::write(&mut stream, &ProxyCommand::Count).await?;
+        Ok(frames::read::<ResponseCounts>(&mut stream).await?.answered)
+    };
+    loop {
+        if !matches!(*routing.borrow_and_update(), Routing::On { .. }) {
+            counts.send_replace(None);
+        }
+        if routing.wait_for(|routing| matches!(routing, Routing::On { .. })).await.is_err() {
+            return;
+        }
+        let answered = timeout(COUNT_INTERVAL, query()).await.ok().and_then(Result::ok);
+        counts.send_replace(answered);
+        sleep(COUNT_INTERVAL).await;
+    }
+}
+
+/// Returns the ingress network, if the node is attached to it.
+fn ingress(desired: &DesiredNetworks) -> Option<&NetworkId> {
+    desired.networks.values().find(|network| network.spec.ingress).map(|network| &network.id)
+}
+
+/// Returns the addresses of the containers on the ingress network, excluding those that have exited or whose node is
+/// down. Returns `None` while this is unknown.
+fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
+    let endpoints = desired.endpoints_on(ingress(desired)?).filter(|endpoint| !endpoint.is_yet_to_start);
+    Some(endpoints.flat_map(|endpoint| endpoint.addresses.iter().copied()).collect())
+}
+
+/// Returns the services with routing labels and their ready tasks.
+fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> Vec<Service> {
+    let ingress = ingress(desired);
+    let mut ready: BTreeMap<&ServiceId, Vec<&EndpointRecord>> = BTreeMap::new();
+    let endpoints = ingress.into_iter().flat_map(|ingress| desired.endpoints_on(ingress));
+    for endpoint in endpoints.filter(|endpoint| endpoint.is_ready) {
+        ready.entry(&endpoint.service).or_default().push(endpoint);
+    }
+    let records = ingress.into_iter().flat_map(|ingress| desired.services_on(ingress));
+    let records: BTreeMap<&ServiceId, &Arc<ServiceRecord>> = records.map(|record| (&record.service, record)).collect();
+    let services = routed.iter().map(|service| {
+        let tasks = ready.get(&service.id).into_iter().flatten().flat_map(|endpoint| {
+            let is_here = endpoint.data_path == desired.data_path;
+            endpoint.addresses.iter().map(move |address| TaskAddress { address: *address, is_local: is_here })
+        });
+        let ports = records.get(&service.id).into_iter().flat_map(|record| &record.ports);
+        let published = ports.into_iter().find(|port| port.protocol == Protocol::Tcp);
+        let default_ports = ready.get(&service.id).into_iter().flatten().filter_map(|task| task.default_route_port);
+        Service {
+            name: service.name.clone(),
+            labels: service.labels.clone(),
+            port: published.map_or_else(|| model::most_common_route_port(default_ports), |port| port.target_port),
+            tasks: tasks.collect(),
+        }
+    });
+    services.collect()
+}
+
+/// Returns the newest data of the given secrets.
+fn certificates(secrets: &BTreeSet<SecretId>, payloads: &BTreeMap<PayloadId, Data>) -> Vec<Pem> {
+    let mut newest = BTreeMap::new();
+    for (id, data) in payloads {
+        if let DependencyId::Secret(secret) = &id.of
+            && secrets.contains(secret)
+        {
+            // The map is ordered by version, so the newest wins.
+            newest.insert(secret, data);
+        }
+    }
+    newest.into_values().map(|data| Pem(String::from_utf8_lossy(data.expose()).into_owned())).collect()
+}
+
+/// Returns the message that updates a proxy from `sent` to `config`, if they differ. Containers change constantly and
+/// the rest is large, so they can be sent alone.
+fn next_update(sent: &mut Option<Config>, config: Config) -> Option<ProxyCommand> {
+    let before = sent.as_mut().map(|sent| std::mem::replace(&mut sent.containers, config.containers.clone()));
+    if sent.as_ref() != Some(&config) {
+        *sent = Some(config.clone());
+        return Some(ProxyCommand::Configure(config));
+    }
+    (before.as_ref() != Some(&config.containers)).then_some(ProxyCommand::Containers(config.containers))
+}
+
+// === impl ProxySupervisor ===
+
+impl ProxySupervisor {
+    async fn run(mut self) {
+        loop {
+            let (routing, since) = (self.routing.borrow_and_update().clone(), Instant::now());
+            let done = match routing {
+                Routing::On { .. } => self.sync().await,
+                Routing::Off => self.release().await,
+                Routing::Unknown => Ok(()),
+            };
+            if let Err(error) = done {
+                tracing::warn!(%error, "restarting the HTTP proxy");
+                // Limits the restart rate. A proxy that ran for a long time is restarted immediately.
+                sleep_until(since + RESTART_INTERVAL).await;
+            } else if self.routing.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Sends every change to the proxy while this node serves routes.
+    async fn sync(&mut self) -> io::Result<()> {
+        let connected = self.connect().await;
+        self.report(connected.as_ref().err().map(ToString::to_string));
+        let mut stream = connected?;
+        let mut sent = None;
+        self.desired.mark_changed();
+        loop {
+            tokio::select! {
+                biased;
+                // The proxy sends nothing more, so a completed read means that it has exited.
+                _ = stream.read_u8() => return Err(io::Error::other("the proxy has exited")),
+                Ok(()) = self.routing.changed() => {}
+                Ok(()) = self.desired.changed() => {}
+                Ok(()) = self.payloads.changed() => {}
+            }
+            let routing = self.routing.borrow_and_update().clone();
+            let Routing::On {
+                certificates: secrets,
+                acme_challenges: answers,
+                services: routed,
+                access_log: is_logged,
+                load_balancers: balancers,
+                trusted_proxies,
+            } = routing
+            else {
+                return frames::write(&mut stream, &ProxyCommand::Leave).await;
+            };
+            // Sends nothing until the managers have provided the data.
+            let (desired, payloads) =
+                (self.desired.borrow_and_update().clone(), self.payloads.borrow_and_update().clone());
+            let Some((desired, payloads)) = desired.zip(payloads) else { continue };
+            let certificates = certificates(&secrets, &payloads);
+            let (services, containers) = (services(&desired, &routed), containers(&desired));
+            let config = Config {
+                services,
+                containers,
+                certificates,
+                acme_responses: answers,
+                access_log: is_logged,
+                balancers,
+                trusted_proxies,
+            };
+            if let Some(update) = next_update(&mut sent, config) {
+                frames::write(&mut stream, &update).await?;
+            }
+        }
+    }
+
+    /// Connects to a proxy of this build, starting one if necessary.
+    async fn connect(&self) -> io::Result<UnixStream> {
+        let connecting = async {
+            let (mut is_started, since) = (false, Instant::now());
+            loop {
+                match handshake(&self.socket).await {
+                    Ok((stream, Welcome { name })) if name == self.config.options.name() => return Ok(stream),
+                    _ if !is_started => {
+                        spawn(&self.config.command)?;
+                        is_started = true;
+                    }
+                    Err(_) if since.elapsed() >= CHECK_PORTS_AFTER => {
+                        if let Some(error) = self.port_error() {
+                            self.report(Some(error));
+                        }
+                    }
+                    _ => {}
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let timed_out = |_| {
+            let unknown = || "the proxy was started but does not respond: see its log for the reason".to_owned();
+            io::Error::new(io::ErrorKind::TimedOut, self.port_error().unwrap_or_else(unknown))
+        };
+        timeout(START_TIMEOUT, connecting).await.map_err(timed_out)?
+    }
+
+    /// Returns the error that a new proxy gets when it opens its ports.
+    fn port_error(&self) -> Option<String> {
+        let error = |port| ports::check(port).err().map(|source| DaemonError::RoutePort { port, source }.to_string());
+        error(self.config.options.http_port).or_else(|| error(self.config.options.https_port))
+    }
+
+    fn report(&self, error: Option<String>) {
+        self.error.send_if_modified(|old| std::mem::replace(old, error.clone()) != error);
+    }
+
+    async fn release(&self) -> io::Result<()> {
+        self.report(None);
+        leave(&self.socket).await
+    }
+}
+
+async fn handshake(socket: &Path) -> io::Result<(UnixStream, Welcome)> {
+    let mut stream = UnixStream::connect(socket).await?;
+    let welcome = frames::read(&mut stream).await?;
+    Ok((stream, welcome))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::testing::{self, id};
+
+    // Promise: rollout-lost
+    #[test]
+    fn containers_are_listed_until_they_exit() {
+        let mut desired = DesiredNetworks::empty(IpAddr::from([192, 0, 2, 1]), 4789);
+        assert_eq!(containers(&desired), None);
+        let mut network = testing::network("ingress");
+        network.spec.ingress = true;
+        let ingress = network.id.clone();
+        desired.networks.insert(ingress.clone(), Arc::new(network));
+        let address = |number: u8| IpAddr::from([10, 0, 0, number]);
+        for (number, is_ready, is_yet_to_start) in [(1_u8, true, false), (2, false, false), (3, false, true)] {
+            let endpoint = EndpointRecord {
+                network: ingress.clone(),
+                task: id(number.into()),
+                service: id(1),
+                is_standalone: false,
+                default_route_port: Some(if is_ready { 3000 } else { 80 }),
+                name: "web".into(),
+                aliases: Vec::new(),
+                addresses: vec![address(number)],
+                node: id(1),
+                data_path: desired.data_path,
+                is_ready,
+                is_yet_to_start,
+                is_starting: false,
+                network_order: 0,
+            };
+            desired.endpoints.insert((ingress.clone(), endpoint.task.clone()), Arc::new(endpoint));
+        }
+        assert_eq!(containers(&desired), Some([address(1), address(2)].into()));
+        let routed = RoutedService { id: id(1), name: "web".into(), labels: BTreeMap::new() };
+        let services = services(&desired, &[routed]);
+        assert_eq!(services[0].tasks, [TaskAddress { address: address(1), is_local: true }]);
+        assert_eq!(services[0].port, 3000, "only ready tasks choose the default port");
+    }
+
+    // Promise: route-health
+    #[tokio::test]
+    async fn occupied_port_is_reported_until_routes_are_off() {
+        let (directory, occupied) = (tempfile::tempdir().unwrap(), ports::open(0).unwrap());
+        let https_port = ports::number(&occupied).unwrap();
+        let keep = ProxyOptions { dir: directory.path().to_owned(), http_port: 0, https_port };
+        let (networks, tasks) = (NodeNetworks::default(), Tasks::new());
+        let mut supervisor = ProxySupervisor {
+            socket: Layout::new(&keep.dir).proxy_socket(),
+            // Exits without opening the socket, as a proxy does that cannot bind its port.
+            config: ProxyConfig { options: keep, command: vec!["false".into()] },
+            routing: networks.routing.subscribe(),
+            desired: networks.for_data_path(&tasks),
+            payloads: networks.payloads.subscribe(),
+            error: networks.proxy_error.clone(),
+        };
+        let mut errors = networks.proxy_error.subscribe();
+        tokio::select! {
+            biased;
+            _ = errors.wait_for(Option::is_some) => {}
+            _ = supervisor.sync() => {}
+        }
+        let error = errors.borrow().clone().unwrap();
+        assert!(error.starts_with(&format!("cannot listen on port {https_port} ")), "{error}");
+        supervisor.release().await.unwrap();
+        assert_eq!(*errors.borrow(), None);
+    }
+
+    #[test]
+    fn container_only_changes_send_a_small_update() {
+        let (mut sent, no_containers) = (None, Config { containers: Some(BTreeSet::new()), ..Config::default() });
+        assert!(
+            matches!(next_update(&mut sent, no_containers.clone()), Some(ProxyCommand::Configure(config)) if config == no_containers)
+        );
+        assert!(next_update(&mut sent, no_containers.clone()).is_none());
+        assert!(matches!(next_update(&mut sent, Config::default()), Some(ProxyCommand::Containers(None))));
+        let logged = Config { access_log: true, ..no_containers };
+        assert!(
+            matches!(next_update(&mut sent, logged.clone()), Some(ProxyCommand::Configure(config)) if config == logged)
+        );
+        assert!(next_update(&mut sent, logged).is_none());
+    }
+}

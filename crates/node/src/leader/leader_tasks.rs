@@ -1,0 +1,155 @@
+//! The leader tasks. Each delegates its decision to a component, and [`crate::leader::task_runner`] carries it out.
+
+use crate::leader::task_runner::{DEFAULT_MIN_INTERVAL, LeaderTask, TaskAction, TaskInputs};
+use crate::member::gossip_keys::reported_keys;
+use control::change::{attachment, network};
+use control::key_ring::RotationStep;
+use control::{autopilot, gossip_keys, tunnel_keys};
+use identity::{RolloutProgress, attestation, root_rotation};
+use model::{Cluster, NodeId, Timestamp};
+use seams::RandExt as _;
+use std::time::Duration;
+use store::Snapshot;
+
+/// All leader tasks.
+pub(crate) const LEADER_TASKS: &[LeaderTask] =
+    &[CA_ROTATION, ATTESTATIONS, GOSSIP_KEYS, TUNNEL_KEYS, AUTOPILOT, INGRESS, ATTACHMENTS, AUTHENTICATORS];
+
+/// How often to log the nodes that a CA rotation is waiting for.
+const CA_ROTATION_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How often to log the nodes whose certificates lack an attestation. Such a node may be down for weeks.
+const ATTESTATION_LOG_INTERVAL: Duration = Duration::from_secs(600);
+/// The poll interval of an idle task. Any new work changes the state, which wakes the task earlier.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// The poll interval for the keys that nodes share.
+const KEYS_INTERVAL: Duration = Duration::from_secs(5);
+/// The poll interval of the autopilot. It acts on managers that have been down for minutes, so it needs no wake-up.
+const AUTOPILOT_INTERVAL: Duration = Duration::from_secs(2);
+/// The poll interval for the ingress network. An upgraded manager changes the state, which wakes the task earlier.
+const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The poll interval for attachments of removed nodes. A removal wakes the task earlier.
+const ATTACHMENTS_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Services that `forwardauth` middlewares name join the ingress network.
+const AUTHENTICATORS: LeaderTask = LeaderTask {
+    name: "forwardauth services",
+    min_interval: DEFAULT_MIN_INTERVAL,
+    warns: false,
+    decide: |state, _, now| match control::authenticators::connect(state, now) {
+        Some(change) => TaskAction::Propose { change, done: "updated a forwardauth service", step: None },
+        None => TaskAction::Idle(IDLE_INTERVAL),
+    },
+};
+
+/// Completes a CA rotation.
+const CA_ROTATION: LeaderTask = LeaderTask {
+    name: "root certificate",
+    min_interval: DEFAULT_MIN_INTERVAL,
+    warns: false,
+    decide: |state, inputs, now| {
+        certificate_action(root_rotation::progress(state, inputs.rand), CA_ROTATION_LOG_INTERVAL, now)
+    },
+};
+
+/// Makes certificate attestations mandatory once every node has one.
+const ATTESTATIONS: LeaderTask = LeaderTask {
+    name: "certificate attestations",
+    min_interval: DEFAULT_MIN_INTERVAL,
+    warns: false,
+    decide: |state, _, now| certificate_action(attestation::progress(state), ATTESTATION_LOG_INTERVAL, now),
+};
+
+/// Rotates the gossip keys.
+const GOSSIP_KEYS: LeaderTask =
+    LeaderTask { name: "gossip keys", min_interval: DEFAULT_MIN_INTERVAL, warns: false, decide: rotate_gossip_keys };
+
+/// Rotates the keys of encrypted networks.
+const TUNNEL_KEYS: LeaderTask = LeaderTask {
+    name: "keys of encrypted networks",
+    min_interval: DEFAULT_MIN_INTERVAL,
+    warns: false,
+    decide: rotate_tunnel_keys,
+};
+
+/// Replaces lost managers with spare nodes while the policy is enabled.
+const AUTOPILOT: LeaderTask =
+    LeaderTask { name: "autopilot", min_interval: AUTOPILOT_INTERVAL, warns: true, decide: replace_managers };
+
+/// Creates the ingress network in a swarm initialized by a release without networks, once all managers support them.
+/// Newer swarms have it from the start.
+const INGRESS: LeaderTask =
+    LeaderTask { name: "ingress network", min_interval: DEFAULT_MIN_INTERVAL, warns: false, decide: create_ingress };
+
+/// Releases the addresses of standalone containers on removed nodes.
+const ATTACHMENTS: LeaderTask = LeaderTask {
+    name: "network attachments",
+    min_interval: DEFAULT_MIN_INTERVAL,
+    warns: false,
+    decide: release_attachments,
+};
+
+fn certificate_action(progress: RolloutProgress, log_every: Duration, now: Timestamp) -> TaskAction {
+    match progress {
+        RolloutProgress::Idle => TaskAction::Idle(IDLE_INTERVAL),
+        RolloutProgress::Waiting(message) => TaskAction::Wait { message, log_every },
+        RolloutProgress::Complete(cluster, done) => TaskAction::update(*cluster, now, done, None),
+    }
+}
+
+fn rotate_gossip_keys(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
+    let keys_of = |id: &NodeId| {
+        dispatcher::gossips(state, id).then(|| inputs.gossip.get(id).map(reported_keys).unwrap_or_default())
+    };
+    let step = gossip_keys::next_step(state, keys_of, now);
+    rotate(state, inputs, now, "rotating the gossip key", step, gossip_keys::apply_step)
+}
+
+fn rotate_tunnel_keys(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
+    let reported_keys =
+        |id: &NodeId| inputs.gossip.get(id).map(crate::member::tunnel_keys::reported_keys).unwrap_or_default();
+    let step = tunnel_keys::next_step(state, reported_keys, now);
+    rotate(state, inputs, now, "rotating the key of encrypted networks", step, tunnel_keys::apply_step)
+}
+
+fn rotate(
+    state: &Snapshot,
+    inputs: &TaskInputs<'_>,
+    now: Timestamp,
+    what: &'static str,
+    step: Option<RotationStep>,
+    after: fn(&Cluster, RotationStep, [u8; 32], Timestamp) -> Cluster,
+) -> TaskAction {
+    let Some((step, cluster)) = step.zip(state.cluster()) else { return TaskAction::Idle(KEYS_INTERVAL) };
+    let mut key = [0; 32];
+    inputs.rand.fill(&mut key);
+    TaskAction::update(after(cluster, step, key, now), now, what, Some(format!("{step:?}")))
+}
+
+fn replace_managers(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
+    let is_on = state.cluster().is_some_and(|c| c.spec.policy.autopilot.on);
+    let step = is_on.then(|| autopilot::advise(state, &inputs.managers, now).step).flatten();
+    match step.and_then(|step| Some((autopilot::transaction(state, &step, now)?, step))) {
+        Some((change, step)) => TaskAction::Propose {
+            change,
+            done: "autopilot is changing the set of managers",
+            step: Some(format!("{step:?}")),
+        },
+        None => TaskAction::Idle(AUTOPILOT_INTERVAL),
+    }
+}
+
+fn create_ingress(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
+    let id = network::needs_initial_ingress(state).then(|| inputs.rand.id25().parse().expect("id25 makes ids"));
+    match id.and_then(|id| network::create_ingress_after_upgrade(state, id, now)) {
+        Some(change) => TaskAction::Propose { change, done: "created the ingress network", step: None },
+        None => TaskAction::Idle(INGRESS_INTERVAL),
+    }
+}
+
+fn release_attachments(state: &Snapshot, _: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
+    match attachment::prune(state, now) {
+        Some(change) => TaskAction::Propose { change, done: "released the addresses of a removed node", step: None },
+        None => TaskAction::Idle(ATTACHMENTS_INTERVAL),
+    }
+}

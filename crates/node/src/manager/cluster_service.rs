@@ -1,0 +1,216 @@
+//! The `Cluster` gRPC service, which other managers call on the leader. It never forwards: a manager that is not the
+//! leader responds with the leader's address, if known.
+
+use crate::manager::raft_store::{not_leader, propose_locally};
+use crate::manager::store_machine::encode_conflict;
+use bytes::Bytes;
+use dispatcher::{LeaderReports, ReportError};
+use model::{ManagerStatus, NodeId, Role, Timestamp};
+use raft::{Raft, RaftView, TokioRuntime};
+use rpc::proto::cluster as pb;
+use rpc::proto::cluster::cluster_server::Cluster;
+use seams::Clock;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{ProposeError, Snapshot, StoreClient, Transaction};
+use tokio::sync::watch;
+use tonic::{Request, Response, Status};
+
+/// How long the leader waits for a join or leave to complete before the caller must retry.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(15);
+/// The timeout for confirming a read with a majority.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves `Cluster` on a manager.
+pub(crate) struct ClusterService {
+    pub(crate) raft: Raft<TokioRuntime>,
+    pub(crate) views: watch::Receiver<RaftView>,
+    pub(crate) store: Arc<dyn StoreClient>,
+    pub(crate) reports: Arc<LeaderReports>,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+// === impl ClusterService ===
+
+impl ClusterService {
+    fn ensure_leader(&self) -> Result<(), pb::NotLeader> {
+        let view = self.raft.view();
+        if view.role == raft::Role::Leader { Ok(()) } else { Err(not_leader(view.leader_member())) }
+    }
+
+    /// Updates a node's manager status in the store. The leader's membership loop then changes the Raft group.
+    async fn set_manager(
+        &self,
+        node_id: &NodeId,
+        change: impl Fn(&mut model::Node) -> Result<bool, String>,
+    ) -> Result<(), String> {
+        loop {
+            let state = self.store.current().await.map_err(|e| e.to_string())?;
+            let node = state.node(node_id).ok_or_else(|| format!("node {node_id} is not part of this swarm"))?;
+            let mut node = model::Node::clone(node);
+            if !change(&mut node)? {
+                return Ok(());
+            }
+            let mut tx = Transaction::new(Timestamp::from_unix(self.clock.unix_now()));
+            tx.update(node);
+            match self.store.propose(tx).await {
+                Ok(_) => return Ok(()),
+                Err(ProposeError::Conflict(_)) => {}
+                Err(e) => return Err(e.to_string()),
+            }
+        }
+    }
+
+    /// Waits until the Raft group meets a condition. Returns `Ok(None)` if this manager loses leadership first.
+    async fn wait_for_group(&self, met: impl Fn(&RaftView) -> bool) -> Result<Option<u64>, String> {
+        let mut views = self.views.clone();
+        let waited =
+            tokio::time::timeout(MEMBERSHIP_TIMEOUT, views.wait_for(|v| met(v) || v.role != raft::Role::Leader));
+        match waited.await {
+            Ok(Ok(view)) if met(&view) => Ok(Some(view.last_applied.unwrap_or_default())),
+            Ok(Ok(_)) => Ok(None),
+            Ok(Err(_)) => Err("this manager is stopping".into()),
+            Err(_) => Err(format!("the Raft membership change is still in progress after {MEMBERSHIP_TIMEOUT:?}")),
+        }
+    }
+
+    async fn join_group(&self, node_id: &NodeId, raft_id: u64, addr: &str) -> Result<Option<u64>, String> {
+        let state = self.store.current().await.map_err(|e| e.to_string())?;
+        let member = self.raft.view().nodes.get(&raft_id).map(|m| m.node_id.clone());
+        if is_raft_id_taken(&state, member.as_deref(), node_id, raft_id) {
+            return Err(format!("Raft id {raft_id} belongs or belonged to another node, and ids are never reused"));
+        }
+        self.set_manager(node_id, |node| {
+            if node.spec.role != Role::Manager {
+                return Err(format!("node {} is a worker; promote it first", node.id));
+            }
+            let manager = Some(ManagerStatus { raft_id, addr: addr.to_owned() });
+            let changed = node.manager != manager;
+            node.manager = manager;
+            Ok(changed)
+        })
+        .await?;
+        self.wait_for_group(|v| v.voters.contains(&raft_id)).await
+    }
+
+    async fn leave_group(&self, node_id: &NodeId, force: bool) -> Result<Option<u64>, String> {
+        let state = self.store.current().await.map_err(|e| e.to_string())?;
+        let Some(raft_id) = state.node(node_id).and_then(|n| n.manager.as_ref()).map(|m| m.raft_id) else {
+            return Ok(Some(state.index()));
+        };
+        if self.raft.view().voters.iter().all(|v| *v == raft_id) {
+            return Err("it is the last manager of the swarm".into());
+        }
+        if !force && self.raft.failures_tolerated() == 0 && self.raft.view().voters.len() > 2 {
+            return Err("can't remove member from the raft: this would result in a loss of quorum".into());
+        }
+        self.set_manager(node_id, |node| {
+            let changed = node.spec.role != Role::Worker;
+            node.spec.role = Role::Worker;
+            Ok(changed)
+        })
+        .await?;
+        self.wait_for_group(|v| !v.nodes.contains_key(&raft_id)).await
+    }
+}
+
+/// Returns whether a Raft ID belongs, or belonged, to another node. A member that reused an ID would be credited with
+/// votes and acknowledgments that it never gave. `member` is the node that has the ID in the Raft group.
+fn is_raft_id_taken(state: &Snapshot, member: Option<&str>, node_id: &NodeId, raft_id: u64) -> bool {
+    let is_other_owner =
+        |node: &model::Node| node.id != *node_id && node.manager.as_ref().is_some_and(|m| m.raft_id == raft_id);
+    let retired = state.cluster().map_or(&[][..], |c| &c.security.certificates.retired_raft_ids);
+    member.is_some_and(|member| member != node_id.as_str())
+        || state.nodes().any(|node| is_other_owner(node))
+        || retired.iter().any(|(id, node)| *id == raft_id && node != node_id)
+}
+
+#[tonic::async_trait]
+impl Cluster for ClusterService {
+    async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeResponse>, Status> {
+        let transaction = Bytes::from(request.into_inner().transaction);
+        // An undecodable transaction must not reach the log, where it would stop every manager.
+        let read = Transaction::decode(&transaction).map_err(|e| Status::invalid_argument(e.to_string()))?;
+        if self.ensure_leader().is_ok()
+            && let Err(full) = control::check_state_quota(&self.store.local(), &read)
+        {
+            let outcome = Some(pb::propose_response::Outcome::Conflict(encode_conflict(&full).to_vec()));
+            return Ok(Response::new(pb::ProposeResponse { outcome }));
+        }
+        Ok(Response::new(propose_locally(&self.raft, transaction).await))
+    }
+
+    async fn read_index(&self, _: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexResponse>, Status> {
+        use pb::read_index_response::Outcome;
+        let outcome = match self.raft.read_index(READ_TIMEOUT).await {
+            Ok(index) => Outcome::Index(index),
+            Err(raft::ReadError::NotLeader { leader }) => Outcome::NotLeader(not_leader(leader)),
+            Err(e @ (raft::ReadError::NoQuorum { .. } | raft::ReadError::Stopped(_))) => {
+                return Err(Status::unavailable(e.to_string()));
+            }
+        };
+        let behind = self.raft.lagging_members().into_iter().collect();
+        Ok(Response::new(pb::ReadIndexResponse { outcome: Some(outcome), behind }))
+    }
+
+    async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {
+        use pb::join_response::Outcome;
+        let peer = rpc::caller(&request)?;
+        let pb::JoinRequest { raft_id, addr } = request.into_inner();
+        if raft_id == 0 || addr.parse::<SocketAddr>().is_err() {
+            return Err(Status::invalid_argument(format!("`{addr}` is not an address, or the Raft id is zero")));
+        }
+        let outcome = match self.ensure_leader() {
+            Err(other) => Outcome::NotLeader(other),
+            Ok(()) => match self.join_group(&peer.node_id, raft_id, &addr).await {
+                Ok(Some(index)) => Outcome::Joined(pb::Joined { index }),
+                Ok(None) => Outcome::NotLeader(not_leader(self.raft.view().leader_member())),
+                Err(reason) => Outcome::Refused(reason),
+            },
+        };
+        Ok(Response::new(pb::JoinResponse { outcome: Some(outcome) }))
+    }
+
+    async fn leave(&self, request: Request<pb::LeaveRequest>) -> Result<Response<pb::LeaveResponse>, Status> {
+        use pb::leave_response::Outcome;
+        let peer = rpc::caller(&request)?;
+        let outcome = match self.ensure_leader() {
+            Err(other) => Outcome::NotLeader(other),
+            Ok(()) => match self.leave_group(&peer.node_id, request.into_inner().force).await {
+                Ok(Some(index)) => Outcome::Index(index),
+                Ok(None) => Outcome::NotLeader(not_leader(self.raft.view().leader_member())),
+                Err(reason) => Outcome::Refused(reason),
+            },
+        };
+        Ok(Response::new(pb::LeaveResponse { outcome: Some(outcome) }))
+    }
+
+    async fn report(&self, request: Request<pb::ReportRequest>) -> Result<Response<pb::ReportResponse>, Status> {
+        use pb::report_response::Outcome;
+        let outcome = match report_locally(&self.raft, &self.reports, request.into_inner()).await {
+            Ok(accepted) => Outcome::Accepted(accepted),
+            Err(ReportError::NotLeader { .. }) => Outcome::NotLeader(not_leader(self.raft.view().leader_member())),
+            Err(e @ (ReportError::Unavailable { .. } | ReportError::Denied { .. })) => {
+                return Err(Status::unavailable(e.to_string()));
+            }
+        };
+        Ok(Response::new(pb::ReportResponse { outcome: Some(outcome) }))
+    }
+}
+
+/// Accepts a report as the leader. A partitioned leader still considers itself the leader but cannot commit anything,
+/// so it rejects reports. Its own agent, and agents on its side of the partition, then move to a manager with a quorum.
+pub(crate) async fn report_locally(
+    raft: &Raft<TokioRuntime>,
+    reports: &LeaderReports,
+    request: pb::ReportRequest,
+) -> Result<pb::Accepted, ReportError> {
+    let view = raft.view();
+    if view.role == raft::Role::Leader && !view.leads_with_quorum(raft.config().quorum_timeout()) {
+        return Err(ReportError::Unavailable {
+            reason: "this manager is the leader but cannot reach a majority of the managers".into(),
+        });
+    }
+    reports.report(request).await
+}

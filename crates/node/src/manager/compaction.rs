@@ -1,0 +1,78 @@
+//! Log compaction according to the cluster's spec: when to take a snapshot, and how many entries to keep behind it.
+
+use crate::manager::raft_store::RaftStore;
+use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_DEFAULT, SNAPSHOT_INTERVAL_DEFAULT};
+use raft::{Raft, RaftView};
+use std::sync::Arc;
+use store::StoreClient as _;
+use tokio::sync::watch;
+
+/// Triggers snapshots and purges when they are due, until the manager stops. Every manager compacts its own log.
+pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store: Arc<RaftStore>) {
+    // The applied index at the last snapshot request. The snapshot takes a while to appear.
+    let mut requested = 0;
+    // The index of the last purge request.
+    let mut purged = 0;
+    loop {
+        let (applied, snapshot) = {
+            let view = views.borrow_and_update();
+            (view.last_applied.unwrap_or(0), view.snapshot.unwrap_or(0))
+        };
+        // The defaults apply until this manager has received the cluster object.
+        let (interval, behind) =
+            store.local().cluster().map_or((SNAPSHOT_INTERVAL_DEFAULT, KEPT_FOR_SLOW_FOLLOWERS_DEFAULT), |c| {
+                (c.spec.snapshot_interval, c.spec.raft.log_entries_for_slow_followers)
+            });
+        if is_due(interval, applied, snapshot.max(requested)) {
+            requested = applied;
+            if let Err(error) = raft.trigger_snapshot().await {
+                tracing::debug!(%error, "stopped taking snapshots");
+                return;
+            }
+        }
+        let through = snapshot.saturating_sub(behind);
+        if through > purged {
+            purged = through;
+            if let Err(error) = raft.purge_log(through).await {
+                tracing::debug!(%error, "stopped purging the log");
+                return;
+            }
+        }
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns whether enough entries were applied since the last snapshot to take another.
+fn is_due(interval: u64, applied: u64, last: u64) -> bool {
+    // The API never stores 0, and a damaged spec must not cause a snapshot for every entry.
+    let interval = if interval == 0 { SNAPSHOT_INTERVAL_DEFAULT } else { interval };
+    applied.saturating_sub(last) >= interval
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_is_due_after_the_interval() {
+        for (interval, applied, last, expected) in [
+            (10, 0, 0, false),
+            (10, 9, 0, false),
+            (10, 10, 0, true),
+            (10, 19, 10, false),
+            (10, 20, 10, true),
+            // A snapshot from the leader can cover more than was applied here.
+            (10, 20, 25, false),
+            (0, 9_999, 0, false),
+            (0, 10_000, 0, true),
+        ] {
+            assert_eq!(
+                is_due(interval, applied, last),
+                expected,
+                "every {interval}, {applied} applied, last at {last}"
+            );
+        }
+    }
+}

@@ -1,0 +1,376 @@
+//! The store for all components of a manager: local reads, linearizable reads on request, and proposals that are
+//! forwarded to the leader.
+
+use crate::manager::store_machine::decode_conflict;
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use raft::{Member, Raft, RaftView, TokioRuntime};
+use rpc::Channels;
+use rpc::proto::cluster as pb;
+use rpc::proto::cluster::cluster_client::ClusterClient;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use store::{Changes, ProposeError, ReadError, Snapshot, Store, StoreClient, Transaction};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::transport::Channel;
+
+/// How long a write or a read waits for a leader. Docker's proposal timeout is 25 s with 10 s elections; ours take one
+/// second.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval for retrying while the view does not change.
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+/// The timeout for a call that responds immediately or not at all.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval for re-establishing lost connections to other managers.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the leader's list of lagging members stays valid. Every linearizable read refreshes it.
+const LAGGING_TTL: Duration = Duration::from_secs(30);
+
+/// [`StoreClient`] over Raft.
+pub(crate) struct RaftStore {
+    raft: Raft<TokioRuntime>,
+    views: watch::Receiver<RaftView>,
+    store: Arc<Store>,
+    channels: Channels,
+    /// The read index request that has not been sent yet. Readers that arrive in the meantime share it.
+    next_read: Arc<Mutex<Option<SharedRead>>>,
+    /// Held by the request in flight.
+    reading: Arc<tokio::sync::Mutex<()>>,
+    /// The lagging members from the leader's last response, and when it arrived.
+    lagging: LaggingMembers,
+}
+
+type LaggingMembers = Arc<Mutex<Option<(Instant, BTreeSet<u64>)>>>;
+
+type SharedRead = Shared<BoxFuture<'static, Result<u64, ReadError>>>;
+
+/// The outcome of one attempt to propose.
+enum Attempt<T> {
+    Committed(T),
+    /// The proposal was not sent, or the target is not the leader. It is safe to retry.
+    Retry,
+    /// The proposal was sent, and its outcome is unknown.
+    Unknown(String),
+}
+
+// === impl RaftStore ===
+
+impl RaftStore {
+    pub(crate) fn new(
+        raft: Raft<TokioRuntime>,
+        views: watch::Receiver<RaftView>,
+        store: Arc<Store>,
+        channels: Channels,
+    ) -> Arc<RaftStore> {
+        let (next_read, reading, lagging) = Default::default();
+        Arc::new(RaftStore { raft, views, store, channels, next_read, reading, lagging })
+    }
+
+    /// Returns whether the leader recently reported a member as lagging.
+    pub(crate) fn is_lagging(&self, raft_id: u64) -> bool {
+        let cached = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.as_ref().is_some_and(|(at, lagging)| at.elapsed() < LAGGING_TTL && lagging.contains(&raft_id))
+    }
+
+    async fn propose_via_leader(&self, transaction: &Transaction) -> Result<u64, ProposeError> {
+        let bytes = transaction.encode()?;
+        let started = Instant::now();
+        let deadline = started + LEADER_TIMEOUT;
+        let mut views = self.views.clone();
+        loop {
+            let view = views.borrow_and_update().clone();
+            let attempt = match view.leader_member() {
+                Some((id, _)) if id == view.raft_id => {
+                    control::check_state_quota(&self.store.snapshot(), transaction)?;
+                    classify(self.raft.propose(bytes.clone(), time_left(deadline)).await)?
+                }
+                Some((_, member)) => self.propose_to(&member, bytes.clone(), deadline).await?,
+                None => Attempt::Retry,
+            };
+            match attempt {
+                Attempt::Committed(index) => return self.wait_applied(index, deadline).await,
+                Attempt::Unknown(reason) => return Err(ProposeError::Unknown { reason }),
+                Attempt::Retry if view.stopped.is_some() => return Err(ProposeError::NotManager),
+                Attempt::Retry => {}
+            }
+            if Instant::now() >= deadline {
+                return Err(ProposeError::NoLeader { waited: started.elapsed() });
+            }
+            wait_for_leader_change(&mut views, &view).await;
+        }
+    }
+
+    async fn propose_to(&self, leader: &Member, bytes: Bytes, deadline: Instant) -> Result<Attempt<u64>, ProposeError> {
+        let Some(mut client) = cluster_client(&self.channels, leader) else { return Ok(Attempt::Retry) };
+        let request = pb::ProposeRequest { transaction: bytes.to_vec() };
+        let response = match timeout_at(deadline, client.propose(request)).await {
+            Err(_) => return Ok(Attempt::Unknown(format!("the leader at {} did not answer in time", leader.addr))),
+            Ok(Err(status)) if rpc::not_sent(&status) => {
+                self.channels.evict(&leader.addr);
+                return Ok(Attempt::Retry);
+            }
+            Ok(Err(status)) => {
+                self.channels.evict(&leader.addr);
+                let reason = format!("the call to the leader at {} failed: {}", leader.addr, rpc::describe(&status));
+                return Ok(Attempt::Unknown(reason));
+            }
+            Ok(Ok(response)) => response.into_inner(),
+        };
+        match response.outcome {
+            Some(pb::propose_response::Outcome::Applied(index)) => Ok(Attempt::Committed(index)),
+            Some(pb::propose_response::Outcome::Conflict(bytes)) => Err(conflict(&bytes)),
+            Some(pb::propose_response::Outcome::NotLeader(_)) => Ok(Attempt::Retry),
+            Some(pb::propose_response::Outcome::Unknown(reason)) => Ok(Attempt::Unknown(reason)),
+            None => Ok(Attempt::Unknown("invalid response from the leader".into())),
+        }
+    }
+
+    /// Waits until this manager has applied a committed proposal, so that the caller reads its own write. A timeout
+    /// does not undo the commit.
+    async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<u64, ProposeError> {
+        if self.raft.wait_applied(index, time_left(deadline)).await.is_err() {
+            tracing::debug!(index, "committed, but not applied here in time");
+        }
+        Ok(index)
+    }
+
+    /// Asks the current leader for the index that a linearizable read must have applied. It waits for a slow response
+    /// unless the leader changes, because a retry would take just as long.
+    async fn read_index(
+        raft: Raft<TokioRuntime>,
+        mut views: watch::Receiver<RaftView>,
+        channels: Channels,
+        cached: LaggingMembers,
+        started: Instant,
+    ) -> Result<u64, ReadError> {
+        let confirmed = async {
+            loop {
+                let view = views.borrow_and_update().clone();
+                let attempt = async {
+                    match view.leader_member() {
+                        Some((id, _)) if id == view.raft_id => {
+                            raft.read_index(LEADER_TIMEOUT).await.ok().map(|index| (index, raft.lagging_members()))
+                        }
+                        Some((_, member)) => request_read_index(&channels, &member).await,
+                        None => None,
+                    }
+                };
+                let mut later = views.clone();
+                let response = tokio::select! {
+                    biased;
+                    response = attempt => response,
+                    _leader_changed = later.wait_for(|now| now.leader != view.leader) => None,
+                };
+                if let Some((index, lagging)) = response {
+                    *cached.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), lagging));
+                    return Ok(index);
+                }
+                if view.stopped.is_some() {
+                    return Err(ReadError::NotManager);
+                }
+                wait_for_leader_change(&mut views, &view).await;
+            }
+        };
+        let response = raft.adaptive_timeout(LEADER_TIMEOUT, confirmed).await;
+        response.unwrap_or_else(|| Err(ReadError::NoLeader { waited: started.elapsed() }))
+    }
+
+    /// Returns a request that is sent after this call began. All readers that arrive before it is sent share it.
+    fn shared_read_index(&self) -> SharedRead {
+        let mut next = self.next_read.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(prepared) = next.as_ref() {
+            return prepared.clone();
+        }
+        let (raft, views, channels) = (self.raft.clone(), self.views.clone(), self.channels.clone());
+        let (reading, slot, lagging) = (self.reading.clone(), self.next_read.clone(), self.lagging.clone());
+        let started = Instant::now();
+        let request = async move {
+            let guard = timeout_at(started + LEADER_TIMEOUT, reading.lock()).await;
+            // Later readers must not share this request, because its response may miss writes acknowledged in the
+            // meantime.
+            slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let _guard = guard.map_err(|_| ReadError::NoLeader { waited: started.elapsed() })?;
+            Self::read_index(raft, views, channels, lagging, started).await
+        };
+        let request = request.boxed().shared();
+        *next = Some(request.clone());
+        request
+    }
+}
+
+#[async_trait]
+impl StoreClient for RaftStore {
+    fn local(&self) -> Snapshot {
+        self.store.snapshot()
+    }
+
+    async fn current(&self) -> Result<Snapshot, ReadError> {
+        let started = Instant::now();
+        let index = self.shared_read_index().await?;
+        match self.raft.wait_applied(index, LEADER_TIMEOUT).await {
+            Ok(()) => Ok(self.store.snapshot()),
+            Err(raft::WaitError::Timeout { .. }) => Err(ReadError::NoLeader { waited: started.elapsed() }),
+            Err(raft::WaitError::Stopped(_)) => Err(ReadError::NotManager),
+        }
+    }
+
+    async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
+        self.propose_via_leader(&transaction).await
+    }
+
+    fn changes(&self) -> Changes {
+        self.store.changes()
+    }
+}
+
+/// The store for one term's leader. All of the leader's own decisions use it: the control loops, failure detection, key
+/// and CA rotation, and manager changes. A proposal is appended to this manager's log in that term, or not at all.
+///
+/// The leader plans from what it knows. If a plan were forwarded to its successor, or to itself in a later term, it
+/// could combine with plans made there and, for example, replace twice as many tasks as allowed or close one slot too
+/// many. A transaction's checks do not prevent this, because two plans may have no object in common. An entry of this
+/// term, however, precedes the first entry of every later leader, and a new leader applies that entry before it decides
+/// anything ([`crate::leader`]). Every later plan therefore takes these plans into account, and none of these can
+/// follow it.
+pub(crate) struct LeaderStore {
+    store: Arc<RaftStore>,
+    term: u64,
+}
+
+impl LeaderStore {
+    pub(crate) fn new(store: Arc<RaftStore>, term: u64) -> LeaderStore {
+        LeaderStore { store, term }
+    }
+}
+
+#[async_trait]
+impl StoreClient for LeaderStore {
+    fn local(&self) -> Snapshot {
+        self.store.local()
+    }
+
+    async fn current(&self) -> Result<Snapshot, ReadError> {
+        self.store.current().await
+    }
+
+    async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
+        let outcome = self.store.raft.propose_in_term(self.term, transaction.encode()?, LEADER_TIMEOUT).await;
+        if matches!(outcome, Err(raft::ProposeError::NotLeader { .. })) {
+            return Err(ProposeError::Deposed { term: self.term });
+        }
+        match classify(outcome)? {
+            Attempt::Committed(index) => Ok(index),
+            Attempt::Unknown(reason) => Err(ProposeError::Unknown { reason }),
+            // The term may continue, if the successor does not take over or the majority responds again.
+            Attempt::Retry => Err(ProposeError::NoLeader { waited: Duration::ZERO }),
+        }
+    }
+
+    fn changes(&self) -> Changes {
+        self.store.changes()
+    }
+}
+
+/// Handles `Cluster.Propose`. It proposes only locally, so that no proposal is forwarded twice.
+pub(crate) async fn propose_locally(raft: &Raft<TokioRuntime>, transaction: Bytes) -> pb::ProposeResponse {
+    use pb::propose_response::Outcome;
+    let outcome = match raft.propose(transaction, LEADER_TIMEOUT).await {
+        Ok(applied) if applied.response.is_empty() => Outcome::Applied(applied.index),
+        Ok(applied) => Outcome::Conflict(applied.response.to_vec()),
+        Err(raft::ProposeError::NotLeader { leader } | raft::ProposeError::NotAccepting { leader }) => {
+            Outcome::NotLeader(not_leader(leader))
+        }
+        Err(raft::ProposeError::Stopped(_)) => Outcome::NotLeader(not_leader(None)),
+        Err(raft::ProposeError::Unknown { reason }) => Outcome::Unknown(reason),
+        // Every proposer checks the size before it sends.
+        Err(e @ raft::ProposeError::TooLarge { .. }) => Outcome::Unknown(e.to_string()),
+    };
+    pb::ProposeResponse { outcome: Some(outcome) }
+}
+
+/// Returns a client for another manager's `Cluster` service, or `None` if its node ID or address is invalid.
+pub(crate) fn cluster_client(channels: &Channels, member: &Member) -> Option<ClusterClient<Channel>> {
+    let node = member.node_id.parse().ok()?;
+    Some(rpc::cluster_client(channels.manager_node(&member.addr, &node).ok()?))
+}
+
+/// Maintains connections to the other managers. One of them will be the next leader, and a handshake is slow on hosts
+/// that are short of CPU.
+pub(crate) async fn stay_connected(channels: Channels, mut views: watch::Receiver<RaftView>) {
+    loop {
+        let view = views.borrow_and_update().clone();
+        let others = view.nodes.iter().filter(|(id, _)| **id != view.raft_id && Some(**id) != view.leader);
+        let calls = others.map(async |(_, member)| {
+            // A follower responds immediately, so this call only opens the connection.
+            let Some(mut client) = cluster_client(&channels, member) else { return };
+            let _connected = timeout(CONNECT_TIMEOUT, client.read_index(pb::ReadIndexRequest {})).await;
+        });
+        futures::future::join_all(calls).await;
+        let others = views.wait_for(|now| (&now.nodes, now.leader) != (&view.nodes, view.leader));
+        if let Ok(Err(_stopped)) = timeout(RECONNECT_INTERVAL, others).await {
+            return;
+        }
+    }
+}
+
+/// Returns the leader hint for a caller that asked the wrong manager.
+pub(crate) fn not_leader(leader: Option<(u64, Member)>) -> pb::NotLeader {
+    pb::NotLeader { leader_addr: leader.map(|(_, m)| m.addr).unwrap_or_default() }
+}
+
+/// Returns the read index and the lagging members.
+async fn request_read_index(channels: &Channels, leader: &Member) -> Option<(u64, BTreeSet<u64>)> {
+    let mut client = cluster_client(channels, leader)?;
+    match client.read_index(pb::ReadIndexRequest {}).await {
+        Ok(response) => {
+            let pb::ReadIndexResponse { outcome, behind: lagging } = response.into_inner();
+            match outcome? {
+                pb::read_index_response::Outcome::Index(index) => Some((index, lagging.into_iter().collect())),
+                pb::read_index_response::Outcome::NotLeader(_) => None,
+            }
+        }
+        Err(status) => {
+            tracing::debug!(
+                leader = leader.addr,
+                error = rpc::describe(&status),
+                "failed to get a read index from the leader"
+            );
+            None
+        }
+    }
+}
+
+/// Classifies the result of a proposal to this manager's own log.
+fn classify(outcome: Result<raft::Applied, raft::ProposeError>) -> Result<Attempt<u64>, ProposeError> {
+    match outcome {
+        Ok(applied) if applied.response.is_empty() => Ok(Attempt::Committed(applied.index)),
+        Ok(applied) => Err(conflict(&applied.response)),
+        Err(raft::ProposeError::NotLeader { .. } | raft::ProposeError::NotAccepting { .. }) => Ok(Attempt::Retry),
+        Err(raft::ProposeError::Unknown { reason }) => Ok(Attempt::Unknown(reason)),
+        Err(raft::ProposeError::Stopped(_)) => Err(ProposeError::NotManager),
+        Err(raft::ProposeError::TooLarge { bytes }) => Err(store::TransactionTooLarge { changes: 0, bytes }.into()),
+    }
+}
+
+fn conflict(bytes: &[u8]) -> ProposeError {
+    match decode_conflict(bytes) {
+        Some(conflict) => conflict.into(),
+        None => ProposeError::Unknown { reason: "the outcome was written by a newer release".into() },
+    }
+}
+
+/// Waits until the leadership differs from `seen`, or briefly. Waking on any change of the view would be too frequent,
+/// because a rejected request itself changes the view.
+async fn wait_for_leader_change(views: &mut watch::Receiver<RaftView>, seen: &RaftView) {
+    let leadership = |v: &RaftView| (v.term, v.role, v.leader, v.stopped.is_some());
+    let changed = views.wait_for(|now| leadership(now) != leadership(seen));
+    let _either_is_fine = tokio::time::timeout(RETRY_INTERVAL, changed).await;
+}
+
+fn time_left(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}

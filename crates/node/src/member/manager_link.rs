@@ -1,0 +1,294 @@
+//! Chooses the manager that this node's agent connects to.
+
+use crate::member::probe::Prober;
+use crate::node::addr::Interfaces;
+use crate::storage::state::Membership;
+use agent::{ManagerConnector, ManagerUnreachable};
+use async_trait::async_trait;
+use ca::Identity;
+use model::{NodeTls, ProbeReport, ProbeRequest, Role};
+use parking_lot::Mutex;
+use rpc::Channels;
+use seams::{Env, RandExt as _};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+/// For this long after a failure, a manager is chosen only if no other is left.
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
+
+/// The interval for checking the wall clock, which may be adjusted.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Returns the address for reaching the manager in this process: the advertised address if this host has it, otherwise
+/// the listen address. A public address behind NAT may not be reachable from inside.
+fn local_manager_addr(membership: &Membership, interfaces: &dyn Interfaces) -> SocketAddr {
+    let (listen, advertised) = (membership.listen_addr, membership.advertise_addr);
+    let listens_on_it = listen.port() == advertised.port() && (listen.ip().is_unspecified() || listen == advertised);
+    if listens_on_it && interfaces.addresses().iter().any(|(_, ip)| *ip == advertised.ip()) {
+        return advertised;
+    }
+    match listen.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, listen.port()).into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, listen.port()).into(),
+        _ => listen,
+    }
+}
+
+/// Picks a manager for the agent: this node if it is one, otherwise a random one, avoiding those that failed recently.
+pub(crate) struct ManagerLink {
+    membership: watch::Receiver<Membership>,
+    identity: watch::Receiver<Option<Arc<Identity>>>,
+    /// The certificate details that the node reports.
+    tls: watch::Receiver<Option<NodeTls>>,
+    interfaces: Arc<dyn Interfaces>,
+    channels: Channels,
+    env: Env,
+    prober: Option<Prober>,
+    /// The identity used for the last channel.
+    used: Mutex<Option<Arc<Identity>>>,
+    failed: Mutex<BTreeMap<SocketAddr, Instant>>,
+    current: Mutex<Option<SocketAddr>>,
+}
+
+// === impl ManagerLink ===
+
+impl ManagerLink {
+    pub(crate) fn new(
+        membership: watch::Receiver<Membership>,
+        identity: watch::Receiver<Option<Arc<Identity>>>,
+        tls: watch::Receiver<Option<NodeTls>>,
+        interfaces: Arc<dyn Interfaces>,
+        channels: Channels,
+        env: Env,
+    ) -> ManagerLink {
+        ManagerLink {
+            membership,
+            identity,
+            tls,
+            interfaces,
+            channels,
+            env,
+            prober: None,
+            used: Mutex::default(),
+            failed: Mutex::default(),
+            current: Mutex::default(),
+        }
+    }
+
+    /// Adds a prober for connectivity checks to other nodes.
+    pub(crate) fn with_prober(self, prober: Prober) -> ManagerLink {
+        ManagerLink { prober: Some(prober), ..self }
+    }
+
+    fn is_manager(&self) -> bool {
+        self.identity.borrow().as_ref().is_some_and(|i| i.role == Role::Manager)
+    }
+
+    /// Returns the address to dial for the manager that advertises `addr`.
+    fn dial_addr(&self, addr: SocketAddr) -> SocketAddr {
+        let membership = self.membership.borrow();
+        let is_own = self.is_manager() && addr == membership.advertise_addr;
+        if is_own { local_manager_addr(&membership, &*self.interfaces) } else { addr }
+    }
+
+    fn pick(&self) -> Option<SocketAddr> {
+        let membership = self.membership.borrow();
+        let known: Vec<SocketAddr> = membership.managers.iter().map(|m| m.addr).collect();
+        let mut failed = self.failed.lock();
+        failed.retain(|addr, at| at.elapsed() < FAILURE_COOLDOWN && known.contains(addr));
+        let mut good: Vec<SocketAddr> = known.iter().filter(|a| !failed.contains_key(a)).copied().collect();
+        if good.is_empty() {
+            good = known;
+        }
+        let me = membership.advertise_addr;
+        if self.is_manager() && good.contains(&me) {
+            return Some(me);
+        }
+        let n = self.env.rand.below(good.len() as u64) as usize;
+        good.get(n).copied()
+    }
+}
+
+#[async_trait]
+impl ManagerConnector for ManagerLink {
+    async fn channel(&self) -> Result<Channel, ManagerUnreachable> {
+        let addr =
+            self.pick().ok_or_else(|| ManagerUnreachable("no manager of the swarm is known to this node".into()))?;
+        *self.current.lock() = Some(addr);
+        *self.used.lock() = self.identity.borrow().clone();
+        self.channels.manager(&self.dial_addr(addr).to_string()).map_err(|e| ManagerUnreachable(e.to_string()))
+    }
+
+    fn addr(&self) -> String {
+        self.membership.borrow().advertise_addr.ip().to_string()
+    }
+
+    fn failed(&self, reason: &str) {
+        if let Some(addr) = self.current.lock().take() {
+            tracing::debug!(%addr, reason, "the session with a manager ended");
+            self.failed.lock().insert(addr, Instant::now());
+            self.channels.evict(&self.dial_addr(addr).to_string());
+        }
+    }
+
+    fn tls(&self) -> Option<watch::Receiver<Option<NodeTls>>> {
+        Some(self.tls.clone())
+    }
+
+    async fn probe(&self, request: ProbeRequest) -> Option<ProbeReport> {
+        match &self.prober {
+            Some(prober) => Some(prober.probe(&request).await),
+            None => None,
+        }
+    }
+
+    /// Resolves immediately when the certificate has a new issuer, because the old root CA is about to lose trust.
+    /// After an ordinary renewal, the session continues until shortly before the old certificate expires, with jitter
+    /// so that nodes do not all reconnect together.
+    async fn outdated(&self) {
+        let Some(used) = self.used.lock().clone() else { return std::future::pending().await };
+        let margin = used.expiry() / 20;
+        let early = margin + Duration::from_secs(self.env.rand.below(margin.as_secs()));
+        let leave_at = used.validity().1.saturating_sub(early);
+        let mut identity = self.identity.clone();
+        loop {
+            let wait = match identity.borrow_and_update().as_ref() {
+                Some(now) if now.issuer() != used.issuer() => return,
+                Some(now) if now.cert_chain_pem != used.cert_chain_pem => {
+                    let left = leave_at.saturating_sub(self.env.clock.unix_now());
+                    if left.is_zero() {
+                        return;
+                    }
+                    left.min(CLOCK_POLL_INTERVAL)
+                }
+                _ => CLOCK_POLL_INTERVAL,
+            };
+            tokio::select! {
+                biased;
+                changed = identity.changed() => if changed.is_err() { return std::future::pending().await },
+                () = tokio::time::sleep(wait) => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ca::{CertificateGrant, Csr, LocalCa, NodeKey};
+    use model::Cluster;
+    use rpc::ChannelTimings;
+    use seams::Clock;
+    use seams::real::OsRand;
+
+    const START: Duration = Duration::from_secs(1_800_000_000);
+
+    /// The interfaces of a host behind NAT.
+    struct NatInterfaces;
+
+    impl Interfaces for NatInterfaces {
+        fn addresses(&self) -> Vec<(String, IpAddr)> {
+            vec![("lo".into(), Ipv4Addr::LOCALHOST.into()), ("eth0".into(), Ipv4Addr::new(10, 0, 0, 5).into())]
+        }
+    }
+
+    /// A clock that follows the runtime's virtual time.
+    struct RuntimeClock(Instant);
+
+    impl Clock for RuntimeClock {
+        fn unix_now(&self) -> Duration {
+            START + self.0.elapsed()
+        }
+    }
+
+    fn identity(cluster: &Cluster, now: Duration) -> Arc<Identity> {
+        let key = NodeKey::generate().unwrap();
+        let csr = Csr::parse(&key.csr_pem().unwrap()).unwrap();
+        let expiry = Duration::from_secs(3600);
+        let grant = CertificateGrant { node_id: "n".repeat(25).parse().unwrap(), role: Role::Worker, expiry };
+        let chain = LocalCa::for_cluster(cluster).unwrap().issue_from(1, &csr, &grant, now, &OsRand).unwrap();
+        Arc::new(Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).unwrap())
+    }
+
+    fn membership(cluster: &Cluster) -> Membership {
+        let node_id = "m".repeat(25).parse().unwrap();
+        let addr = "127.0.0.1:2377".parse().unwrap();
+        Membership {
+            format: crate::storage::state::FORMAT,
+            cluster_id: cluster.id.clone(),
+            node_id: "n".repeat(25).parse().unwrap(),
+            raft_id: 1,
+            listen_addr: "127.0.0.2:2377".parse().unwrap(),
+            advertise_addr: "127.0.0.2:2377".parse().unwrap(),
+            gossip_port: 7946,
+            data_path_port: 4789,
+            data_path_addr: None,
+            advertise_interface: None,
+            managers: vec![crate::storage::state::KnownManager { node_id, addr }],
+            gossip_keys: Vec::new(),
+            raft_ticks: Default::default(),
+        }
+    }
+
+    // Promise: join-address
+    #[test]
+    fn local_manager_is_reachable_behind_nat() {
+        let cluster = crate::testing::cluster();
+        for (listen, advertised, expected) in [
+            ("0.0.0.0:2377", "10.0.0.5:2377", "10.0.0.5:2377"),
+            ("10.0.0.5:2377", "10.0.0.5:2377", "10.0.0.5:2377"),
+            ("0.0.0.0:2377", "203.0.113.9:2377", "127.0.0.1:2377"),
+            ("[::]:2377", "[2001:db8::9]:2377", "[::1]:2377"),
+            ("10.0.0.5:2377", "203.0.113.9:2377", "10.0.0.5:2377"),
+            ("0.0.0.0:2377", "10.0.0.5:12377", "127.0.0.1:2377"),
+            ("127.0.0.1:2377", "10.0.0.5:2377", "127.0.0.1:2377"),
+        ] {
+            let (listen_addr, advertise_addr) = (listen.parse().unwrap(), advertised.parse().unwrap());
+            let membership = Membership { listen_addr, advertise_addr, ..membership(&cluster) };
+            assert_eq!(
+                local_manager_addr(&membership, &NatInterfaces).to_string(),
+                expected,
+                "{listen} as {advertised}"
+            );
+        }
+    }
+
+    // Promise: cert-quiet
+    #[tokio::test(start_paused = true)]
+    async fn session_reconnects_before_expiry_or_on_new_root() {
+        let cluster = crate::testing::cluster();
+        let env = Env { clock: Arc::new(RuntimeClock(Instant::now())), ..seams::real::env() };
+        let (identities, identity_rx) = watch::channel(Some(identity(&cluster, START)));
+        let (_membership, membership) = watch::channel(membership(&cluster));
+        let (_tls, tls) = watch::channel(None);
+        let channels = Channels::new(env.clone(), identity_rx.clone(), ChannelTimings::default());
+        let link = ManagerLink::new(membership, identity_rx, tls, Arc::new(NatInterfaces), channels, env.clone());
+        let minutes = |n: u64| Duration::from_secs(n * 60);
+
+        // Without a renewal there is no reason to reconnect.
+        link.channel().await.unwrap();
+        assert!(tokio::time::timeout(minutes(30), link.outdated()).await.is_err());
+        // After a renewal, the session stays until shortly before the old certificate expires.
+        identities.send_replace(Some(identity(&cluster, env.clock.unix_now())));
+        assert!(tokio::time::timeout(minutes(23), link.outdated()).await.is_err());
+        tokio::time::timeout(minutes(5), link.outdated()).await.expect("before the hour is over");
+        // The next session uses the new certificate.
+        link.channel().await.unwrap();
+        assert!(tokio::time::timeout(minutes(20), link.outdated()).await.is_err());
+        // A change in the trusted roots has no effect, but a new issuer does, immediately.
+        let signers = identity::CertificateSigner::anonymous(env.clone());
+        let rotating = signers.begin_rotation(&cluster, api::NewRoot::Generated).await.unwrap();
+        let now = identities.borrow().clone().unwrap();
+        identities.send_replace(Some(Arc::new(now.with_trust(rotating.trusted_roots_pem()).unwrap())));
+        assert!(tokio::time::timeout(minutes(1), link.outdated()).await.is_err());
+        let before = Instant::now();
+        identities.send_replace(Some(identity(&rotating, env.clock.unix_now())));
+        link.outdated().await;
+        assert_eq!(before.elapsed(), Duration::ZERO);
+    }
+}

@@ -1,0 +1,35 @@
+//! Reports a node's keys for encrypted networks to the leader through gossip.
+
+use crate::member::gossip_keys::format_ids;
+use control::key_ring::KeyReport;
+use gossip::{Gossip, metadata_key};
+use network::DesiredNetworks;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Publishes which keys this node has, until the node stops.
+pub(crate) async fn publish(mut desired: watch::Receiver<Option<Arc<DesiredNetworks>>>, gossip: Gossip) {
+    loop {
+        let keys = desired.borrow_and_update().as_deref().and_then(common_key_ids);
+        match keys.map(|keys| gossip.set_metadata(metadata_key::TUNNEL_KEYS, &keys)) {
+            None => gossip.remove_metadata(metadata_key::TUNNEL_KEYS),
+            Some(Ok(())) => {}
+            Some(Err(error)) => tracing::warn!(%error, "failed to publish this node's key IDs for encrypted networks"),
+        }
+        if desired.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the key IDs that all encrypted networks share, or `None` if they differ or there is no such network.
+fn common_key_ids(desired: &DesiredNetworks) -> Option<String> {
+    let mut found: BTreeSet<String> = desired.keys.values().map(|record| format_ids(&record.keys)).collect();
+    found.pop_first().filter(|_| found.is_empty())
+}
+
+/// Parses what a node has published with [`publish`].
+pub(crate) fn reported_keys(metadata: &BTreeMap<String, String>) -> KeyReport {
+    crate::member::gossip_keys::parse_key_ring(metadata, metadata_key::TUNNEL_KEYS)
+}

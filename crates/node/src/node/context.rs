@@ -1,0 +1,110 @@
+//! What the composition root passes to a node: its context, its configuration and the simulation's injected bugs.
+
+use crate::manager::RaftLogOpener;
+use crate::manager::store_machine::StoreBugs;
+use crate::manager::threads::ManagerThreads;
+use crate::node::addr::{CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
+use agent::NodeNetworks;
+use api::EngineDial;
+use engine::Engine;
+use model::BugSwitch;
+use raft::{LogStore, OpenLogError, RaftConfig, SledLog};
+use seams::Env;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Keys do not wear out in a month, because nonces are 192 random bits. The limit bounds how much an old copy of the
+/// key file can decrypt.
+const DATA_KEY_MAX_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The external dependencies of one node.
+#[derive(Clone)]
+pub struct NodeContext {
+    /// The clock, randomness, network and disk.
+    pub env: Env,
+    /// The container engine.
+    pub engine: Arc<dyn Engine>,
+    /// Dials the engine's own API, to which the node's API forwards requests that the swarm does not handle. `None` if
+    /// the engine has no API.
+    pub engine_api: Option<Arc<dyn EngineDial>>,
+    /// The node's connection to the swarm's networks.
+    pub networks: Arc<NodeNetworks>,
+    /// The host's addresses.
+    pub interfaces: Arc<dyn Interfaces>,
+    /// Opens the Raft log.
+    pub raft_logs: Arc<dyn RaftLogOpener>,
+    /// The dedicated runtimes for a manager.
+    pub threads: ManagerThreads,
+}
+
+/// A node's startup configuration.
+#[derive(Debug, Clone)]
+pub struct NodeConfig {
+    /// The directory for the node's state.
+    pub data_dir: PathBuf,
+    /// The control port's address, as `ip[:port]` or `interface[:port]`.
+    pub listen_addr: String,
+    /// The address that other nodes use, or empty to detect it.
+    pub advertise_addr: String,
+    /// The UDP port for gossip.
+    pub gossip_port: u16,
+    /// The UDP port of the data path.
+    pub data_path_port: u16,
+    /// Overrides the engine's host name, for running several nodes on one host.
+    pub hostname: Option<String>,
+    /// The path of this node's API socket, for containers that mount Docker's socket. With `None`, they get the
+    /// engine's.
+    pub api_socket: Option<PathBuf>,
+    /// Raft's timings.
+    pub raft: RaftConfig,
+    /// The age at which the data key that encrypts this node's disk is rotated.
+    pub data_key_max_age: Duration,
+    /// Injected bugs, for the simulation only.
+    pub injected_bugs: InjectedBugs,
+}
+
+/// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct InjectedBugs {
+    /// Bugs in the state machine.
+    pub store: StoreBugs,
+    /// Bugs in the control loops.
+    pub control: control::InjectedBugs,
+    /// Bugs in the dispatcher.
+    pub dispatcher: dispatcher::DispatcherBugs,
+    /// Bugs in the agent.
+    pub agent: agent::AgentBugs,
+    /// Managers admit removed nodes.
+    pub accept_removed: BugSwitch,
+}
+
+/// Opens the production Raft log.
+pub struct SledLogOpener;
+
+#[async_trait::async_trait]
+impl RaftLogOpener for SledLogOpener {
+    async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
+        Ok(Arc::new(SledLog::open(&dir.join("log")).await?))
+    }
+}
+
+// === impl NodeConfig ===
+
+impl NodeConfig {
+    /// Creates a configuration with Docker's defaults.
+    pub fn new(data_dir: impl Into<PathBuf>) -> NodeConfig {
+        NodeConfig {
+            data_dir: data_dir.into(),
+            listen_addr: format!("0.0.0.0:{}", CONTROL_PORT),
+            advertise_addr: String::new(),
+            gossip_port: GOSSIP_PORT,
+            data_path_port: DATA_PATH_PORT,
+            hostname: None,
+            api_socket: None,
+            raft: RaftConfig::default(),
+            data_key_max_age: DATA_KEY_MAX_AGE,
+            injected_bugs: InjectedBugs::default(),
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! Initializing and joining a cluster: the steps before the node becomes a member.
+
+use crate::node::addr::{self, AddrError};
+use crate::node::context::{NodeConfig, NodeContext};
+use crate::storage::state::{FORMAT, KnownManager, Membership};
+use api::{InitOptions, JoinOptions, SwarmError};
+use ca::Identity;
+use docker_api::errors::ENGINE_IN_SWARM_MODE;
+use gossip::GossipError;
+use identity::{CertificateError, JoinCredentials, JoinResult};
+use model::{
+    Cluster, ClusterId, ClusterSecurity, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeStatus, Role, SharedKey,
+    UnlockKey,
+};
+use seams::{Rand, RandExt as _};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// Docker's default address pool and subnet size (SwarmKit node/node.go).
+const ADDR_POOL_DEFAULT: &str = "10.0.0.0/8";
+const SUBNET_SIZE_DEFAULT: u32 = 24;
+/// A subnet needs addresses for a gateway and some tasks (SwarmKit controlapi).
+const SUBNET_SIZE_MAX: u32 = 29;
+/// The timeout for resolving one host name.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of addresses tried for one host name.
+const MAX_ADDRS_PER_NAME: usize = 8;
+/// How long the engine may take to report whether it is in swarm mode.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The initial objects of a new cluster.
+pub(crate) struct NewCluster {
+    pub(crate) membership: Membership,
+    pub(crate) identity: Identity,
+    pub(crate) cluster: Cluster,
+    pub(crate) node: Node,
+}
+
+/// A validated join request.
+pub(crate) struct JoinPlan {
+    pub(crate) listen_addr: SocketAddr,
+    pub(crate) advertise_addr: SocketAddr,
+    gossip_port: u16,
+    data_path_port: u16,
+    data_path_addr: Option<IpAddr>,
+    advertise_interface: Option<String>,
+    remotes: Vec<SocketAddr>,
+    joiner: JoinCredentials,
+}
+
+/// The result of a manager admitting this node.
+pub(crate) struct JoinGrant {
+    /// The manager that created the node.
+    pub(crate) admitted_by: SocketAddr,
+    pub(crate) membership: Membership,
+    pub(crate) identity: Identity,
+    /// The key that locks the node's data keys from the start.
+    pub(crate) unlock_key: Option<UnlockKey>,
+}
+
+/// A join for which a manager has created a node that has not had a session yet.
+pub(crate) struct UnfinishedJoin {
+    pub(crate) node_id: NodeId,
+    pub(crate) admitted_by: SocketAddr,
+    pub(crate) plan: JoinPlan,
+}
+
+// === impl UnfinishedJoin ===
+
+impl UnfinishedJoin {
+    /// Has the manager remove the node. If that fails, logs and returns the instructions for the operator.
+    pub(crate) async fn withdraw(&self, context: &NodeContext) -> Result<(), String> {
+        identity::withdraw(&context.env, self.admitted_by, &self.plan.joiner).await.map_err(|error| {
+            let id = &self.node_id;
+            let advice = format!(
+                "failed to remove the unfinished node {id} from the swarm ({error}): if `swarmlite node ls` lists it, \
+                 run `swarmlite node rm --force {id}` on a manager"
+            );
+            tracing::warn!("{advice}");
+            advice
+        })
+    }
+}
+
+/// Returns whether the engine is in Docker's own swarm mode. An engine that does not respond counts as not being in it: the agent
+/// reports that failure itself.
+pub(crate) async fn engine_is_in_swarm_mode(context: &NodeContext) -> bool {
+    matches!(tokio::time::timeout(ENGINE_TIMEOUT, context.engine.is_in_swarm_mode()).await, Ok(Ok(true)))
+}
+
+async fn check_engine(context: &NodeContext) -> Result<(), SwarmError> {
+    match engine_is_in_swarm_mode(context).await {
+        true => Err(SwarmError::Unavailable(ENGINE_IN_SWARM_MODE.into())),
+        false => Ok(()),
+    }
+}
+
+/// Wraps an unexpected local failure.
+pub(crate) fn internal(e: impl std::fmt::Display) -> SwarmError {
+    SwarmError::Internal(e.to_string())
+}
+
+/// Converts a certificate error, whose message is meant for the API client.
+pub(crate) fn certificate_error(e: CertificateError) -> SwarmError {
+    match e {
+        CertificateError::Invalid(text) => SwarmError::Invalid(text),
+        CertificateError::Unavailable(text) => SwarmError::Unavailable(text),
+        CertificateError::Internal(text) => SwarmError::Internal(text),
+    }
+}
+
+fn invalid(e: AddrError) -> SwarmError {
+    SwarmError::Invalid(e.to_string())
+}
+
+/// Returns a node's listen and advertised addresses: from the request, else from the daemon's configuration, else
+/// detected from the host.
+pub(crate) fn addresses(
+    config: &NodeConfig,
+    context: &NodeContext,
+    listen: &str,
+    advertise: &str,
+) -> Result<(SocketAddr, SocketAddr), SwarmError> {
+    // Clients send Docker's default if the user specified nothing. The daemon's own setting then applies.
+    let listen = if addr::is_default_listen(listen) { config.listen_addr.as_str() } else { listen };
+    let listen = addr::parse(listen, addr::CONTROL_PORT, &*context.interfaces).map_err(invalid)?;
+    let advertise = if advertise.is_empty() { config.advertise_addr.as_str() } else { advertise };
+    let advertise = addr::advertise(advertise, listen, &*context.interfaces).map_err(invalid)?;
+    Ok((listen, advertise))
+}
+
+/// Returns the interface of the advertised address, unless the request or the daemon's configuration specifies the
+/// address.
+fn detect_advertise_interface(
+    config: &NodeConfig,
+    context: &NodeContext,
+    requested: &str,
+    advertise: SocketAddr,
+) -> Option<String> {
+    let is_named = !requested.is_empty() || !config.advertise_addr.is_empty();
+    if is_named { None } else { addr::interface_of(advertise.ip(), &*context.interfaces) }
+}
+
+/// Returns the data path address, if the user specified one.
+fn data_path_addr(context: &NodeContext, text: &str) -> Result<Option<IpAddr>, SwarmError> {
+    let given = (!text.is_empty()).then(|| addr::data_path(text, &*context.interfaces));
+    given.transpose().map_err(invalid)
+}
+
+/// Resolves the managers in a join request. Each is an address, an interface or a host name, which may have several
+/// addresses.
+async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<SocketAddr>, SwarmError> {
+    let mut found = Vec::new();
+    for text in texts {
+        if let Ok(addr) = addr::parse(text, addr::CONTROL_PORT, &*context.interfaces) {
+            found.push(addr);
+            continue;
+        }
+        let (host, port) = addr::host_name(text, addr::CONTROL_PORT).ok_or_else(|| {
+            SwarmError::Invalid(format!("`{text}` is not the address of a manager: specify HOST:PORT or IP:PORT"))
+        })?;
+        let addrs = match tokio::time::timeout(RESOLVE_TIMEOUT, context.env.net.resolve(host, port)).await {
+            Ok(Ok(addrs)) if addrs.is_empty() => Err("it has no address".into()),
+            Ok(resolved) => resolved.map_err(|e| e.to_string()),
+            Err(_) => Err(format!("no answer within {RESOLVE_TIMEOUT:?}")),
+        };
+        let addrs = addrs.map_err(|reason| {
+            SwarmError::Unavailable(format!(
+                "cannot find the manager `{host}`: {reason}; check the name and this node's DNS resolver, or specify IP:PORT"
+            ))
+        })?;
+        found.extend(addrs.into_iter().take(MAX_ADDRS_PER_NAME));
+    }
+    if found.is_empty() {
+        return Err(SwarmError::Invalid("at least one RemoteAddr is required to join".into()));
+    }
+    Ok(found)
+}
+
+/// Generates a Raft ID. It is never zero, which callers use for "none".
+pub(crate) fn new_raft_id(rand: &dyn Rand) -> u64 {
+    rand.next_u64().max(1)
+}
+
+/// Builds the initial state of a new single-node cluster.
+pub(crate) async fn plan_init(
+    config: &NodeConfig,
+    context: &NodeContext,
+    options: InitOptions,
+) -> Result<NewCluster, SwarmError> {
+    check_engine(context).await?;
+    let data_path_addr = data_path_addr(context, &options.data_path_addr)?;
+    if options.subnet_size > SUBNET_SIZE_MAX {
+        return Err(SwarmError::Invalid(format!(
+            "invalid CIDR: subnet size {} must be at most {SUBNET_SIZE_MAX}",
+            options.subnet_size
+        )));
+    }
+    let (listen_addr, advertise_addr) = addresses(config, context, &options.listen_addr, &options.advertise_addr)?;
+    let rand = &*context.env.rand;
+    let cluster_id: ClusterId = rand.id25().parse().expect("id25 makes ids");
+    let node_id: NodeId = rand.id25().parse().expect("id25 makes ids");
+    let (root_ca, grants) = identity::generate_initial_root(&options.spec, &context.env).map_err(certificate_error)?;
+    let mut key = [0; 32];
+    rand.fill(&mut key);
+    let gossip_keys = vec![SharedKey { id: 1, key }];
+    let data_path_port = if options.data_path_port == 0 { config.data_path_port } else { options.data_path_port };
+    let membership = Membership {
+        format: FORMAT,
+        cluster_id: cluster_id.clone(),
+        node_id: node_id.clone(),
+        raft_id: new_raft_id(rand),
+        listen_addr,
+        advertise_addr,
+        gossip_port: config.gossip_port,
+        data_path_port,
+        data_path_addr,
+        advertise_interface: detect_advertise_interface(config, context, &options.advertise_addr, advertise_addr),
+        managers: vec![KnownManager { node_id: node_id.clone(), addr: advertise_addr }],
+        gossip_keys: gossip_keys.clone(),
+        raft_ticks: options.spec.raft.ticks,
+    };
+    let unlock_key =
+        options.spec.autolock.then(|| UnlockKey { generation: 1, key: *seal::Key::generate(rand).as_bytes() });
+    let pools = options.default_addr_pool;
+    let cluster = Cluster {
+        id: cluster_id,
+        meta: Meta::default(),
+        spec: options.spec,
+        join_tokens: ca::generate_join_tokens(&root_ca.cert_pem, rand),
+        root_ca,
+        gossip_keys,
+        default_addr_pool: if pools.is_empty() { vec![ADDR_POOL_DEFAULT.into()] } else { pools },
+        subnet_size: if options.subnet_size == 0 { SUBNET_SIZE_DEFAULT } else { options.subnet_size },
+        data_path_port,
+        newest_vni: None,
+        ingress_made: false,
+        tunnel_keys: Default::default(),
+        acme: Default::default(),
+        removed_nodes: Default::default(),
+        security: ClusterSecurity {
+            unlock_key,
+            attestation: grants,
+            force_rotate: options.force_rotate,
+            ..Default::default()
+        },
+    };
+    let identity = identity::bootstrap_identity(&cluster, 0, &node_id, &context.env).await.map_err(internal)?;
+    let node = Node {
+        id: node_id,
+        meta: Meta::default(),
+        spec: NodeSpec { role: Role::Manager, availability: options.availability, ..Default::default() },
+        description: None,
+        status: NodeStatus::default(),
+        manager: Some(ManagerStatus { raft_id: membership.raft_id, addr: advertise_addr.to_string() }),
+    };
+    Ok(NewCluster { membership, identity, cluster, node })
+}
+
+/// Validates a join request and resolves its managers. `secret` identifies this node across joins with this token.
+pub(crate) async fn plan_join(
+    config: &NodeConfig,
+    context: &NodeContext,
+    options: &JoinOptions,
+    secret: String,
+) -> Result<JoinPlan, SwarmError> {
+    check_engine(context).await?;
+    let data_path_addr = data_path_addr(context, &options.data_path_addr)?;
+    let joiner = JoinCredentials::new(&options.join_token, secret, options.availability).map_err(certificate_error)?;
+    let (listen_addr, advertise_addr) = addresses(config, context, &options.listen_addr, &options.advertise_addr)?;
+    let remotes = resolve_remotes(context, &options.remote_addrs).await?;
+    // Every role needs this port, so a conflict is reported before a manager creates a node.
+    let addr = SocketAddr::new(listen_addr.ip(), config.gossip_port);
+    let bound = context.env.net.bind_udp(addr).await;
+    drop(bound.map_err(|e| internal(GossipError::Bind { addr, reason: e.to_string() }))?);
+    Ok(JoinPlan {
+        listen_addr,
+        advertise_addr,
+        gossip_port: config.gossip_port,
+        data_path_port: config.data_path_port,
+        data_path_addr,
+        advertise_interface: detect_advertise_interface(config, context, &options.advertise_addr, advertise_addr),
+        remotes,
+        joiner,
+    })
+}
+
+/// Requests a certificate from the managers and builds this node's membership from it.
+pub(crate) async fn request_admission(context: &NodeContext, plan: &JoinPlan) -> Result<JoinGrant, SwarmError> {
+    let joined = identity::join(&context.env, &plan.remotes, &plan.joiner).await.map_err(certificate_error)?;
+    let JoinResult { admitted_by, identity, managers, gossip_keys, raft_ticks, unlock_key } = joined;
+    let membership = Membership {
+        format: FORMAT,
+        cluster_id: identity.cluster_id.clone(),
+        node_id: identity.node_id.clone(),
+        raft_id: new_raft_id(&*context.env.rand),
+        listen_addr: plan.listen_addr,
+        advertise_addr: plan.advertise_addr,
+        gossip_port: plan.gossip_port,
+        data_path_port: plan.data_path_port,
+        data_path_addr: plan.data_path_addr,
+        advertise_interface: plan.advertise_interface.clone(),
+        managers: managers.into_iter().map(|(node_id, addr)| KnownManager { node_id, addr }).collect(),
+        gossip_keys,
+        raft_ticks,
+    };
+    Ok(JoinGrant { admitted_by, membership, identity, unlock_key })
+}

@@ -1,0 +1,251 @@
+//! The node's implementation of the API's [`Swarm`] trait.
+
+use crate::daemon::dashboard_port::DashboardPort;
+use crate::manager::Manager;
+use crate::member::gossip_keys;
+use crate::node::join::certificate_error;
+use crate::node::{JOIN_TIMEOUT, Node};
+use api::{
+    Api, ApiDeps, Authenticator, ExecError, ExecRequest, ExecResponse, InitOptions, JoinOptions, LocalState, LocalView,
+    LogError, LogLine, LogRequest, ManagerView, NetworkView, NewRoot, NotManager, RaftView, Reachability,
+    ServerVersion, Swarm, SwarmError, TlsInfo,
+};
+use async_trait::async_trait;
+use dispatcher::RelayError;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use identity::CertificateSigner;
+use model::{Cluster, Network, NetworkId, NodeId, ProbeReport, ProbeRequest};
+use rpc::proto::logs::LogOptions;
+use seams::{Listener, Tasks};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::StoreClient;
+
+// Promise: join-wait
+const _: () = assert!(JOIN_TIMEOUT.as_secs() >= 20, "Docker's clients expect the daemon to wait 20 s");
+
+#[async_trait]
+impl Swarm for Node {
+    fn local(&self) -> LocalView {
+        self.local_view()
+    }
+
+    fn hostname(&self) -> Option<String> {
+        self.config().hostname.clone()
+    }
+
+    fn store(&self) -> Result<Arc<dyn StoreClient>, NotManager> {
+        if self.is_leaving() {
+            return Err(NotManager::Leaving);
+        }
+        let not_manager = match self.local_view().state {
+            LocalState::Inactive => NotManager::NoSwarm,
+            LocalState::Worker => NotManager::Worker,
+            LocalState::Locked => NotManager::Locked,
+            LocalState::Error(_) if self.member().is_some_and(|m| m.expiry_error().is_some()) => {
+                NotManager::CertificatesExpired
+            }
+            LocalState::Pending | LocalState::Manager | LocalState::Error(_) => NotManager::NotReady,
+        };
+        let manager = self.member().and_then(|m| m.manager()).ok_or(not_manager)?;
+        // A manager has no state to serve until it is in the Raft group.
+        if manager.client.local().cluster().is_none() {
+            return Err(NotManager::NotReady);
+        }
+        Ok(manager.client.clone())
+    }
+
+    fn raft(&self) -> Option<RaftView> {
+        let member = self.member()?;
+        let manager = member.manager()?;
+        let view = manager.raft.view();
+        let ids: Vec<NodeId> = view.nodes.values().filter_map(|m| m.node_id.parse().ok()).collect();
+        let liveness = member.gossip_liveness(ids.iter());
+        let me = &member.identity().node_id;
+        let managers = view.nodes.iter().filter_map(|(raft_id, m)| {
+            let node: NodeId = m.node_id.parse().ok()?;
+            let reachability = if node == *me {
+                Reachability::Reachable
+            } else if view.role == raft::Role::Leader {
+                to_reachability(view.keeps_up(*raft_id, manager.raft.config().unreachable_after))
+            } else {
+                // A follower communicates only with the leader. It learns from the leader which members lag, and from
+                // gossip which are alive.
+                let is_alive = liveness.get(&node).copied().flatten();
+                is_alive.map_or(Reachability::Unknown, |is_alive| {
+                    to_reachability(is_alive && !manager.client.is_lagging(*raft_id))
+                })
+            };
+            let manager_view = ManagerView { addr: m.addr.clone(), voter: view.voters.contains(raft_id), reachability };
+            Some((node, manager_view))
+        });
+        Some(RaftView {
+            leader: view.leader_member().and_then(|(_, m)| m.node_id.parse().ok()),
+            managers: managers.collect(),
+        })
+    }
+
+    fn tls_info(&self) -> Option<TlsInfo> {
+        let member = self.member()?;
+        // A manager knows the cluster's root CA. Any other node knows only which ones it trusts.
+        let state = member.manager().map(|m| m.client.local());
+        let cluster = state.as_ref().and_then(|s| s.cluster());
+        let (trusted, signing) = match cluster {
+            Some(c) => (c.root_ca.cert_pem.clone(), c.signing_root().cert_pem.clone()),
+            None => (member.identity().root_pem.clone(), member.identity().root_pem.clone()),
+        };
+        let root = ca::describe_root(&signing)?;
+        Some(TlsInfo {
+            trust_root_pem: trusted,
+            issuer_subject_der: root.subject_der,
+            issuer_public_key_der: root.public_key_der,
+        })
+    }
+
+    async fn begin_rotation(&self, cluster: &Cluster, new_root: NewRoot) -> Result<Cluster, SwarmError> {
+        self.signers()?.begin_rotation(cluster, new_root).await.map_err(certificate_error)
+    }
+
+    async fn check_external_cas(&self, cluster: &Cluster) -> Result<(), SwarmError> {
+        self.signers()?.check_external_cas(cluster).await.map_err(certificate_error)
+    }
+
+    async fn init(&self, options: InitOptions) -> Result<NodeId, SwarmError> {
+        self.init_swarm(options).await
+    }
+
+    async fn join(&self, options: JoinOptions) -> Result<(), SwarmError> {
+        self.join_swarm(options).await
+    }
+
+    async fn leave(&self, force: bool) -> Result<(), SwarmError> {
+        self.leave_swarm(force).await
+    }
+
+    async fn unlock(&self, key: seal::Key) -> Result<(), SwarmError> {
+        self.unlock_swarm(&key).await
+    }
+
+    async fn backup(&self, key: seal::Key) -> Result<bytes::Bytes, SwarmError> {
+        self.create_backup(&key).await
+    }
+
+    fn gossip(&self) -> Option<api::GossipView> {
+        let member = self.member()?;
+        Some(gossip_keys::view(member.gossip(), &member.membership()))
+    }
+
+    fn networks(&self) -> Vec<NetworkView> {
+        let Some(desired) = self.context().networks.desired.borrow().clone() else { return Vec::new() };
+        let nodes = |id: &NetworkId| desired.nodes.values().filter(|n| n.network == *id).cloned().collect();
+        let known = |(id, network): (&NetworkId, &Arc<Network>)| NetworkView {
+            network: network.clone(),
+            services: desired.services_on(id).cloned().collect(),
+            endpoints: desired.endpoints_on(id).cloned().collect(),
+            nodes: nodes(id),
+        };
+        desired.networks.iter().map(known).collect()
+    }
+
+    async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError> {
+        let manager = self.member().and_then(|m| m.manager());
+        let manager = manager.ok_or_else(|| LogError::Failed("this node is not a manager".into()))?;
+        let options = LogOptions {
+            stdout: request.options.stdout,
+            stderr: request.options.stderr,
+            follow: request.options.follow,
+            tail: request.options.tail.map_or(-1, |n| i64::try_from(n).unwrap_or(i64::MAX)),
+            since_unix_ns: request.options.since_unix_ns,
+            details: request.details,
+        };
+        let stream = manager.logs.subscribe(request.task, request.node, options);
+        let mut details = Arc::default();
+        let lines = stream.flat_map(move |batch| {
+            futures::stream::iter(match batch {
+                Ok(lines) => lines.into_iter().map(|l| Ok(convert_line(l, &mut details))).collect::<Vec<_>>(),
+                Err(e) => vec![Err(log_error(e))],
+            })
+        });
+        Ok(lines.boxed())
+    }
+
+    async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
+        let manager = self.relay_manager()?;
+        crate::manager::exec::call_agent(&manager, request).await
+    }
+
+    async fn probe(&self, node: NodeId, request: ProbeRequest) -> Result<ProbeReport, ExecError> {
+        let manager = self.relay_manager()?;
+        crate::manager::exec::probe(&manager, &node, &request).await
+    }
+}
+
+impl Node {
+    /// Returns the manager, which relays calls to agents.
+    fn relay_manager(&self) -> Result<Arc<Manager>, ExecError> {
+        let manager = self.member().and_then(|m| m.manager());
+        manager.ok_or_else(|| ExecError {
+            status: 503,
+            message: "this node is not a manager: send the request to a manager".into(),
+        })
+    }
+
+    fn signers(&self) -> Result<CertificateSigner, SwarmError> {
+        let manager = self.member().and_then(|m| m.manager()).ok_or(SwarmError::NotInSwarm)?;
+        Ok(manager.signers.clone())
+    }
+}
+
+fn to_reachability(is_reachable: bool) -> Reachability {
+    if is_reachable { Reachability::Reachable } else { Reachability::Unreachable }
+}
+
+/// Converts a log line. A line without details inherits those of the previous line.
+fn convert_line(l: rpc::proto::logs::LogLine, details: &mut Arc<BTreeMap<String, String>>) -> LogLine {
+    if !l.details.is_empty() {
+        *details = Arc::new(l.details.into_iter().collect());
+    }
+    LogLine { stderr: l.stream == 2, at_unix_ns: l.at_unix_ns, data: l.data.into(), details: details.clone() }
+}
+
+fn log_error(e: RelayError) -> LogError {
+    match e {
+        RelayError::NodeUnavailable(node) => LogError::NodeUnavailable(node),
+        e => LogError::Failed(e.to_string()),
+    }
+}
+
+impl Node {
+    /// Serves the Docker Engine HTTP API on a listener until `tasks` stops. Any client that can connect has full
+    /// access.
+    pub fn serve_api(&self, listener: Box<dyn Listener>, tasks: &Tasks) {
+        let (api, listening) = (self.api(tasks), tasks.child());
+        tasks.spawn_graceful("api", async move { api.serve(listener, listening).await });
+    }
+
+    /// Like [`Node::serve_api`], but only for clients that `gate` admits, with the rights that it grants.
+    pub fn serve_gated_api(&self, listener: Box<dyn Listener>, gate: Arc<dyn Authenticator>, tasks: &Tasks) {
+        let (api, listening) = (self.api(tasks), tasks.child());
+        tasks.spawn_graceful("gated api", async move { api.serve_authenticated(listener, gate, listening).await });
+    }
+
+    /// Serves the dashboard.
+    pub(crate) fn serve_dashboard(&self, port: DashboardPort, tasks: &Tasks) {
+        let (api, node, listening) = (self.api(tasks), self.clone(), tasks.child());
+        tasks.spawn("dashboard", async move { port.serve(node, api, listening).await });
+    }
+
+    fn api(&self, tasks: &Tasks) -> Api {
+        let context = self.context();
+        Api::new(ApiDeps {
+            swarm: Arc::new(self.clone()),
+            env: context.env.clone(),
+            engine: context.engine.clone(),
+            engine_api: context.engine_api.clone(),
+            version: ServerVersion { version: env!("CARGO_PKG_VERSION").into(), ..ServerVersion::default() },
+            counts: self.api_counts().clone(),
+            tasks: tasks.child(),
+        })
+    }
+}

@@ -1,0 +1,311 @@
+//! Creates a single-manager cluster from the remains of a larger one, after quorum loss (`init --force-new-cluster`) or
+//! from a backup. The state is kept, but the Raft group is new and contains only this node, under a new Raft ID.
+//!
+//! The intent is first recorded in a file and carried out when the node starts: either by the call that requested it,
+//! or by the next daemon start after a crash.
+
+use crate::manager::store_machine::{StoreBugs, StoreMachine};
+use crate::node::context::NodeContext;
+use crate::storage::state::{KnownManager, Layout, Membership, StateError};
+use bytes::Bytes;
+use control::key_ring::MAX_KEYS;
+use model::{ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, Role, SharedKey, Timestamp};
+use raft::{LogPosition, OfflineError, OfflineStorage, OpenLogError};
+use seams::{Disk, Env};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use store::{Snapshot, Store, Transaction};
+
+/// How far ahead the new cluster's gossip key IDs start. The old cluster may have kept running after this copy of its
+/// state was made, and a node must never consider the new keys older than its own.
+const KEY_IDS_AHEAD: u32 = 1 << 16;
+
+/// The status messages of nodes that have no session yet: a worker from a backup, and a manager of the old cluster.
+const RESTORED_NODE_MESSAGE: &str = "restored from a backup; no heartbeat received since";
+const FORMER_MANAGER_MESSAGE: &str = "manager of the previous cluster; no heartbeat received since";
+
+/// An error from creating a new cluster from the old one's state.
+#[derive(Debug, thiserror::Error)]
+pub enum ForceNewError {
+    /// The Raft log cannot be opened.
+    #[error(transparent)]
+    Log(#[from] OpenLogError),
+    /// The Raft state on disk cannot be read or written.
+    #[error(transparent)]
+    Offline(#[from] OfflineError),
+    /// This node's state files cannot be read or written.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The state contains no cluster.
+    #[error("the Raft log and the snapshot hold no cluster: this manager had not received the cluster state yet")]
+    NoCluster,
+    /// The state rejected the required changes.
+    #[error("the state cannot be changed: {0}")]
+    Conflict(#[from] store::Conflict),
+}
+
+/// The recorded request. It is written before any change and removed after the last.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ForceNewIntent {
+    /// The node's new Raft ID.
+    pub(crate) raft_id: u64,
+    /// The node's new listen address.
+    pub(crate) listen_addr: SocketAddr,
+    /// The node's new advertised address.
+    pub(crate) advertise_addr: SocketAddr,
+}
+
+/// The manager of the new cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct NewManager {
+    pub(crate) node_id: NodeId,
+    pub(crate) raft_id: u64,
+    pub(crate) addr: String,
+}
+
+/// Returns the transaction that turns the state into the new cluster's: this node is the only manager, all others are
+/// workers until they are promoted again, and gossip has a new key. Returns `None` if the state has no cluster. Pure.
+pub(crate) fn new_cluster_transaction(
+    state: &Snapshot,
+    new_manager: &NewManager,
+    key: [u8; 32],
+    now: Timestamp,
+) -> Option<Transaction> {
+    let mut cluster = model::Cluster::clone(state.cluster()?);
+    let newest = cluster.gossip_keys.iter().map(|k| k.id).max().unwrap_or_default();
+    // The ID also follows the clock, so that a cluster created later has the higher one, even from an older copy.
+    let seconds = u32::try_from(now.since(Timestamp(0)).as_secs()).unwrap_or_default();
+    cluster.gossip_keys.insert(0, SharedKey { id: newest.saturating_add(KEY_IDS_AHEAD).max(seconds), key });
+    cluster.gossip_keys.truncate(MAX_KEYS);
+    cluster.security.gossip_key_since = now;
+    cluster.security.gossip_rotation.asked = false;
+    cluster.tunnel_keys.asked = true;
+    cluster.security.prune_tokens(now);
+    for node in state.nodes() {
+        if let Some(manager) = node.manager.as_ref().filter(|m| m.raft_id != new_manager.raft_id) {
+            cluster.retire_raft_id(manager.raft_id, &node.id);
+        }
+    }
+    let mut tx = Transaction::new(now);
+    tx.update(cluster);
+    // A backup does not know which nodes are alive now.
+    let is_restored = state.node(&new_manager.node_id).is_none();
+    for node in state.nodes().filter(|n| n.id != new_manager.node_id) {
+        if node.spec.role == Role::Worker && node.manager.is_none() {
+            if is_restored && node.status.state == NodeState::Ready {
+                let mut node = Node::clone(node);
+                node.status.state = NodeState::Unknown;
+                node.status.message = RESTORED_NODE_MESSAGE.to_owned();
+                tx.update(node);
+            }
+        } else {
+            let mut node = Node::clone(node);
+            node.spec.role = Role::Worker;
+            node.manager = None;
+            // The former manager is most likely gone, so it should get no new tasks. If it is alive, it has the usual
+            // grace period to open a session, and its tasks stay in place.
+            node.status.state = NodeState::Unknown;
+            node.status.message = FORMER_MANAGER_MESSAGE.to_owned();
+            tx.update(node);
+        }
+    }
+    let manager = Some(ManagerStatus { raft_id: new_manager.raft_id, addr: new_manager.addr.clone() });
+    match state.node(&new_manager.node_id) {
+        Some(node) => {
+            let mut node = Node::clone(node);
+            node.spec.role = Role::Manager;
+            node.manager = manager;
+            tx.update(node);
+        }
+        None => {
+            tx.create(Node {
+                id: new_manager.node_id.clone(),
+                meta: Meta::default(),
+                spec: NodeSpec { role: Role::Manager, ..Default::default() },
+                description: None,
+                status: NodeStatus::default(),
+                manager,
+            });
+        }
+    }
+    Some(tx)
+}
+
+/// Opens the Raft storage of a stopped manager. The context must be the one that decrypts its disk.
+pub(crate) async fn open_offline(layout: &Layout, context: &NodeContext) -> Result<OfflineStorage, OpenLogError> {
+    let log = context.raft_logs.open(&layout.raft()).await?;
+    Ok(OfflineStorage::new(log, context.env.disk.clone(), layout.snapshots()))
+}
+
+/// Applies the necessary changes to `store`, writes it as a new Raft group, and returns the resulting state.
+pub(crate) async fn write_new_group(
+    raft: &OfflineStorage,
+    store: &Store,
+    last: LogPosition,
+    new_manager: &NewManager,
+    env: &Env,
+) -> Result<Snapshot, ForceNewError> {
+    let since_epoch = env.clock.unix_now();
+    let at = last.of_next_group(since_epoch);
+    let mut key = [0; 32];
+    env.rand.fill(&mut key);
+    let now = Timestamp::from_unix(since_epoch);
+    let tx = new_cluster_transaction(&store.snapshot(), new_manager, key, now).ok_or(ForceNewError::NoCluster)?;
+    store.apply(at.index, &tx)?;
+    let state = store.snapshot();
+    let me = raft::Member { addr: new_manager.addr.clone(), node_id: new_manager.node_id.to_string() };
+    raft.force_new_group(new_manager.raft_id, me, at, &Bytes::from(Store::encode(&state))).await?;
+    Ok(state)
+}
+
+// === impl ForceNewError ===
+
+impl ForceNewError {
+    /// Returns whether the disk certainly still holds the old group, because the commit point was not reached.
+    pub(crate) fn left_disk_unchanged(&self) -> bool {
+        match self {
+            ForceNewError::Log(_) | ForceNewError::NoCluster | ForceNewError::Conflict(_) => true,
+            ForceNewError::Offline(e) => !matches!(e, OfflineError::Write(_)),
+            ForceNewError::State(_) => false,
+        }
+    }
+}
+
+// === impl ForceNewIntent ===
+
+impl ForceNewIntent {
+    /// Reads the intent, or returns `None` if there is none.
+    pub(crate) async fn load(layout: &Layout, disk: &dyn Disk) -> Result<Option<ForceNewIntent>, StateError> {
+        let path = layout.force_new();
+        let read = disk.read(&path).await;
+        let read = read.map_err(|source| StateError::Io { verb: "read", path: path.clone(), source })?;
+        let Some(bytes) = read else { return Ok(None) };
+        serde_json::from_slice(&bytes).map(Some).map_err(|source| StateError::Damaged { path, source })
+    }
+
+    /// Writes the intent.
+    pub(crate) async fn save(&self, layout: &Layout, disk: &dyn Disk) -> Result<(), StateError> {
+        let path = layout.force_new();
+        let bytes = serde_json::to_vec(self).expect("an intent is plain data, which always encodes");
+        let written = disk.write_atomic(&path, bytes.into(), 0o600).await;
+        written.map_err(|source| StateError::Io { verb: "write", path, source })
+    }
+
+    /// Removes the intent.
+    pub(crate) async fn remove(layout: &Layout, disk: &dyn Disk) -> Result<(), StateError> {
+        let path = layout.force_new();
+        disk.remove(&path).await.map_err(|source| StateError::Io { verb: "remove", path, source })
+    }
+
+    /// Carries out the intent on a stopped node's disk and returns the updated membership. Safe to repeat after a crash
+    /// at any step.
+    pub(crate) async fn execute(
+        self,
+        layout: &Layout,
+        context: &NodeContext,
+        mut membership: Membership,
+    ) -> Result<Membership, ForceNewError> {
+        let store = Arc::new(Store::new());
+        let raft = open_offline(layout, context).await?;
+        let last = raft.replay(&StoreMachine::new(store.clone(), StoreBugs::default())).await?;
+        let addr = self.advertise_addr.to_string();
+        let new_manager = NewManager { node_id: membership.node_id.clone(), raft_id: self.raft_id, addr };
+        let state = write_new_group(&raft, &store, last, &new_manager, &context.env).await?;
+        tracing::warn!(
+            from = ?last,
+            services = state.services().count(),
+            nodes = state.nodes().count(),
+            "created a new single-manager cluster from this manager's state"
+        );
+        membership.raft_id = self.raft_id;
+        membership.listen_addr = self.listen_addr;
+        membership.advertise_addr = self.advertise_addr;
+        membership.managers = vec![KnownManager { node_id: new_manager.node_id, addr: self.advertise_addr }];
+        if let Some(cluster) = state.cluster() {
+            membership.gossip_keys.clone_from(&cluster.gossip_keys);
+            membership.raft_ticks = cluster.spec.raft.ticks;
+        }
+        membership.save(layout, &*context.env.disk).await?;
+        ForceNewIntent::remove(layout, &*context.env.disk).await?;
+        Ok(membership)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::testing::{self, id};
+
+    fn node(n: u64, role: Role, raft_id: Option<u64>) -> Node {
+        Node {
+            id: id(n),
+            spec: NodeSpec { role, ..Default::default() },
+            manager: raft_id.map(|raft_id| ManagerStatus { raft_id, addr: format!("127.0.0.{n}:2377") }),
+            ..testing::node("h1")
+        }
+    }
+
+    fn store(nodes: &[Node]) -> Store {
+        let store = Store::new();
+        let mut tx = Transaction::new(Timestamp(1));
+        tx.create(crate::testing::cluster());
+        nodes.iter().for_each(|n| _ = tx.create(n.clone()));
+        store.apply(1, &tx).unwrap();
+        store
+    }
+
+    // Promise: force-new
+    #[test]
+    fn new_cluster_has_one_manager_and_keeps_the_rest() {
+        use Role::{Manager, Worker};
+        let mut nodes =
+            [node(1, Manager, Some(11)), node(2, Manager, Some(12)), node(3, Worker, None), node(4, Manager, None)];
+        nodes[2].status.state = NodeState::Ready;
+        for (new_manager, count) in [(1, 4), (9, 5)] {
+            let store = store(&nodes);
+            let before = store.snapshot();
+            let me = NewManager { node_id: id(new_manager), raft_id: 99, addr: "127.0.0.9:2377".into() };
+            let tx = new_cluster_transaction(&before, &me, [7; 32], Timestamp(5)).unwrap();
+            store.apply(1 << 36, &tx).unwrap();
+            let after = store.snapshot();
+            assert_eq!(after.nodes().count(), count);
+            for node in after.nodes() {
+                let manages = node.id == id(new_manager);
+                assert_eq!((node.spec.role == Manager, node.manager.is_some()), (manages, manages), "{node:?}");
+                let waited_for =
+                    node.status.message == FORMER_MANAGER_MESSAGE && node.status.state == NodeState::Unknown;
+                assert_eq!(waited_for, !manages && node.id != id(3), "{node:?}");
+            }
+            assert_eq!(
+                after.node(&id(new_manager)).unwrap().manager,
+                Some(ManagerStatus { raft_id: 99, addr: me.addr })
+            );
+            // A backup does not know which workers are alive.
+            let mut worker = Node::clone(before.node(&id(3)).unwrap());
+            if new_manager == 9 {
+                worker.status.state = NodeState::Unknown;
+                worker.status.message = RESTORED_NODE_MESSAGE.into();
+            }
+            let is_left_alone = after.node(&id(3)).is_some_and(|n| n.spec == worker.spec && n.status == worker.status);
+            assert!(is_left_alone, "{:?}", after.node(&id(3)));
+            let (old, new) = (before.cluster().unwrap(), after.cluster().unwrap());
+            assert_eq!(new.security.certificates.retired_raft_ids, [(11, id(1)), (12, id(2))]);
+            assert_eq!(
+                (&old.root_ca, &old.join_tokens, &old.spec, &old.id),
+                (&new.root_ca, &new.join_tokens, &new.spec, &new.id)
+            );
+            assert!(control::gossip_keys::may_replace(&old.gossip_keys, &new.gossip_keys));
+            assert_eq!(new.gossip_keys[1..], old.gossip_keys[..], "the old key still decrypts");
+        }
+        assert!(
+            new_cluster_transaction(
+                &Store::new().snapshot(),
+                &NewManager { node_id: id(1), raft_id: 1, addr: String::new() },
+                [0; 32],
+                Timestamp(1)
+            )
+            .is_none()
+        );
+    }
+}

@@ -1,0 +1,250 @@
+//! The node's data keys, and transparent encryption at rest. Everything written below the data directory is encrypted
+//! and decrypted without callers having to know.
+
+use crate::manager::RaftLogOpener;
+use crate::node::context::NodeContext;
+use crate::storage::state::Layout;
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use raft::{EncryptedLog, LogStore, OpenLogError, Raft};
+use seal::{EncryptedDisk, Key, KeyFileLock, KeyStore, KeyStoreError, Keyring, LoadedKeyStore, LockedStore};
+use seams::{Env, Tasks};
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// The files that stay unencrypted. Certificates are public anyway, and a locked node must know its own identity. The
+/// key file is also exempt, because it has its own format.
+const PLAINTEXT_FILES: &[&str] = &[ca::ROOT_CERT_FILE, ca::NODE_CERT_FILE];
+/// The timeout for the snapshot and purge that complete a data key rotation.
+const COMPACT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The data keys of an unlocked node. Clones share the keys.
+#[derive(Clone)]
+pub struct DiskKeys {
+    store: Arc<KeyStore>,
+    disk: Arc<EncryptedDisk>,
+    logs: Arc<EncryptedLogs>,
+    layout: Layout,
+}
+
+/// The result of [`DiskKeys::find`].
+pub enum FoundKeys {
+    /// There is no key file.
+    None,
+    /// The key file needs the unlock key.
+    Locked(Arc<LockedStore>),
+    /// The keys are usable.
+    Open(DiskKeys),
+}
+
+/// An error that postpones the end of a data key rotation. Nothing is lost, because the older keys are kept.
+#[derive(Debug, thiserror::Error)]
+pub enum RetireError {
+    /// A file could not be re-encrypted.
+    #[error("failed to re-encrypt a file with the new data key: {0}")]
+    Disk(#[from] std::io::Error),
+    /// The log still has entries encrypted with an older key.
+    #[error("the Raft log could not be compacted: {0}")]
+    Log(#[from] raft::WaitError),
+    /// The manager that owns the log is not running.
+    #[error("the manager is not running on this node")]
+    NoManager,
+    /// A worker has an open Raft log, so it is being promoted or demoted.
+    #[error("this node is being promoted or demoted")]
+    RoleChanging,
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopped,
+    /// The key file could not be updated.
+    #[error(transparent)]
+    Keys(#[from] KeyStoreError),
+}
+
+/// Opens encrypted Raft logs and remembers the open one.
+struct EncryptedLogs {
+    inner: Arc<dyn RaftLogOpener>,
+    keyring: Arc<Keyring>,
+    /// Weak, because the log's file must be released when the manager stops.
+    open: Mutex<Weak<EncryptedLog>>,
+}
+
+// === impl DiskKeys ===
+
+impl DiskKeys {
+    /// Creates the first data key and writes the key file, locked from the start with `unlock_key` if there is one.
+    /// `context` is the unencrypted one.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub async fn create(
+        layout: &Layout,
+        context: &NodeContext,
+        unlock_key: Option<&model::UnlockKey>,
+    ) -> Result<DiskKeys, KeyStoreError> {
+        let Env { disk, rand, clock, .. } = context.env.clone();
+        let store = KeyStore::create(disk, rand, layout.key_file(), unlock_key.map(to_lock), clock.unix_now()).await?;
+        Ok(DiskKeys::from_store(store, layout, context))
+    }
+
+    /// Reads the key file. `context` is the unencrypted one.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or is invalid.
+    pub async fn find(layout: &Layout, context: &NodeContext) -> Result<FoundKeys, KeyStoreError> {
+        let Env { disk, rand, .. } = context.env.clone();
+        Ok(match KeyStore::load(disk, rand, layout.key_file()).await? {
+            None => FoundKeys::None,
+            Some(LoadedKeyStore::Locked(locked)) => FoundKeys::Locked(locked),
+            Some(LoadedKeyStore::Unlocked(store)) => FoundKeys::Open(DiskKeys::from_store(store, layout, context)),
+        })
+    }
+
+    /// Creates the keys from a key store and the unencrypted context.
+    pub fn from_store(store: Arc<KeyStore>, layout: &Layout, context: &NodeContext) -> DiskKeys {
+        let keyring = store.keyring();
+        let disk = EncryptedDisk::new(context.env.disk.clone(), layout.root(), PLAINTEXT_FILES, keyring.clone());
+        let logs = EncryptedLogs { inner: context.raft_logs.clone(), keyring, open: Mutex::default() };
+        DiskKeys { store, disk: Arc::new(disk), logs: Arc::new(logs), layout: layout.clone() }
+    }
+
+    /// Returns a context whose disk and Raft logs are encrypted.
+    pub fn encrypted_context(&self, unencrypted: &NodeContext) -> NodeContext {
+        if cfg!(feature = "unsealed") {
+            tracing::error!("this build is for benchmarks only: it writes unencrypted data to disk");
+            return unencrypted.clone();
+        }
+        NodeContext {
+            env: Env { disk: self.disk.clone(), ..unencrypted.env.clone() },
+            raft_logs: self.logs.clone(),
+            ..unencrypted.clone()
+        }
+    }
+
+    /// Returns the key store.
+    pub fn store(&self) -> &Arc<KeyStore> {
+        &self.store
+    }
+
+    /// Returns whether the key file is locked with the cluster's unlock key, or unlocked if there is none.
+    pub(crate) async fn matches_lock(&self, unlock_key: Option<&model::UnlockKey>) -> bool {
+        self.store.is_locked_with(unlock_key.map(to_lock).as_ref()).await
+    }
+
+    /// Locks the key file with the cluster's unlock key, or unlocks it. Returns true if that changed it.
+    pub(crate) async fn set_lock(
+        &self,
+        unlock_key: Option<&model::UnlockKey>,
+        now: Duration,
+    ) -> Result<bool, KeyStoreError> {
+        self.store.relock(unlock_key.map(to_lock), now).await
+    }
+
+    /// Unlocks the key file after a demotion. The removed Raft log may stay recoverable on disk for a while, so the
+    /// keys that encrypted it are retired while the file is still locked, and are never stored in plaintext.
+    pub(crate) async fn unlock_worker(&self, now: Duration, tasks: &Tasks) -> Result<(), RetireError> {
+        // Retiring first guarantees space for a new key, however often this is retried.
+        self.retire_older(false, None, tasks).await?;
+        self.store.rotate(now).await?;
+        self.retire_older(false, None, tasks).await?;
+        Ok(self.store.relock(None, now).await.map(drop)?)
+    }
+
+    /// Re-encrypts everything on disk with the current data key, and deletes the older keys. A manager needs its Raft
+    /// member for this, because log entries are not rewritten but covered by a snapshot and purged. That is the only
+    /// slow step, and it is canceled when `tasks` stops.
+    pub(crate) async fn retire_older(
+        &self,
+        is_manager: bool,
+        raft: Option<&Raft>,
+        tasks: &Tasks,
+    ) -> Result<(), RetireError> {
+        let keyring = self.store.keyring();
+        if !keyring.has_older() {
+            return Ok(());
+        }
+        // Anything written from now on uses this key or a newer one.
+        let keep = keyring.current();
+        // A worker needs none of the files that a demotion is about to remove.
+        let skip = if is_manager { self.layout.raft_log() } else { self.layout.raft() };
+        let copies = raft::old_snapshots(self.disk.clone(), self.layout.snapshots()).await?;
+        let files = self.disk.reencrypt(&[skip], &copies).await?;
+        if is_manager {
+            let log = self.logs.open.lock().upgrade().ok_or(RetireError::NoManager)?;
+            let raft = raft.ok_or(RetireError::NoManager)?;
+            log.reencrypt_records().await?;
+            while let Some(through) = log.last_entry_with_old_key() {
+                tokio::select! {
+                    biased;
+                    () = tasks.stopped() => return Err(RetireError::Stopped),
+                    compacted = raft.compact_through(through, COMPACT_TIMEOUT) => compacted?,
+                }
+            }
+        } else if self.logs.open.lock().strong_count() > 0 {
+            // The open log may have entries under an older key. A log opened from now on has none.
+            return Err(RetireError::RoleChanging);
+        }
+        self.store.retire_older(keep).await?;
+        tracing::info!(key = %keep, files, "re-encrypted this node's disk with its new data key");
+        Ok(())
+    }
+}
+
+fn to_lock(unlock_key: &model::UnlockKey) -> KeyFileLock {
+    KeyFileLock { generation: unlock_key.generation, key: Key::from_bytes(unlock_key.key) }
+}
+
+// === impl EncryptedLogs ===
+
+#[async_trait]
+impl RaftLogOpener for EncryptedLogs {
+    async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
+        let inner = self.inner.open(dir).await?;
+        let log = Arc::new(EncryptedLog::open(inner, self.keyring.clone(), dir).await?);
+        *self.open.lock() = Arc::downgrade(&log);
+        Ok(log)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    fn ids(key_file: &[u8]) -> Vec<u64> {
+        let json: serde_json::Value = serde_json::from_slice(key_file).unwrap();
+        let keys = json["Keys"].as_array().map(|keys| keys.iter().filter_map(|k| k["Id"].as_u64()).collect());
+        keys.unwrap_or_default()
+    }
+
+    // Promise: rest-demoted
+    #[tokio::test]
+    async fn attack_25_demotion_never_exposes_the_log_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, context, tasks) = (Layout::new(dir.path()), testing::test_context(), Tasks::new());
+        let unlock_key = model::UnlockKey { generation: 1, key: [5; 32] };
+        let keys = DiskKeys::create(&layout, &context, Some(&unlock_key)).await.unwrap();
+        let encrypted = keys.encrypted_context(&context);
+        let (disk, agent) = (encrypted.env.disk.clone(), layout.agent().join("assignments"));
+        disk.write_atomic(&agent, "mine".into(), 0o600).await.unwrap();
+        let log = encrypted.raft_logs.open(&layout.raft()).await.unwrap();
+        assert!(
+            matches!(keys.unlock_worker(Duration::ZERO, &tasks).await, Err(RetireError::RoleChanging)),
+            "the log is still open"
+        );
+        assert!(keys.store().is_locked().await);
+        drop(log);
+
+        keys.unlock_worker(Duration::ZERO, &tasks).await.unwrap();
+        assert!(keys.matches_lock(None).await);
+        let file = context.env.disk.read(&layout.key_file()).await.unwrap().unwrap();
+        let ids = ids(&file);
+        assert!(
+            ids.len() == 1 && ids[0] > 1,
+            "the first key, which encrypted the log, is stored in plaintext: {ids:?}"
+        );
+        let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&layout, &context).await else { panic!("it is open") };
+        let read = keys.encrypted_context(&context).env.disk.read(&agent).await.unwrap();
+        assert_eq!(read.as_deref(), Some(&b"mine"[..]));
+    }
+}
