@@ -34,7 +34,7 @@ fn main() {
     let rest = args.get(1..).unwrap_or_default();
     match args.first().map(String::as_str) {
         None | Some("serve") => serve(rest.first().map_or("80", String::as_str)),
-        // Stand in for another server image, and ignore its flags.
+        // Ignore flags, so that this image can replace another server's image.
         Some(flag) if flag.starts_with('-') => serve("80"),
         Some("ask") => ask(rest),
         // Send requests until one fails.
@@ -181,7 +181,7 @@ fn resolve(name: &str) -> io::Result<Ipv4Addr> {
     question.extend([0, 0, 1, 0, 1]);
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.set_read_timeout(Some(Duration::from_secs(5)))?;
-    // Like glibc: a closed port fails an attempt at once, and there are two attempts.
+    // As in glibc, there are two attempts, and each fails immediately if the port is closed.
     socket.connect((server.trim(), 53))?;
     let mut answer = [0; 512];
     let mut attempt = || socket.send(&question).and_then(|_| socket.recv(&mut answer));

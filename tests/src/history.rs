@@ -14,7 +14,8 @@ use tokio::time::Instant;
 const WRITE_INTERVAL: Duration = Duration::from_millis(15);
 /// After this timeout, a writer moves on from a paused manager to the next one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// The service label that holds a register's value.
+/// The label that holds a register's value. A register is a service that one writer uses as a counter, to detect stale
+/// reads and lost updates.
 const REGISTER_LABEL: &str = "register";
 
 /// A handle to the running writers.

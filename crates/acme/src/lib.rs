@@ -1,7 +1,7 @@
 //! Obtains TLS certificates for route hosts from a public CA (ACME, RFC 8555).
 //!
-//! **Owns** the exchange with the ACME server and the order in which it is persisted. Each step is stored before the
-//! next one starts, so a new leader resumes the orders of a failed one.
+//! **Owns** the exchange with the ACME server and the persistence of its progress. Each step is stored before the next
+//! one starts, so a new leader resumes its predecessor's certificate orders.
 //!
 //! **Must never** decide which hosts need a certificate, which `control::certificates` does, or respond to challenges,
 //! which the route nodes do.
@@ -47,16 +47,16 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
         cache = certificates(&state, cache);
         let existing: Vec<_> = cache.values().cloned().collect();
         let orders = OrderDriver { store, seams, existing: &existing };
-        let DueWork { hosts, renewal_queries: questions, next } = due(&state, &existing, now);
+        let DueWork { hosts, renewal_queries, next } = due(&state, &existing, now);
         // Prune only when no renewal query is pending, because its response may be the reason for an order.
-        if questions.is_empty()
+        if renewal_queries.is_empty()
             && let Some(change) = prune(&state, &existing, now)
         {
             let _retried_next_pass = store.propose(change).await;
         }
         let mut interval = PASS_INTERVAL;
-        if hosts.is_empty() && !questions.is_empty() {
-            for response in orders.fetch_renewal_info(questions).await {
+        if hosts.is_empty() && !renewal_queries.is_empty() {
+            for response in orders.fetch_renewal_info(renewal_queries).await {
                 let known = cache.values_mut().filter_map(|one| one.renewal.as_mut());
                 known.filter(|known| known.id == response.id).for_each(|known| known.clone_from(&response));
             }

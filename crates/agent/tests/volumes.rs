@@ -1,4 +1,5 @@
-//! A container does not start while the container of a stopped or removed task still writes to its volume. Virtual time.
+//! A container does not start while the container of a stopped or removed task still writes to its volume. The tests
+//! use virtual time.
 
 use crate::common::{Fixture, task, task_id, with_desired};
 use engine::EngineError;

@@ -24,7 +24,8 @@ const ERRORS_MAX: usize = 20;
 /// A private copy of the state, to which the changes are applied one by one.
 struct DryRun {
     store: Arc<Store>,
-    /// Whether the copy is that of a swarm. Without one, the checks that depend on its policy and its other objects are skipped.
+    /// Whether the state was copied from a real swarm. If not, the checks that depend on the swarm's policy and other
+    /// objects are skipped.
     has_swarm: bool,
     now: Timestamp,
     /// The number of ids generated so far.

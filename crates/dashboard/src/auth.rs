@@ -1,7 +1,8 @@
 //! Authentication and cross-origin protection.
 //!
 //! A browser attaches cookies and client certificates to requests from any site. Every request must therefore carry a
-//! bearer token that the page adds itself, which another site neither knows nor may send.
+//! bearer token that the page adds itself. Another site does not know the token, and the browser does not let it set
+//! the `Authorization` header.
 
 use crate::DashboardBackend;
 use bytes::Bytes;

@@ -4,9 +4,10 @@
 //! to the leader, the leader's failure detection ([`evaluate_liveness`]), and the relay of users' log and exec requests
 //! to agents.
 //!
-//! It must never decide what should run, put one node's tasks or secrets into another's set, or trust a caller's
-//! claimed identity: the node ID comes from the caller's certificate. A follower serves everything from its own applied
-//! state, so the leader's load does not grow with the number of nodes, and a leader change does not disturb them.
+//! It must never decide what should run, send one node's tasks or secrets to another node, or trust a caller's claimed
+//! identity: the node ID comes from the caller's certificate. A follower serves everything from its own applied state,
+//! so the leader's load does not grow with the number of nodes, and a leader change does not interrupt agents'
+//! sessions.
 //!
 //! Every manager runs a [`Dispatcher`] and one [`Relay`] each for [`TaskLogs`] and [`ExecCalls`], all as tonic
 //! services. The leader also runs [`LeaderReports::lead`], and handles `Cluster.Report` with [`LeaderReports::report`].
@@ -82,7 +83,7 @@ pub struct DispatcherBugs {
     pub count_down_as_ready: BugSwitch,
     /// Disables the mass-failure guard.
     pub disable_mass_failure_guard: BugSwitch,
-    /// Sends an agent the complete set from this manager's stale state, even if the agent has a newer one.
+    /// Sends an agent all its assignments from this manager's stale state, even if the agent has a newer one.
     pub serve_from_behind: BugSwitch,
     /// Sends every secret and config to every node.
     pub grant_everything: BugSwitch,
@@ -102,9 +103,9 @@ pub const CUT_OFF_PERIODS: u32 = 3;
 pub const MASS_FAILURE_PERIODS: u32 = 30;
 /// How long a new node may take to open its first session before it is marked down.
 pub const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of sessions that one node may open on one manager per [`REGISTRATION_WINDOW`]. SwarmKit allows 3 in 8
-/// s, but during a failover an agent's backoff (doubling from 100 ms) makes 7 attempts in that time, and must not lock
-/// it out.
+/// Maximum number of sessions that one node may open on one manager per [`REGISTRATION_WINDOW`]. SwarmKit allows 3 in
+/// 8 s, but during a failover an agent's backoff (doubling from 100 ms) makes 7 attempts in that time, and must not
+/// lock it out.
 pub const MAX_REGISTRATIONS: usize = 8;
 /// The window of [`MAX_REGISTRATIONS`] (SwarmKit manager/dispatcher/nodes.go).
 pub const REGISTRATION_WINDOW: Duration = Duration::from_secs(8);
@@ -115,8 +116,8 @@ pub const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 pub const BATCH_CHANGES: usize = 100;
 /// Maximum number of statuses queued for the leader on one manager (SwarmKit's `maxBatchItems`).
 pub const MAX_PENDING_STATUSES: usize = 10_000;
-/// How long a status report waits for a leader before the agent has to retry. Shorter than the agent's RPC timeout (5
-/// s).
+/// How long a status report waits for a leader before the agent has to retry. Shorter than the agent's RPC timeout
+/// (5 s).
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a manager that is behind an agent waits to catch up before it sends the agent to another manager.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);

@@ -81,9 +81,9 @@ pub(crate) fn is_on_all_nodes(network: &Network) -> bool {
     network.spec.ingress || network.spec.attachable
 }
 
-/// Returns the nodes whose assignments a change may affect. `networks` adds the nodes that share a network with the
-/// changed object. A payload affects no node by itself, because it is written before its first task and deleted after
-/// its last.
+/// Returns the nodes whose assignments a change may affect. The `networks` module adds the nodes that share a network
+/// with the changed object. A payload affects no node by itself, because it is written before its first task and
+/// deleted after its last.
 pub(crate) fn affected_nodes(delta: &Delta) -> impl Iterator<Item = &NodeId> {
     [&delta.before, &delta.after].into_iter().flatten().filter_map(|object| match object {
         // The node's properties decide whether it serves routes.

@@ -69,7 +69,7 @@ pub trait RelayProtocol: Clone + Send + Sync + 'static {
 
     /// Builds the notification that announces a request.
     fn open(request: Self::Request) -> Self::Notification;
-    /// Builds the notification that cancels a request, or `None` if the agent notices by itself.
+    /// Builds the notification that cancels a request, or `None` if the agent detects the cancellation without one.
     fn close(id: &str) -> Option<Self::Notification>;
     /// Builds the `Relay` call to another manager. Several managers may claim to have the agent, and only the first is
     /// sent the returned input message.

@@ -1,4 +1,4 @@
-//! Tests of the leader's side on a store that rejects a deposed leader's proposals.
+//! Tests that `LeaderReports` commits nothing after its manager has lost the leadership.
 
 use crate::common::*;
 use async_trait::async_trait;

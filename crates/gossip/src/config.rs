@@ -76,7 +76,8 @@ pub struct GossipTimings {
     /// The assumed heartbeat interval before any is measured. It has the weight of five samples.
     pub initial_interval: Duration,
     /// The number of samples kept per node. A small window keeps `initial_interval` in the mean as a floor: in a small
-    /// cluster, a node is heard many times per round, and the plain mean would suspect it after a half-second stall.
+    /// cluster, a node's heartbeats arrive many times per round, and the plain mean would suspect it after a
+    /// half-second stall.
     pub sampling_window: usize,
     /// Longer intervals are not sampled.
     pub max_interval: Duration,

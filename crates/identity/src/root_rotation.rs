@@ -41,7 +41,7 @@ struct PendingNode {
     missing: MissingItem,
 }
 
-/// What a node is missing, according to its own report.
+/// The part of the rotation that a node has not completed, according to its own report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MissingItem {
     /// The node has not reported its TLS information.

@@ -46,7 +46,8 @@ pub struct VolumeCopy {
     pub engine_id: String,
     /// The creation time of the first task that used this copy.
     pub since: Timestamp,
-    /// The services whose current data this is, including removed ones. Empty for an outdated copy that a failover left behind.
+    /// The services whose current data is in this copy, including removed ones. Empty for an outdated copy that a
+    /// failover left behind.
     pub services: BTreeSet<ServiceName>,
 }
 

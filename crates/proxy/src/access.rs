@@ -38,7 +38,8 @@ impl Forwarder {
         if client.with_tls {
             return None;
         }
-        // A host is served with TLS alone once it has a certificate. An explicit redirect runs in its place among the middlewares.
+        // A host is served only over TLS once it has a certificate. An explicit redirect runs at its position in the
+        // middleware chain.
         let has_tls = || {
             snapshot.certificates.is_trusted(target.host(), self.clock.unix_now())
                 && snapshot.find(true, route_request).is_some()

@@ -28,7 +28,8 @@ const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
 impl Forwarder {
     /// Sends an auth request for `request`, which must already have its forwarding headers. Returns the response for
-    /// the client if access is denied. Otherwise, copies the configured response headers to `request`.
+    /// the client if access is denied or the auth request fails. Otherwise, copies the configured response headers to
+    /// `request`.
     pub(crate) async fn forward_auth(
         &self,
         auth: &ForwardAuth,
@@ -79,7 +80,7 @@ fn build_auth_request(
     strip_hop_by_hop(&mut headers);
     headers.remove(CONTENT_LENGTH);
     if !auth.request_headers.is_empty() {
-        let is_named = |name: &HeaderName| auth.request_headers.iter().any(|desired| name.as_str() == desired);
+        let is_named = |name: &HeaderName| auth.request_headers.iter().any(|listed| name.as_str() == listed);
         let is_kept = |name: &HeaderName| FORWARDING_HEADERS.contains(name) || is_named(name);
         let others: Vec<HeaderName> = headers.keys().filter(|name| !is_kept(name)).cloned().collect();
         others.iter().for_each(|name| drop(headers.remove(name)));

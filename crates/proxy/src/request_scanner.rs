@@ -47,7 +47,7 @@ pub(crate) enum RequestScanner {
     },
     /// In the empty line after the last chunk.
     LastChunk,
-    /// Nothing is changed any more.
+    /// All remaining bytes pass unchanged.
     Passthrough,
 }
 

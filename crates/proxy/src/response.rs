@@ -16,7 +16,7 @@ pub(crate) fn text_response(status: StatusCode, text: &str) -> Response<Body> {
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    // The cause may be gone a second later.
+    // The condition behind this response may be temporary, so it must not be cached.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
         headers.insert(RETRY_AFTER, HeaderValue::from_static("5"));

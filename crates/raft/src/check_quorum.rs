@@ -1,7 +1,8 @@
 //! CheckQuorum: a leader that has lost its majority pauses its appends, so that the other members can replace it.
 //!
-//! A follower neither campaigns nor votes while it hears its leader, and openraft's leader does not step down by itself. In a partial
-//! partition, a leader that still reaches a minority can therefore hold back the votes that a connected majority needs.
+//! A follower neither campaigns nor votes while it receives its leader's heartbeats, and openraft's leader does not
+//! step down automatically. In a partial partition, a leader that still reaches a minority can therefore hold back the
+//! votes that a connected majority needs.
 //!
 //! openraft's `quorum_loss_probe_interval` is not used, for two reasons. It pauses as soon as one lease has run out, which turns every
 //! short stall of the followers into an election. And it does not pause replication, whose retries can renew the followers' leases when only
@@ -15,7 +16,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Leases without a response from a majority before the first pause. A shorter silence may come from followers that are only late.
+/// The number of lease periods without a response from a majority before the first pause. A shorter gap may only mean
+/// that the followers are slow.
 const GRACE_LEASES: u32 = 5;
 /// The length of a pause, in leases. A follower campaigns within two of its own leases, and its clock is at most twice
 /// as slow as that of a leader that has been without a majority for this long (see `adaptive_clock`).

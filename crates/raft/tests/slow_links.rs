@@ -57,7 +57,7 @@ enum Release {
     Previous,
 }
 
-// === impl Link ===
+// === Link simulation ===
 
 async fn run_link(mut queue: mpsc::Receiver<Packet>, mut bits_per_second: watch::Receiver<u64>) {
     let mut free_at = Instant::now();

@@ -33,11 +33,11 @@ pub struct RouteConflict {
     pub by_route: String,
     /// Whether both services receive the requests, because their labels name the same Traefik service.
     pub is_shared: bool,
-    /// The other route takes the requests because it restricts access more, whichever service is older.
+    /// Whether the other route takes precedence because it restricts access more, regardless of which service is older.
     pub is_stricter: bool,
 }
 
-/// A route that loses requests to another route although Traefik might serve them.
+/// A difference from Traefik: another route rejects or redirects requests that Traefik might serve through this route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Override<'a> {
     /// The position of the service that loses requests, and its route.
@@ -50,8 +50,8 @@ pub struct Override<'a> {
 
 impl RouteTable {
     /// Builds the table from the routes of all services, oldest service first. Services are identified by their index.
-    pub fn new(readings: impl IntoIterator<Item = ParsedLabels>) -> (RouteTable, Vec<RouteConflict>) {
-        let services = readings.into_iter().enumerate();
+    pub fn new(services: impl IntoIterator<Item = ParsedLabels>) -> (RouteTable, Vec<RouteConflict>) {
+        let services = services.into_iter().enumerate();
         let mut routes: Vec<(usize, Route)> =
             services.flat_map(|(at, parsed)| parsed.routes.into_iter().map(move |route| (at, route))).collect();
         // Traefik does not define the order of routers with equal priority, so the stricter one comes first.
@@ -121,7 +121,8 @@ impl RouteTable {
         };
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_match);
         let mut found = routes.next()?;
-        // Traefik never saw `swarmlite.route`, so inactive routers and routers for all hosts were not written to guard it.
+        // A route from `swarmlite.route` takes precedence over inactive routers and routers for all hosts. Those were
+        // written for Traefik, which ignores that label, so they were not meant to protect the route.
         let is_general = |route: &Route| !route.is_active || !route.rule.names_hosts();
         if is_general(&found.1)
             && let Some((owner, _)) = routes.clone().find(|(_, route)| route.is_native)
@@ -134,8 +135,9 @@ impl RouteTable {
         Some((found.0, &found.1))
     }
 
-    /// Returns the route on port 443 for a request on port 80, if it is stricter than `plain`. Traefik's own settings usually redirect
-    /// all of port 80, so the labels do not show that `plain` was unreachable.
+    /// Returns the route on port 443 for a request on port 80, if it is stricter than `plain`. Traefik's static
+    /// configuration, which the labels do not show, usually redirects all of port 80. Serving `plain` could therefore
+    /// bypass the restrictions of the HTTPS route.
     pub fn stricter_with_tls(&self, plain: &Route, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
         self.find(true, request).filter(|(_, secure)| secure.is_stricter_than(plain) && !plain.is_https_redirect())
     }
@@ -178,7 +180,7 @@ impl RouteTable {
         let is = |found: Option<(usize, &Route)>, expected: &Route| {
             found.is_some_and(|(_, found)| std::ptr::eq(found, expected))
         };
-        // A third route may take a path itself, and not the paths below it.
+        // Also sample a subpath of each path, because a third route may match only the exact path.
         let below = |path: &&str| [(*path).to_owned(), format!("{}/any", path.trim_end_matches('/'))];
         let paths: Vec<String> = paths.iter().take(MAX_SAMPLES).flat_map(below).collect();
         let requests = paths
@@ -280,7 +282,7 @@ mod tests {
         };
         let (_, conflicts) = RouteTable::new(read([&label("a", "80"), &label("a", "8080"), &label("b", "80")]));
         let shared: Vec<(usize, bool)> =
-            conflicts.iter().map(|conflicts| (conflicts.service, conflicts.is_shared)).collect();
+            conflicts.iter().map(|conflict| (conflict.service, conflict.is_shared)).collect();
         assert_eq!(shared, [(1, true), (2, false)]);
     }
 

@@ -51,7 +51,8 @@ impl<'a> Loader<'a> {
         self.errors.len() >= MAX_ERRORS || self.budget.is_exhausted()
     }
 
-    /// Charges the budget, and returns whether loading may continue. Exceeding the budget is recorded as an error at `place`.
+    /// Charges the budget, and returns whether loading may continue. Exceeding the budget is recorded as an error at
+    /// `location`.
     pub(crate) fn spend(&mut self, weight: usize, location: &Location, key: &str) -> bool {
         if self.is_stopped() {
             return false;

@@ -16,13 +16,13 @@ use tokio::sync::Semaphore;
 
 /// The first node's address. The other nodes use the following ones, as all of 127.0.0.0/8 is local.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 201, 0, 1);
-/// The duration of one disk write. An agent writes all its tasks together, including every change since its last write.
+/// The duration of one disk write. An agent persists all pending task changes in a single write.
 const WRITE_LATENCY: Duration = Duration::from_millis(2);
 /// Concurrent disk writes per zone. An agent persists a task before starting it, so this limits how many nodes work at
 /// the same time. A zone has one thread: without the limit, heartbeats would queue for seconds, which does not happen
 /// on real hosts.
 const CONCURRENT_WRITES_MAX: usize = 8;
-/// At this nice value, three threads get as much CPU time as one manager thread.
+/// The nice value of each zone's thread. Under load, it gets about a third of the CPU time of a manager thread.
 const NICE: i32 = 5;
 
 /// The thread and disk that the nodes of a zone share.

@@ -21,7 +21,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(5);
 #[derive(Debug, Serialize)]
 struct NetworkResults {
     tasks: u64,
-    /// The number of tasks added, and the resulting bytes received per listener.
+    /// The number of tasks added, and the resulting bytes received per subscribed node (see [`super::listeners`]).
     new_tasks: u64,
     told_bytes: u64,
     /// The total CPU time that the managers spent scheduling the new tasks and distributing the updates.

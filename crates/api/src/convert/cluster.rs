@@ -31,7 +31,8 @@ pub(crate) fn cluster_info(c: &Cluster, tls: &TlsInfo) -> ClusterInfo {
         spec: SwarmSpec { ca_config: ca_config(c), ..spec_out(&c.spec) },
         tls_info: tls.clone(),
         root_rotation_in_progress: c.security.root_rotation.is_some(),
-        // As the allocator reads them. Earlier releases also stored `/08` and `/+8`, which make a client reject the whole response.
+        // Format the pools as the allocator parses them. Earlier releases also stored `/08` and `/+8`, which make a
+        // client reject the whole response.
         default_addr_pool: c
             .default_addr_pool
             .iter()

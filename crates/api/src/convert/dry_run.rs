@@ -5,17 +5,17 @@ use docker_api::{DryRunNode, DryRunPendingTask, DryRunReportStep, DryRunService}
 use std::time::Duration;
 
 /// Converts the result of a dry run.
-pub(crate) fn dry_run_report(f: DryRun) -> docker_api::DryRunReport {
+pub(crate) fn dry_run_report(report: DryRun) -> docker_api::DryRunReport {
     docker_api::DryRunReport {
-        changes: f.changes,
-        objects: f.objects,
-        steps: f.steps.into_iter().map(step).collect(),
-        services: f.services.into_iter().map(service).collect(),
-        unplaced: f.unplaced.into_iter().map(unschedulable_task).collect(),
-        landing: f.placement.into_iter().map(node_placement).collect(),
-        ends: f.outcome.to_string(),
-        notes: f.notes,
-        warnings: f.warnings,
+        changes: report.changes,
+        objects: report.objects,
+        steps: report.steps.into_iter().map(step).collect(),
+        services: report.services.into_iter().map(service).collect(),
+        unplaced: report.unplaced.into_iter().map(unschedulable_task).collect(),
+        landing: report.placement.into_iter().map(node_placement).collect(),
+        ends: report.outcome.to_string(),
+        notes: report.notes,
+        warnings: report.warnings,
     }
 }
 
@@ -46,8 +46,8 @@ fn unschedulable_task(u: UnschedulableTask) -> DryRunPendingTask {
     DryRunPendingTask { service: u.service, slot: u.slot, reason: u.reason }
 }
 
-fn node_placement(l: NodePlacement) -> DryRunNode {
-    DryRunNode { node: l.node.to_string(), hostname: l.hostname, tasks: l.tasks }
+fn node_placement(p: NodePlacement) -> DryRunNode {
+    DryRunNode { node: p.node.to_string(), hostname: p.hostname, tasks: p.tasks }
 }
 
 fn millis(d: Duration) -> u64 {

@@ -345,8 +345,8 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
     let Some(mut previous) = settings_of_stopped(api, &sent["Container"], &network).await else {
         return post("connect", &sent).await;
     };
-    // On a swarm network Docker replaces the settings of a stopped container. To the engine ours is a local network, where it
-    // would keep the old settings and report success.
+    // On a swarm network Docker replaces the settings of a stopped container. The engine treats a Swarmlite network as
+    // a local network, where it would keep the old settings and report success.
     let disconnected = post("disconnect", &json!({ "Container": sent["Container"] })).await?;
     if !disconnected.status().is_success() {
         return Ok(disconnected);

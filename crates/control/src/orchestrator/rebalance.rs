@@ -1,7 +1,7 @@
 //! Rebalancing: redistributes a service's tasks, one move at a time.
 //!
 //! A user requests it, or the cluster's policy does when a node starts to accept tasks. The request stays in the
-//! service's [`ServiceProgress::rebalance`](model::Progress) until it is complete. A move starts a replacement on the
+//! service's [`model::ServiceProgress::rebalance`] until it is complete. A move starts a replacement on the
 //! node that the scheduler would choose now, and stops the old task once the replacement runs. It does so whatever the
 //! service's update order, so no capacity is lost. The replacement is monitored as in an update, and the next move
 //! waits for the monitoring period and the update delay. A failed move ends the rebalance.

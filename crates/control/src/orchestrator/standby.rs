@@ -63,7 +63,8 @@ fn can_start(context: &ServiceContext<'_>, standby: &Task) -> bool {
     standby.status.state == TaskState::Ready && node.is_some_and(|n| n.status.state == NodeState::Ready)
 }
 
-/// Stops old tasks whose standby cannot be placed while they run. Otherwise an old task outlasts a standby that fits nowhere.
+/// Stops old tasks whose standby cannot be placed while they run. If a standby is unschedulable for another reason, its
+/// old task keeps running.
 pub(crate) fn resolve_deadlocks(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,

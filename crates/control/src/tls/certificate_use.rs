@@ -1,4 +1,5 @@
-//! Which routes depend on a certificate. No service names the secret of a certificate, yet its hosts lose HTTPS without it. Pure.
+//! Finds the routes that depend on a certificate. No service references a certificate's secret, but the certificate's
+//! hosts lose HTTPS without it. This module does no I/O.
 
 use crate::http_routes::routing;
 use model::{Dependency, DependencyId, Service, Timestamp};

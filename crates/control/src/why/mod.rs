@@ -41,7 +41,7 @@ pub struct ServiceExplanation {
     pub name: String,
     /// Statements about the whole service, one sentence each. The first is the summary.
     pub lines: Vec<String>,
-    /// What the service's update is waiting for. Empty if no update is in progress.
+    /// The reason why the service's update is waiting. Empty if no update is in progress.
     pub update: String,
     /// The tasks that are not in their desired state, ordered by slot.
     pub tasks: Vec<TaskExplanation>,

@@ -1,4 +1,4 @@
-//! Explains the problems that keep requests from a service with routes.
+//! Explains why requests do not reach a service that has routes.
 
 use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::http_routes::routing;

@@ -1,11 +1,13 @@
 //! Rules that keep tasks with published ports out of the engine's bridge networks.
 //!
-//! Such a task sends all its outbound traffic through the host, and the engine's firewall has no rules for its link. These rules are
-//! in our own nftables tables, where a drop is final whatever the engine's version, firewall backend or rule order.
+//! Such a task sends all its outbound traffic through the host, and the engine's firewall has no rules for its
+//! interface. These rules are in our own nftables tables, where a drop is final whatever the engine's version, firewall
+//! backend or rule order.
 //!
-//! An engine's bridge can have any name, and the host's uplink can be a bridge too. The rules therefore look at the bridge port that
-//! a packet leaves through: the engine names those of its containers `veth*`. The IP hook knows the connection but not the port, so it
-//! marks the packet for the bridge hook. No list of networks is involved, so a new network is isolated from its first packet.
+//! An engine's bridge can have any name, and the host's uplink can be a bridge too. The rules therefore match the
+//! bridge port that a packet leaves through: the engine names those of its containers `veth*`. The IP hook knows the
+//! connection but not the port, so it marks the packet for the bridge hook. No list of networks is involved, so a new
+//! network is isolated from its first packet.
 
 use crate::overlay::CONTAINER_LINKS;
 

@@ -255,7 +255,8 @@ fn chain_name(address: IpAddr) -> String {
 impl Backends {
     fn of(address: IpAddr, endpoints: &[&EndpointRecord]) -> Backends {
         let (mut ready, mut others) = (Vec::new(), Vec::new());
-        // Cluster members often become healthy only after they reach each other, so starting tasks stand in while none is healthy.
+        // The replicas of a clustered application often become healthy only after they reach each other, so starting
+        // tasks receive connections while none is healthy.
         let has_ready = endpoints.iter().any(|endpoint| endpoint.is_ready);
         for endpoint in endpoints {
             let is_target = if has_ready { endpoint.is_ready } else { endpoint.is_starting };

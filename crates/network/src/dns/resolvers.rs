@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout};
 const MAX_RESOLVERS: usize = 3;
 /// The total time for all resolvers. It is shorter than the 4 s timeout of an engine that forwards to this server.
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(3600);
-/// The timeout for the engine's resolver, which waits 4 s for a server before it tries the next. The C library waits 5
-/// s for this server.
+/// The timeout for the engine's resolver. It is longer than the 4 s after which the engine tries its next upstream
+/// server, and shorter than the 5 s that the client's C library waits for a response.
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(4800);
 /// How long the resolver list is cached. DHCP leases and VPNs change it.
 const CACHE_TTL: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ impl Resolvers {
         Resolvers { env, file, cached: Mutex::new(None), only: None, total_timeout: TOTAL_TIMEOUT }
     }
 
-    /// Uses only this resolver, the engine's in a container.
+    /// Forwards only to `resolver`, which is the engine's embedded DNS server in a container.
     pub(crate) fn single(env: Env, resolver: SocketAddr) -> Resolvers {
         let time_limit = ENGINE_TIMEOUT;
         Resolvers { only: Some(resolver), total_timeout: time_limit, ..Resolvers::new(env, PathBuf::new()) }

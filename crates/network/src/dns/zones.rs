@@ -25,7 +25,7 @@ struct Zone {
     /// A dot and the network's name, which may follow any other name.
     suffix: String,
     services: BTreeMap<ServiceId, Service>,
-    /// The services by name and alias. Services that share an alias share its clients.
+    /// The services by name and alias. An alias that several services share resolves to all of them.
     by_name: BTreeMap<String, BTreeSet<ServiceId>>,
     /// The containers by name and alias, usually one for each.
     containers: BTreeMap<String, Vec<Arc<EndpointRecord>>>,
@@ -377,15 +377,15 @@ impl<'a> DnsClient<'a> {
         if zones().any(is_ours) { LookupResult::NotFound } else { self.not_in_swarm() }
     }
 
-    /// Returns the result for a name outside the swarm. Clients on internal networks only get no forwarding, so they
-    /// cannot use DNS to reach the outside.
+    /// Returns the result for a name outside the swarm. Queries from a client that is only on internal networks are not
+    /// forwarded, so it cannot use DNS to reach the outside.
     fn not_in_swarm<T>(&self) -> LookupResult<T> {
         if self.has_egress { LookupResult::External } else { LookupResult::NotFound }
     }
 }
 
-/// Returns the addresses of the ready containers, or of the running ones if none is ready. Members of a cluster must
-/// find each other before they become healthy.
+/// Returns the addresses of the ready containers, or of the running ones if none is ready. The replicas of a clustered
+/// application often become healthy only after they find each other.
 fn resolvable_addresses<'a>(
     containers: impl Iterator<Item = &'a Arc<EndpointRecord>> + Clone,
 ) -> impl Iterator<Item = &'a [IpAddr]> {

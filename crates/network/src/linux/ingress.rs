@@ -265,7 +265,7 @@ impl IngressRoute {
     }
 }
 
-// === impl AddPolicy ===
+// === impl RoutingPolicy ===
 
 impl RoutingPolicy {
     fn message(self) -> RuleMessage {

@@ -23,10 +23,11 @@ const HEADER_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 /// The bytes that a datagram adds to a segment.
 pub(super) const ENCRYPTION_OVERHEAD: usize = HEADER_BYTES + TAG_BYTES;
-/// Sessions that keep a derived key and a full replay window. A node starts a session when it begins to send on a network, with each
-/// new key, and after 2^32 datagrams.
+/// The maximum number of sessions that keep a derived key and a full replay window. A node starts a session when it
+/// begins to send on a network, with each new key, and after 2^32 datagrams.
 const MAX_ACTIVE_SESSIONS: usize = 4096;
-/// Sessions that are tracked in all. Further ones are rejected until the key rotates, because evicting one would allow replays.
+/// The maximum total number of tracked sessions. Further ones are rejected until the key rotates, because evicting one
+/// would allow replays.
 const MAX_SESSIONS: usize = 262_144;
 
 /// A random session identifier.

@@ -365,7 +365,7 @@ impl Member {
         ingress.into_iter().for_each(|network| _ = tx.create(network));
         let mut node = new_cluster.node.clone();
         if let Some(description) = self.describe_node().await {
-            // Matches what the first session is about to report, which then causes no change.
+            // Store the values that the first session will report, so that its report needs no write.
             node.description = Some(description);
             node.status.state = NodeState::Ready;
             node.status.addr = new_cluster.membership.advertise_addr.ip().to_string();

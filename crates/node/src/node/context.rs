@@ -1,4 +1,5 @@
-//! What the composition root passes to a node: its context, its configuration and the simulation's injected bugs.
+//! The inputs that the composition root passes to a node: its context, its configuration and the simulation's injected
+//! bugs.
 
 use crate::manager::RaftLogOpener;
 use crate::manager::store_machine::StoreBugs;

@@ -44,7 +44,8 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
     without_repeats(ports)
 }
 
-/// Removes repeats of a published port, such as `0.0.0.0:80:80` beside `[::]:80:80`. Entries that differ stay, for the API to reject.
+/// Removes duplicates of a published port, such as `0.0.0.0:80:80` and `[::]:80:80`. Conflicting entries are kept, so
+/// that the API rejects them.
 fn without_repeats(ports: Vec<PortConfig>) -> Vec<PortConfig> {
     let mut first = BTreeMap::new();
     let mut kept: Vec<PortConfig> = Vec::new();

@@ -154,7 +154,7 @@ impl<'a> VolumeLocator<'a> {
     }
 }
 
-/// Returns the target of a service with `wait`.
+/// Returns the target of a service whose volume policy is `wait`.
 fn waiting_target(
     snapshot: &Snapshot,
     service: &ServiceName,
