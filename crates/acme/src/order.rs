@@ -58,7 +58,7 @@ pub(crate) enum OrderError {
     #[error("{0}")]
     Other(String),
     /// This manager is no longer the leader or cannot write. The next leader resumes the order.
-    #[error("the order cannot be stored: {0}")]
+    #[error("failed to store the certificate order: {0}")]
     StoreWrite(#[from] ProposeError),
 }
 

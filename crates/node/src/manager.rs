@@ -284,7 +284,7 @@ impl LeaderClient for ManagerClient {
             return report_locally(&self.raft, &self.reports, request).await;
         }
         let mut client = cluster_client(&self.channels, &member)
-            .ok_or_else(|| unavailable(format!("the leader's address `{}` is unusable", member.addr)))?;
+            .ok_or_else(|| unavailable(format!("the leader at `{}` has an invalid address or node ID", member.addr)))?;
         let response = tokio::time::timeout(REPORT_TIMEOUT, client.report(request)).await;
         match response {
             Err(_) => Err(unavailable(format!("the leader at {} did not answer in time", member.addr))),

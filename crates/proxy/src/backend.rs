@@ -276,7 +276,7 @@ impl Backend {
         builder.max_buf_size(MAX_HEAD_BYTES).max_headers(MAX_HEADERS);
         // Names without an original case, as from an HTTP/2 client, get the one that is usual in HTTP/1.
         builder.preserve_header_case(true).title_case_headers(true);
-        // Browsers accept all of this. The client never sees it, because the proxy encodes each response anew.
+        // Browsers accept all of this. The client never sees it, because the proxy re-encodes each response.
         builder.allow_spaces_after_header_name_in_responses(true);
         builder.allow_obsolete_multiline_headers_in_responses(true).ignore_invalid_headers_in_responses(true);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;

@@ -122,7 +122,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<KeyFile, KeyFileError> {
             let ciphertext = STANDARD.decode(locked.keys).map_err(|_| damaged("the locked keys are not base64"))?;
             Ok(KeyFile::Locked(LockedKeys { generation: locked.generation, ciphertext: ciphertext.into() }))
         }
-        _ => Err(damaged("it must hold either keys or locked keys, but has neither or both")),
+        _ => Err(damaged("it must contain exactly one of the fields `Keys` and `Locked`")),
     }
 }
 

@@ -33,7 +33,7 @@ impl Budget {
     pub(crate) fn charge(&mut self, weight: usize) -> Result<(), String> {
         self.left = self.left.and_then(|left| left.checked_sub(weight));
         self.left.map(|_| ()).ok_or_else(|| {
-            "the stack is too large; check what its aliases, `extends`, variables and port ranges repeat, or split it into several stacks"
+            "the stack is too large after expanding aliases, `extends`, variables and port ranges; use fewer of them, or split the stack"
                 .to_string()
         })
     }

@@ -175,8 +175,12 @@ fn ensure_dir(path: &Path, mode: u32) -> Result<(), EngineError> {
 fn write(path: &Path, file: &HostFile, scratch: &Path) -> Result<(), EngineError> {
     let exists = fs::symlink_metadata(path).is_ok();
     let Some(data) = &file.data else {
-        let gone =
-            || EngineError::Failed(format!("{} is missing, and its data is no longer available", path.display()));
+        let gone = || {
+            EngineError::Failed(format!(
+                "{} is missing, and this node no longer has that secret or config",
+                path.display()
+            ))
+        };
         return if exists { Ok(()) } else { Err(gone()) };
     };
     if exists && read(path).map_err(io_error("read", path))? == data.expose() {

@@ -75,7 +75,10 @@ impl HostFiles for MemoryFiles {
         let mut sets = self.sets.lock();
         let exists = |path: &String| sets.get(set_id).is_some_and(|p| p.files.contains_key(path));
         if let Some(gone) = files.iter().find(|f| f.data.is_none() && !exists(&f.path)) {
-            return Err(EngineError::Failed(format!("{} is missing, and its data is no longer available", gone.path)));
+            return Err(EngineError::Failed(format!(
+                "{} is missing, and this node no longer has that secret or config",
+                gone.path
+            )));
         }
         let set = sets.entry(set_id.clone()).or_default();
         set.files.extend(files.iter().filter_map(|f| Some((f.path.clone(), f.data.clone()?))));

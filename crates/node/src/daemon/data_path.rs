@@ -241,7 +241,7 @@ async fn listen(path: &Path) -> Result<UnixListener, String> {
             Err(format!("another process is already the engine's network driver at {}", path.display()))
         }
         Err(DaemonError::Socket { path, source }) => Err(format!(
-            "its daemon cannot listen at {}, where the engine looks for the driver: {source}; run the daemon as root",
+            "the daemon cannot listen on the network driver socket {}: {source}; run the daemon as root",
             path.display()
         )),
         Err(error) => Err(error.to_string()),

@@ -66,7 +66,7 @@ impl Writer {
     pub(super) fn record(&mut self, key: MetaKey, number: u64, value: &[u8]) -> io::Result<()> {
         let row = rows::record(number, value);
         if row.len() > rows::PIECE_BYTES {
-            return Err(io::Error::other(format!("a record of {} bytes is too large", row.len())));
+            return Err(io::Error::other(format!("a Raft metadata record of {} bytes is too large", row.len())));
         }
         self.reserve(row.len())?;
         self.db.put_record(key, row)
