@@ -61,7 +61,7 @@ fn explain(text: &str, line: usize, parser: &str) -> String {
         return "the quote that starts here is not closed; add a closing quote at the end of the value".to_string();
     }
     if has(&["escape"]) {
-        return r"a `\\` in double quotes starts an escape sequence; use single quotes, or write `\\\\`".to_string();
+        return r"a `\` in double quotes starts an escape sequence; use single quotes, or write `\\`".to_string();
     }
     if has(&["',' or", "bracket", "illegal placement of ':'", "flow"]) {
         return "an earlier `[` or `{` is not closed, or a comma is missing".to_string();
@@ -129,7 +129,7 @@ mod tests {
             ("a: 'b'#c", 1, "needs a space"),
             ("a: \"b\nc: d", 1, "is not closed"),
             ("a: 'it's'", 1, "after the closing quote"),
-            ("a: \"\\d\"", 1, "use single quotes"),
+            ("a: \"\\d\"", 1, r"use single quotes, or write `\\`"),
             ("a: [b, c\nd: e", 2, "is not closed"),
             ("a: - b", 1, "to the next line"),
             ("a: > b c", 1, "must start on the next line"),
