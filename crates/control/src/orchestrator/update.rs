@@ -330,10 +330,11 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
     };
     // An ineligible node keeps its old task, which is not a failure.
     let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s));
+    // The CLI of every release searches this message for ", but for ".
     let message = match tolerated.count() {
         0 => message.to_owned(),
-        1 => format!("{message}, but 1 old task is still running because its replacement failed"),
-        n => format!("{message}, but {n} old tasks are still running because their replacements failed"),
+        1 => format!("{message}, but for 1 task the replacement failed and the old task is still running"),
+        n => format!("{message}, but for {n} tasks the replacements failed and the old tasks are still running"),
     };
     let mut service = with_status(context, state, message);
     if let Some(status) = &mut service.update_status {

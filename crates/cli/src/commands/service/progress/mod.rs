@@ -34,7 +34,7 @@ const MAX_WHY_CHARS: usize = 1000;
 
 /// Marks the status message of a completed update in which some new tasks failed to replace old ones. It also matches
 /// the wording of earlier releases.
-const OLD_TASKS_KEPT_MARKER: &str = ", but ";
+const OLD_TASKS_KEPT_MARKER: &str = ", but for ";
 
 /// The watcher's conclusion from one poll.
 #[derive(Debug, PartialEq, Eq)]

@@ -108,7 +108,7 @@ fn deploy_waits_for_tasks_after_update() {
 
 #[test]
 fn partial_update_does_not_blame_restart_policy() {
-    let message = "update completed, but 1 old task is still running because its replacement failed";
+    let message = "update completed, but for 1 task the replacement failed and the old task is still running";
     let service = replicated(1, json!({"State": "completed", "Message": message}));
     let error = permanent_failure_message(&service, &task(1, "failed", "no such file"));
     assert!(error.ends_with(&format!("ended (failed: no such file); {message}")), "{error}");
