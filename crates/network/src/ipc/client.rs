@@ -129,7 +129,7 @@ impl DataPathLauncher {
             // An exiting data path closes its connections before it removes its socket. Tunnels are down from then on.
             let is_gone = !is_supervised && !is_started && !self.socket.exists();
             if is_gone || Instant::now() >= start_at {
-                (self.start)().map_err(|error| format!("failed to start the data path process: {error}"))?;
+                (self.start)().map_err(|error| format!("the data path process cannot be started: {error}"))?;
                 (start_at, is_started) = (Instant::now() + RESTART_DELAY, true);
             }
             sleep(POLL_INTERVAL).await;
