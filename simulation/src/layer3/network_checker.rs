@@ -39,7 +39,7 @@ impl NetworkChecker {
     pub(super) fn observe(&mut self, object: &Object) {
         match object {
             Object::Network(network) if is_on_every_node(network) => {
-                drop(self.global_networks.insert(network.id.clone()))
+                self.global_networks.insert(network.id.clone());
             }
             Object::Task(task) => {
                 if task.status.running_at.is_some() {
