@@ -8,7 +8,7 @@ use crate::commands::{
 use crate::context::Context;
 use crate::error::CliError;
 use crate::tls::{Tls, TlsArgs};
-use crate::{daemon, dev, opts, usage};
+use crate::{daemon, dev, help, opts, usage};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use seams::Tasks;
 use std::ffi::OsString;
@@ -53,7 +53,7 @@ enum Command {
     /// Run the HTTP reverse proxy for services with routes (started by the daemon, and outlives it)
     #[command(hide = true)]
     Proxy(Box<daemon::ProxyArgs>),
-    /// Manage the swarm
+    /// Manage the swarm's settings, join tokens and certificates
     #[command(subcommand)]
     Swarm(swarm::SwarmCommand),
     /// Initialize a swarm (short for `swarm init`)
@@ -65,10 +65,10 @@ enum Command {
     /// Manage the nodes of the swarm
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Manage secrets
+    /// Manage secrets (passwords, keys and certificates for services)
     #[command(subcommand)]
     Secret(secret::SecretCommand),
-    /// Manage configs
+    /// Manage configs (configuration files for services)
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Manage networks
@@ -80,10 +80,10 @@ enum Command {
     /// Manage stacks deployed from Compose files
     #[command(subcommand)]
     Stack(stack::StackCommand),
-    /// Diagnose tasks
+    /// Diagnose tasks (a task is one replica or job run of a service)
     #[command(subcommand)]
     Task(why::TaskCommand),
-    /// Preview task placement after losing or draining nodes or scaling services, without changing anything
+    /// Preview where tasks would run after a node failure, drain or scaling
     Simulate(simulate::SimulateArgs),
     /// Display system-wide information
     Info(info::InfoArgs),
@@ -115,7 +115,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns the command tree used for parsing, completion scripts and man pages.
 pub(crate) fn command() -> clap::Command {
-    with_go_flag_rules(Cli::command())
+    help::extend(with_go_flag_rules(Cli::command()))
 }
 
 /// Makes flags behave like Docker's: a boolean flag accepts a value (`--detach=false`), and the last occurrence of a

@@ -469,7 +469,20 @@ fn error_message(body: &[u8]) -> Option<String> {
         None => String::from_utf8_lossy(body).into_owned(),
     };
     let text = text.trim();
-    (!text.is_empty()).then(|| with_swarmlite_commands(text))
+    (!text.is_empty()).then(|| with_swarmlite_commands(&without_rpc_prefix(text)))
+}
+
+/// Removes gRPC's `rpc error: code = … desc = ` from an error message, also where it follows other text. The API
+/// includes it to match Docker, but it means nothing to a user.
+pub(crate) fn without_rpc_prefix(message: &str) -> String {
+    let parts = message.split_once("rpc error: code = ").and_then(|(before, rest)| {
+        let (code, description) = rest.split_once(" desc = ")?;
+        code.chars().all(|c| c.is_ascii_alphabetic()).then_some((before, description))
+    });
+    match parts {
+        Some((before, description)) => format!("{before}{}", without_rpc_prefix(description)),
+        None => message.to_owned(),
+    }
 }
 
 /// Replaces the `docker` commands in Docker's error texts with `swarmlite`: by default `docker` talks to the engine, where
@@ -551,6 +564,19 @@ mod tests {
         }
         for unchanged in [ENGINE_IN_SWARM_MODE, "service \"docker swarm init\" not found"] {
             assert_eq!(shown(unchanged), unchanged);
+        }
+    }
+
+    #[test]
+    fn rpc_prefix_is_removed_from_errors() {
+        for (message, want) in [
+            ("rpc error: code = AlreadyExists desc = secret db already exists", "secret db already exists"),
+            ("Could not attach: rpc error: code = PermissionDenied desc = denied", "Could not attach: denied"),
+            ("rpc error: code = Unknown desc = rpc error: code = Unknown desc = no leader", "no leader"),
+            ("rpc error: code = Unknown desc = invalid label: a desc = b", "invalid label: a desc = b"),
+            ("rpc error: code = not a code desc = x", "rpc error: code = not a code desc = x"),
+        ] {
+            assert_eq!(error_message(message.as_bytes()).as_deref(), Some(want));
         }
     }
 

@@ -101,10 +101,10 @@ struct Settings {
     /// Address advertised to other nodes, as <ip|interface>[:port] [default: detected]
     #[arg(long, env = "SWARMLITE_ADVERTISE_ADDR", value_name = "ADDR")]
     advertise_addr: Option<String>,
-    /// UDP port for gossip, on the listen address; must be the same on all nodes [default: 7946]
+    /// UDP port for gossip between nodes, on the listen address; must be the same on all nodes [default: 7946]
     #[arg(long, env = "SWARMLITE_GOSSIP_PORT", value_name = "PORT")]
     gossip_port: Option<u16>,
-    /// UDP port for data path traffic, on the advertised address; used when this node initializes a swarm [default:
+    /// UDP port for overlay network traffic, on the advertised address; used when this node initializes a swarm [default:
     /// 4789]
     #[arg(long, env = "SWARMLITE_DATA_PATH_PORT", value_name = "PORT")]
     data_path_port: Option<u16>,

@@ -14,6 +14,7 @@ mod daemon;
 mod dev;
 mod error;
 mod format;
+mod help;
 mod journal;
 mod logging;
 mod opts;

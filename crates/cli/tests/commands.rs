@@ -57,6 +57,17 @@ mmmmmmmmmmmmmmmmmmmmmmmmm     host10     Ready     Active         Reachable     
 }
 
 #[tokio::test]
+async fn wrong_join_token_error_gives_the_next_step() {
+    let reason = "A valid join token is necessary to join this cluster";
+    let rejection = format!("rpc error: code = InvalidArgument desc = {reason}");
+    let daemon = FakeDaemon::start().on("POST /swarm/join", Reply::error(400, &rejection));
+    let run = daemon.run(&["join", "--token", "wrong", "10.0.0.1:2377"]).await;
+    assert!(run.stderr.starts_with(&format!("Error response from daemon: {reason}\n")), "{run:?}");
+    assert!(run.stderr.contains("On a manager, run 'swarmlite swarm join-token worker'"), "{run:?}");
+    assert_eq!(run.code, Some(1));
+}
+
+#[tokio::test]
 async fn daemon_errors_are_printed() {
     let daemon = FakeDaemon::start()
         .on("GET /nodes", Reply::error(503, "This node is not a swarm manager."))
@@ -392,10 +403,7 @@ async fn update_sends_the_version_it_read() {
         .on(&format!("GET /nodes/{NODE}"), Reply::json(leader()))
         .on(&format!("POST /nodes/{NODE}/update"), Reply::raw(200, "text/plain", ""));
     let run = daemon.run(&["service", "update", "-d", "--env-add", "A=1", "web"]).await;
-    assert_eq!(
-        (run.stderr.as_str(), run.code),
-        ("Error response from daemon: rpc error: code = Unknown desc = update out of sequence\n", Some(1))
-    );
+    assert_eq!((run.stderr.as_str(), run.code), ("Error response from daemon: update out of sequence\n", Some(1)));
     let (line, body) = daemon.requests().last().cloned().unwrap();
     assert_eq!(line, format!("POST /v1.52/services/{SERVICE}/update?version=20&registryAuthFrom=spec"));
     let sent: Value = serde_json::from_str(&body).unwrap();

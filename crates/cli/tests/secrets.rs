@@ -150,9 +150,9 @@ async fn list_and_inspect_match_docker() {
 
 #[tokio::test]
 async fn rm_continues_after_failure() {
-    let in_use = "rpc error: code = InvalidArgument desc = secret 'db' is in use by the following service: web";
+    let in_use = "secret 'db' is in use by the following service: web";
     let daemon = FakeDaemon::start()
-        .on("DELETE /secrets/db", Reply::error(400, in_use))
+        .on("DELETE /secrets/db", Reply::error(400, &format!("rpc error: code = InvalidArgument desc = {in_use}")))
         .on("DELETE /secrets/other", Reply::raw(204, "text/plain", ""));
     let run = daemon.run(&["secret", "rm", "db", "other"]).await;
     let want = format!("Error response from daemon: {in_use}\n");

@@ -59,12 +59,14 @@ async fn update_is_retried_after_version_conflict() {
 #[tokio::test]
 async fn other_errors_and_endless_conflicts_fail() {
     let (update, id) = (format!("POST /services/{}/update", "w".repeat(25)), "w".repeat(25));
-    for (rejection, times) in [("no such network", 1), (OUT_OF_SEQUENCE, 11)] {
+    for (rejection, shown, times) in
+        [("no such network", "no such network", 1), (OUT_OF_SEQUENCE, "daemon: update out of sequence", 11)]
+    {
         let daemon = daemon()
             .on(&format!("GET /services/{id}"), Reply::json(service(8, 1)))
             .on(&update, Reply::error(500, rejection));
         let (stderr, code, versions) = deploy(&daemon).await;
-        assert!(stderr.contains("failed to update service shop_web: ") && stderr.contains(rejection), "{stderr}");
+        assert!(stderr.contains("failed to update service shop_web: ") && stderr.contains(shown), "{stderr}");
         assert_eq!((code, versions.len()), (Some(1), times), "{rejection}");
     }
 }

@@ -78,7 +78,7 @@ pub(crate) struct RestoreArgs {
     /// address of a former manager
     #[arg(long, env = "SWARMLITE_ADVERTISE_ADDR", value_name = "ADDR", default_value = "", hide_default_value = true)]
     advertise_addr: String,
-    /// UDP port for gossip, on the listen address
+    /// UDP port for gossip between nodes, on the listen address
     #[arg(long, env = "SWARMLITE_GOSSIP_PORT", value_name = "PORT", default_value_t = GOSSIP_PORT)]
     gossip_port: u16,
     /// Backup file

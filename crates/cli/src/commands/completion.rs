@@ -48,4 +48,13 @@ mod tests {
         }
         assert!(man(&ManArgs { directory: "/nonexistent/man".into() }).is_err());
     }
+
+    #[test]
+    fn man_pages_include_examples_without_styles() {
+        let root = crate::app::command();
+        let mut page = Vec::new();
+        clap_mangen::Man::new(root.find_subcommand("simulate").unwrap().clone()).render(&mut page).unwrap();
+        let page = String::from_utf8(page).unwrap();
+        assert!(page.contains("\n  swarmlite simulate ") && !page.contains('\x1b'), "{page}");
+    }
 }

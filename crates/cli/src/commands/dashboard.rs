@@ -46,7 +46,7 @@ enum DashboardCommand {
 /// Subcommands of `dashboard login`.
 #[derive(Subcommand, Debug)]
 enum LoginCommand {
-    /// Create a login
+    /// Create a login, and print the token that the user signs in with
     Create(CreateArgs),
     /// List logins
     #[command(visible_alias = "list")]
@@ -57,7 +57,7 @@ enum LoginCommand {
 
 #[derive(Args, Debug)]
 struct CreateArgs {
-    /// Only display the login
+    /// Only display the login's secret token
     #[arg(short, long)]
     quiet: bool,
     /// How long the login is valid (ns|us|ms|s|m|h) (default no expiry)

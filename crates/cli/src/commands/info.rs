@@ -1,6 +1,7 @@
 //! The `swarmlite info` command.
 
 use super::node::format_spare_managers;
+use crate::client::without_rpc_prefix;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::human;
@@ -140,7 +141,7 @@ fn write_swarm(out: &mut String, swarm: &SwarmInfo) -> fmt::Result {
     }
     writeln!(out, "  NodeID: {}", swarm.node_id)?;
     if !swarm.error.is_empty() {
-        writeln!(out, "  Error: {}", swarm.error)?;
+        writeln!(out, "  Error: {}", without_rpc_prefix(&swarm.error))?;
     }
     writeln!(out, "  Is Manager: {}", swarm.control_available)?;
     if let Some(cluster) = swarm.cluster.as_ref().filter(|_| swarm.control_available && swarm.error.is_empty()) {

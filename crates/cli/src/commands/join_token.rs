@@ -34,7 +34,7 @@ pub(crate) struct JoinTokenArgs {
 enum JoinTokenCommand {
     /// Create a revocable token, optionally limited by time or number of uses
     Create(CreateArgs),
-    /// List the created tokens that are still valid
+    /// List the tokens from `join-token create` that are still valid
     #[command(visible_alias = "list")]
     Ls(ShowArgs),
     /// Revoke one or more tokens; nodes that joined with them are not affected

@@ -76,7 +76,7 @@ pub(crate) struct UpdateArgs {
     /// Add or update a label ("key=value")
     #[arg(long, value_parser = opts::label, value_name = "list")]
     label_add: Vec<(String, String)>,
-    /// Remove a label if exists
+    /// Remove a label if it exists
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
     #[command(flatten)]

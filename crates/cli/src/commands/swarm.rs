@@ -243,6 +243,18 @@ fn with_address_hint(error: ClientError) -> CliError {
     }
 }
 
+/// Adds the next step to the error of a failed join. The message for a wrong token matches Docker's, which has none.
+fn with_join_hint(error: ClientError) -> CliError {
+    let text = error.to_string();
+    if !text.contains(&ca::TokenRejection::Unknown.to_string()) {
+        return with_address_hint(error);
+    }
+    CliError::text(format!(
+        "{text}\nThe token is missing, incorrect or no longer valid. On a manager, run \
+         'swarmlite swarm join-token worker' (or 'manager'), then run the command that it prints on this node."
+    ))
+}
+
 async fn join(ctx: &Context, args: JoinArgs) -> Result<(), CliError> {
     let request = JoinRequest {
         listen_addr: Some(args.listen_addr).filter(|addr| !addr.is_empty()),
@@ -252,7 +264,7 @@ async fn join(ctx: &Context, args: JoinArgs) -> Result<(), CliError> {
         join_token: args.token.into(),
         availability: opts::availability(&args.availability).map_err(CliError::Text)?,
     };
-    ctx.client.post("/swarm/join", &[], &request).await.map_err(with_address_hint)?;
+    ctx.client.post("/swarm/join", &[], &request).await.map_err(with_join_hint)?;
     let info: Info = ctx.client.get("/info", &[]).await?;
     let role = if info.swarm.control_available { "manager" } else { "worker" };
     ctx.line(format!("This node joined a swarm as a {role}."))

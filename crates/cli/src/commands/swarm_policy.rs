@@ -29,7 +29,7 @@ pub(crate) struct PolicyFlags {
     /// Add or update a swarm label ("key=value")
     #[arg(long, value_parser = opts::label, value_name = "list")]
     label_add: Vec<(String, String)>,
-    /// Remove a swarm label if exists
+    /// Remove a swarm label if it exists
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
     /// Set a swarm policy; an empty value removes it. Extra container permissions: privileged=allow|deny,
@@ -38,10 +38,10 @@ pub(crate) struct PolicyFlags {
     /// volume-on-node-loss=wait|start-empty
     #[arg(long, value_parser = policy, value_name = "key=value")]
     policy: Vec<(String, String)>,
-    /// Promote spare managers when a manager is lost ("on", "off")
+    /// Replace a lost manager by promoting a worker that has the label swarmlite.spare-manager=true ("on", "off")
     #[arg(long, value_name = "string", value_parser = ["on", "off"], hide_possible_values = true)]
     autopilot: Option<String>,
-    /// How long a manager must be lost before it is replaced (ns|us|ms|s|m|h) (default 10m)
+    /// How long a manager must be unreachable before --autopilot replaces it (ns|us|ms|s|m|h) (default 10m)
     #[arg(long, value_name = "duration", value_parser = |text: &str| opts::duration(text).map(|d| (text.to_owned(), d)))]
     autopilot_after: Option<(String, GoDuration)>,
     /// Automatically move tasks to nodes that join ("off", "on-join")

@@ -15,7 +15,7 @@ pub(crate) struct WhyArgs {
     /// Format output: 'json' or a Go template
     #[arg(short, long, value_name = "string")]
     format: Option<String>,
-    /// Name or ID
+    /// Name or ID of the service or task to diagnose
     #[arg(value_name = "NAME|ID")]
     name: String,
 }

@@ -27,7 +27,7 @@ use std::process::ExitCode;
 /// Arguments of `swarmlite dev`.
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
-    /// Directory of the cluster [default: $XDG_STATE_HOME/swarmlite/dev]
+    /// Directory for the data of the local cluster [default: $XDG_STATE_HOME/swarmlite/dev]
     #[arg(long, global = true, value_name = "DIR", env = "SWARMLITE_DEV_DIR")]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -45,7 +45,7 @@ enum DevCommand {
     Kill(KillArgs),
     /// Stop a node gracefully; its containers keep running
     Stop(NodeArgs),
-    /// Restart a stopped or killed node (default all)
+    /// Start a stopped or killed node, or all of them if you name none
     Start(StartArgs),
     /// Kill all nodes, and remove their containers and data
     Down,

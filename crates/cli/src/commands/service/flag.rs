@@ -151,10 +151,21 @@ impl Flag {
     pub(super) fn args(self, is_create: bool) -> Vec<Arg> {
         let Some(rm_parser) = self.rm_parser.filter(|_| !is_create) else { return vec![self.arg] };
         let name = self.arg.get_id().to_string();
-        let help = self.arg.get_help().map(ToString::to_string).unwrap_or_default().to_lowercase();
+        let help = self.arg.get_help().map(ToString::to_string).unwrap_or_default();
+        let help = lowercase_initial(&help);
+        // The text after a comma describes the value to add, and `--…-rm` often takes only its name.
+        let subject = help.split_once(", ").map_or(help.as_str(), |(subject, _)| subject);
         let add = self.arg.long(format!("{name}-add")).short(None).help(format!("Add or update: {help}"));
-        let rm = Arg::new(format!("{name}-rm")).long(format!("{name}-rm")).help(format!("Remove: {help}"));
+        let rm = Arg::new(format!("{name}-rm")).long(format!("{name}-rm")).help(format!("Remove: {subject}"));
         let rm = rm.action(ArgAction::Append).value_parser(rm_parser).allow_hyphen_values(true);
         vec![add.value_name("list"), rm.value_name("list")]
+    }
+}
+
+/// Lowercases the first letter of a text, unless it starts an acronym such as DNS.
+fn lowercase_initial(text: &str) -> String {
+    match text.split_at_checked(1) {
+        Some((initial, rest)) if !rest.starts_with(char::is_uppercase) => initial.to_lowercase() + rest,
+        _ => text.to_owned(),
     }
 }

@@ -49,23 +49,23 @@ fn common_flags() -> Vec<Flag> {
             .help("Do not query the registry to resolve image digest and supported platforms"),
         Flag::switch("with-registry-auth").help("Send registry authentication details to swarm agents"),
         // Replicas and placement.
-        map("label", |s| &mut s.labels).short('l').help("Service label"),
+        map("label", |s| &mut s.labels).short('l').help("Service label, as KEY=VALUE"),
         Flag::new("replicas", "uint", opts::uint).help("Number of tasks"),
         Flag::new("max-concurrent", "uint", opts::uint)
             .help("Number of job tasks to run concurrently (default equal to --replicas)"),
         sorted("constraint", text, opts::normalize_constraint, |s| &mut placement(s).constraints)
-            .help("Placement constraint"),
+            .help("Placement constraint, such as node.role==worker or node.labels.zone!=east"),
         Flag::new("placement-pref", "pref", opts::preference)
             .list_with_rm_parser(opts::preference)
             .on_apply(changes::preferences)
-            .help("Placement preference"),
+            .help("Placement preference, such as spread=node.labels.zone"),
         value("replicas-max-per-node", "uint", opts::uint, |s| &mut placement(s).max_replicas)
             .help("Maximum number of tasks per node (default 0 = unlimited)"),
         // The container.
         value("entrypoint", "command", opts::words, |s| &mut container(s).command)
             .help("Overwrite the default ENTRYPOINT of the image"),
-        Flag::new("env", "list", opts::env).list().on_apply(changes::env).short('e').help("Environment variable"),
-        map("container-label", |s| &mut container(s).labels).help("Container label"),
+        Flag::new("env", "list", opts::env).list().on_apply(changes::env).short('e').help("Environment variable, as NAME=VALUE"),
+        map("container-label", |s| &mut container(s).labels).help("Container label, as KEY=VALUE"),
         value("hostname", "string", text, |s| &mut container(s).hostname).help("Container hostname"),
         value("workdir", "string", text, |s| &mut container(s).dir)
             .short('w')
@@ -89,20 +89,20 @@ fn common_flags() -> Vec<Flag> {
             .help("Tune host's OOM preferences (-1000 to 1000)"),
         Flag::new("cap-add", "list", opts::capability).repeated().help("Add Linux capabilities"),
         Flag::new("cap-drop", "list", opts::capability).repeated().help("Drop Linux capabilities"),
-        map("sysctl", |s| &mut container(s).sysctls).help("Sysctl option"),
-        Flag::new("ulimit", "ulimit", opts::ulimit).list().on_apply(changes::ulimits).help("Ulimit option"),
+        map("sysctl", |s| &mut container(s).sysctls).help("Kernel parameter (sysctl), such as net.core.somaxconn=1024"),
+        Flag::new("ulimit", "ulimit", opts::ulimit).list().on_apply(changes::ulimits).help("Process resource limit (ulimit), as NAME=SOFT[:HARD]"),
         Flag::new("mount", "mount", opts::mount)
             .list()
             .on_apply(changes::mounts)
-            .help("Filesystem mount of the service"),
+            .help("Filesystem mount (identified by its target path), such as type=volume,source=db,target=/data"),
         Flag::new("config", "config", opts::config)
             .list()
             .on_apply(references::configs)
-            .help("Config file to expose to the service"),
+            .help("Config to mount as a file, as NAME or source=NAME,target=PATH"),
         Flag::new("secret", "secret", opts::secret)
             .list()
             .on_apply(references::secrets)
-            .help("Secret to expose to the service"),
+            .help("Secret to mount as a file in /run/secrets, as NAME or source=NAME,target=FILE"),
         // Must follow `config`, because it can add a config reference.
         Flag::new("credential-spec", "credential-spec", |text: &str| {
             opts::credential_spec(text).map(|spec| (!text.is_empty()).then_some(spec))
@@ -118,14 +118,14 @@ fn common_flags() -> Vec<Flag> {
         sorted("dns-option", text, str::to_owned, |s| &mut dns(s).options).help("DNS option"),
         sorted("dns-search", opts::dns_search, changes::normalize_domain, |s| &mut dns(s).search)
             .help("Custom DNS search domain"),
-        Flag::new("network", "network", opts::network).list().help("Network attachment"),
+        Flag::new("network", "network", opts::network).list().help("Network to connect the service to, as NAME or name=NAME,alias=ALIAS"),
         value("endpoint-mode", "string", opts::endpoint_mode, |s| &mut endpoint(s).mode)
             .help("Endpoint mode (vip or dnsrr)"),
         Flag::new("publish", "port", opts::port)
             .list_with_rm_parser(opts::port_selector)
             .on_apply(changes::ports)
             .short('p')
-            .help("Port to publish as a node port"),
+            .help("Published port, as NODE_PORT:CONTAINER_PORT[/PROTOCOL] or published=8080,target=80,mode=host"),
         Flag::new("route", "host", opts::route)
             .list()
             .on_apply(extensions::routes)
@@ -156,7 +156,7 @@ fn common_flags() -> Vec<Flag> {
         Flag::new("generic-resource", "list", opts::generic_resource)
             .list()
             .on_apply(changes::generic_resources)
-            .help("User defined resource"),
+            .help("Generic node resource to reserve, such as gpu=1"),
         value("memory-swap", "bytes", opts::swap_bytes, |s| resources(s).swap_bytes.get_or_insert_default())
             .help("Swap Bytes (-1 for unlimited)"),
         value("memory-swappiness", "int", opts::int, |s| resources(s).memory_swappiness.get_or_insert_default())
@@ -233,6 +233,6 @@ fn common_flags() -> Vec<Flag> {
         Flag::new("device", "list", opts::device)
             .list()
             .on_apply(extensions::devices)
-            .help("Host device (if the swarm's policy allows it)"),
+            .help("Host device, such as /dev/fuse (if the swarm's policy allows it)"),
     ]
 }

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Arguments of `stack rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
-    /// Do not wait for the stack's tasks to stop
+    /// Do not wait for the stack's tasks to stop; use --detach=false to wait
     #[arg(short, long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true",
         hide_possible_values = true, value_parser = crate::opts::go_bool, value_name = "bool")]
     detach: bool,

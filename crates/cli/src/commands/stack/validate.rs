@@ -1,6 +1,6 @@
 //! Checks a whole deployment with the API's own rules before anything is changed.
 
-use crate::client::{ClientError, decode};
+use crate::client::{ClientError, decode, without_rpc_prefix};
 use crate::context::Context;
 use crate::error::CliError;
 use api::validate::{fits_in_request, offline};
@@ -88,8 +88,7 @@ fn without_data(mut changes: ValidateRequest, exists: impl Fn(&str, &str) -> boo
 
 /// Adds the file, line and key of the object to an error.
 fn to_diagnostic(stack: &Stack, prefix: &str, ValidationError { kind, name, message }: ValidationError) -> Diagnostic {
-    let reason = message.strip_prefix("rpc error: ").and_then(|rest| rest.split_once(" desc = "));
-    let text = format!("{prefix} {kind} {name}: {}", reason.map_or(&*message, |(_, reason)| reason));
+    let text = format!("{prefix} {kind} {name}: {}", without_rpc_prefix(&message));
     match stack.origins.get(&(kind, name)) {
         Some(origin) => Diagnostic { location: Some(origin.location.clone()), key: origin.key.clone(), text },
         None => Diagnostic { location: None, key: String::new(), text },

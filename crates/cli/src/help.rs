@@ -1,0 +1,108 @@
+//! The parts of the help that clap does not derive: commands grouped by topic, and examples.
+
+mod examples;
+#[cfg(test)]
+mod reference;
+
+use clap::Command;
+use examples::EXAMPLES;
+
+/// The heading and the top-level commands of each topic, in display order.
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Getting started", &["dev", "init", "join"]),
+    ("Applications", &["stack", "service", "task", "network", "secret", "config"]),
+    ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),
+    ("Monitoring and planning", &["dashboard", "info", "events", "system", "simulate"]),
+    ("Daemon and tools", &["daemon", "version", "completion"]),
+];
+
+/// Adds the examples to their commands, and groups the commands in the top-level help.
+pub(crate) fn extend(root: Command) -> Command {
+    let template = grouped_template(&root);
+    root.help_template(template).mut_subcommands(|command| with_examples(command, ""))
+}
+
+/// Returns the template of the top-level help. clap can list subcommands under only one heading, so the template
+/// contains the list. Man pages and completion scripts do not use the template.
+fn grouped_template(root: &Command) -> String {
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let width = GROUPS.iter().flat_map(|(_, names)| names.iter()).map(|name| name.len()).max().unwrap_or(0);
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for (heading, names) in GROUPS {
+        template.push_str(&format!("\n{header}{heading}:{header:#}\n"));
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            template.push_str(&format!("  {literal}{:width$}{literal:#}  {}\n", command.get_name(), about(command)));
+        }
+    }
+    template.push_str(&format!("\n{header}Options:{header:#}\n{{options}}\n\n"));
+    template + "Run 'swarmlite COMMAND --help' or 'swarmlite help COMMAND' for more information."
+}
+
+fn about(command: &Command) -> String {
+    command.get_about().map(ToString::to_string).unwrap_or_default()
+}
+
+/// Adds examples to a command and its subcommands. `parent` is the path of the command above it, such as `service`.
+fn with_examples(command: Command, parent: &str) -> Command {
+    let path = format!("{parent} {}", command.get_name());
+    let path = path.trim_start();
+    let command = command.mut_subcommands(|subcommand| with_examples(subcommand, path));
+    let Some(examples) = examples_of(path) else { return command };
+    let header = *command.get_styles().get_header();
+    // The indentation also keeps the lines apart in man pages.
+    let lines: Vec<String> = examples.lines().map(|line| format!("  {line}").trim_end().to_owned()).collect();
+    command.after_help(format!("{header}Examples:{header:#}\n{}", lines.join("\n")))
+}
+
+/// Returns the examples of a command as shell input, each with a comment above it.
+fn examples_of(path: &str) -> Option<String> {
+    let examples = EXAMPLES.iter().filter(|example| example.command == path);
+    let examples: Vec<String> = examples.map(|example| format!("# {}\n{}", example.purpose, example.line())).collect();
+    (!examples.is_empty()).then(|| examples.join("\n\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::app;
+
+    #[test]
+    fn every_visible_command_is_in_exactly_one_group() {
+        let root = app::command();
+        let mut visible: Vec<&str> =
+            root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible);
+    }
+
+    #[test]
+    fn top_level_help_lists_commands_by_topic() {
+        let help = app::command().term_width(100).render_help().to_string();
+        assert!(help.contains("\n\nApplications:\n  stack       Manage stacks"), "{help}");
+        assert!(help.contains("\n\nOptions:\n") && help.contains("--tlsverify"), "{help}");
+        assert!(!help.contains("data-path"), "{help}");
+    }
+
+    #[test]
+    fn every_example_parses() {
+        for example in EXAMPLES {
+            let line = example.line();
+            let words = crate::opts::words(&line).unwrap();
+            if let Err(error) = app::command().try_get_matches_from(words) {
+                panic!("invalid example `{line}`: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_example_is_in_the_help_of_its_command() {
+        let root = app::command();
+        for example in EXAMPLES {
+            let command = example.command.split(' ').try_fold(&root, |command, name| command.find_subcommand(name));
+            let help = command.and_then(Command::get_after_help).map(ToString::to_string).unwrap_or_default();
+            assert!(help.contains(&example.line()), "`{}` is not shown", example.line());
+        }
+    }
+}

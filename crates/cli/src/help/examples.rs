@@ -1,0 +1,134 @@
+//! The examples in the help, the man pages and the CLI reference. A test parses each of them.
+
+/// A command line that shows one use of a command.
+pub(super) struct Example {
+    /// The path of the command, such as `service create`.
+    pub(super) command: &'static str,
+    /// A description of what the example does.
+    pub(super) purpose: &'static str,
+    arguments: &'static str,
+}
+
+// === impl Example ===
+
+impl Example {
+    /// Returns the complete command line.
+    pub(super) fn line(&self) -> String {
+        format!("swarmlite {} {}", self.command, self.arguments).trim_end().to_owned()
+    }
+}
+
+const fn example(command: &'static str, purpose: &'static str, arguments: &'static str) -> Example {
+    Example { command, purpose, arguments }
+}
+
+/// All examples. A command shows its examples in this order.
+pub(super) const EXAMPLES: &[Example] = &[
+    example("dev up", "Start three managers and two workers on this host", ""),
+    example("dev up", "Try Swarmlite without Docker, with simulated containers", "--engine embedded"),
+    example("dev kill", "Test failover by simulating a power failure of the leader", "leader --containers"),
+    example("init", "Create a swarm whose other nodes reach this manager at 10.0.0.1", "--advertise-addr 10.0.0.1"),
+    example("init", "Recover from lost quorum by making this node the only manager", "--force-new-cluster"),
+    example(
+        "swarm init",
+        "Create a swarm whose other nodes reach this manager at 10.0.0.1",
+        "--advertise-addr 10.0.0.1",
+    ),
+    example("swarm init", "Recover from lost quorum by making this node the only manager", "--force-new-cluster"),
+    example(
+        "join",
+        "Join with a token from 'swarmlite swarm join-token worker' on a manager",
+        "--token TOKEN 10.0.0.1:2377",
+    ),
+    example(
+        "swarm join",
+        "Join with a token from 'swarmlite swarm join-token worker' on a manager",
+        "--token TOKEN 10.0.0.1:2377",
+    ),
+    example("swarm join-token", "Print the command that adds a worker", "worker"),
+    example("swarm join-token", "Replace the manager token, so that the old one stops working", "--rotate manager"),
+    example("swarm join-token create", "Let one worker join within the next hour", "--ttl 1h --uses 1 worker"),
+    example("swarm update", "Serve HTTP routes on the managers", "--route-nodes managers"),
+    example(
+        "swarm update",
+        "Get TLS certificates for routes from Let's Encrypt",
+        "--acme-server letsencrypt --acme-email ops@example.org",
+    ),
+    example("swarm update", "Require an unlock key whenever a manager restarts", "--autolock"),
+    example("swarm ca", "Replace the root CA and the certificates of all nodes", "--rotate"),
+    example("node ls", "List only the managers", "--filter role=manager"),
+    example("node update", "Move all tasks off a node before maintenance", "--availability drain node2"),
+    example("node update", "Add a label for use in placement constraints", "--label-add zone=east node2"),
+    example("node rebalance", "Preview which tasks would move", "--plan"),
+    example("stack deploy", "Deploy a stack named shop, and wait until it is running", "-c compose.yaml --wait shop"),
+    example(
+        "stack deploy",
+        "Preview a deployment that also removes services missing from the file",
+        "-c compose.yaml --prune --plan shop",
+    ),
+    example(
+        "stack config",
+        "Check two Compose files and print the merged result",
+        "-c compose.yaml -c production.yaml",
+    ),
+    example("stack rollback", "Undo the last deployment, and wait for the result", "--wait shop"),
+    example("stack rm", "Remove a stack, and wait until its tasks have stopped", "--detach=false shop"),
+    example(
+        "service create",
+        "Run three replicas, with container port 80 on port 8080 of every node",
+        "--name web --replicas 3 --publish 8080:80 nginx",
+    ),
+    example(
+        "service create",
+        "Serve a host name through the built-in reverse proxy",
+        "--name shop --route shop.example.org=80 nginx",
+    ),
+    example("service create", "Keep data in a named volume", "--name db --mount type=volume,src=db,dst=/data redis"),
+    example(
+        "service update",
+        "Roll out a new image, starting each new task before stopping the old one",
+        "--image nginx:1.27 --update-order start-first web",
+    ),
+    example(
+        "service update",
+        "Preview the effect of setting an environment variable",
+        "--env-add LOG_LEVEL=debug --plan web",
+    ),
+    example("service update", "Restart all tasks", "--force web"),
+    example("service scale", "Set the number of replicas of two services", "web=5 api=2"),
+    example("service rollback", "Undo the last update of a service", "web"),
+    example(
+        "service ps",
+        "List the current tasks of a service, without its history",
+        "--filter desired-state=running web",
+    ),
+    example("service logs", "Print the last 100 lines of each task, and follow new output", "--follow --tail 100 web"),
+    example("service exec", "Open a shell in the second replica of the service web", "-it web.2 sh"),
+    example("service why", "Find out why replicas are missing or an update is stuck", "web"),
+    example("task why", "Diagnose a task by the ID that 'swarmlite service ps' shows", "u4k2v9x1c7mq"),
+    example("network create", "Create a network that connects services across nodes", "--driver overlay backend"),
+    example(
+        "network create",
+        "Encrypt the traffic, and let standalone containers connect too",
+        "--driver overlay --opt encrypted --attachable tools",
+    ),
+    example("network check", "Test the connections between one node and all others", "node2"),
+    example("network why", "Find out why the service web cannot reach the service db", "web db"),
+    example("secret create", "Create a secret from a file", "db-password password.txt"),
+    example("secret update", "Replace the content of a secret", "db-password new-password.txt"),
+    example("config create", "Create a config from a file", "site nginx.conf"),
+    example("backup create", "Back up the swarm, and print a new key that you need to restore it", "swarm.bak"),
+    example("backup verify", "Check a backup with its key", "--key-file backup.key swarm.bak"),
+    example("restore", "Restore a backup on a new host while its daemon is stopped", "--key-file backup.key swarm.bak"),
+    example("dashboard", "Serve the dashboard on this host, and print a link that signs you in", ""),
+    example("dashboard login create", "Give a user read-only access for a day", "--viewer --ttl 24h alice"),
+    example(
+        "events",
+        "Show the service events of the last ten minutes, and follow new ones",
+        "--since 10m --filter type=service",
+    ),
+    example("simulate", "Check whether the other nodes have capacity if node2 fails", "--kill node2"),
+    example("simulate", "Combine several changes", "--drain node3 --scale web=10"),
+    example("daemon", "Run a node that serves /health and /metrics on a local port", "--health-addr 127.0.0.1:2378"),
+    example("completion", "Print the script for Bash; load it with: source <(swarmlite completion bash)", "bash"),
+];
