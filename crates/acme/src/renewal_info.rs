@@ -24,7 +24,11 @@ impl OrderDriver<'_> {
                 Err(failure) => Err(failure.to_string()),
             };
             if let Err(reason) = &response {
-                tracing::debug!(certificate = renewal.id, reason, "the ACME server returned no renewal information");
+                tracing::debug!(
+                    certificate = renewal.id,
+                    why = reason,
+                    "the ACME server returned no renewal information"
+                );
             }
             renewal.with_response(response.ok(), Timestamp::from_unix(self.seams.clock.unix_now()))
         });
@@ -38,7 +42,7 @@ async fn suggestion(account: &Account, id: &str) -> Result<RenewalSuggestion, Er
     let window = [info.suggested_window.start, info.suggested_window.end]
         .map(|time| Timestamp::from_unix(Duration::from_secs(time.unix_timestamp().try_into().unwrap_or_default())));
     if let Some(reason) = info.explanation_url {
-        tracing::info!(certificate = %id, reason, "the ACME server explained its suggested renewal window");
+        tracing::info!(certificate = %id, why = reason, "the ACME server explained its suggested renewal window");
     }
     Ok(RenewalSuggestion { window: window.into(), retry_after: ask_after })
 }

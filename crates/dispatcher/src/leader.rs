@@ -299,7 +299,7 @@ impl LeaderReports {
                 if !is_new_leader && !self.has_warned.swap(true, Ordering::Relaxed) =>
             {
                 tracing::warn!(
-                    unresponsive,
+                    silent = unresponsive,
                     ready,
                     "more than half of the nodes became unresponsive at the same time: no node is marked down until they return or the extended timeout expires; check this manager's network"
                 )

@@ -296,7 +296,7 @@ impl Runner {
                 RunEnd::Failed(reason) => reason,
             };
             let _ = handle.shutdown().await;
-            tracing::error!(reason, "gossip failed and is restarting");
+            tracing::error!(why = reason, "gossip failed and is restarting");
             self.shared.counters.add(|c| c.restarts += 1);
             handle = loop {
                 tokio::select! {

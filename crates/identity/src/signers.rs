@@ -153,7 +153,7 @@ impl CertificateSigner {
             match result.unwrap_or_else(timed_out).and_then(|(status, response)| validate(status, &response)) {
                 Ok(value) => return Ok(value),
                 Err(reason) => {
-                    tracing::warn!(url, reason, "an external certificate authority did not issue a certificate");
+                    tracing::warn!(url, why = reason, "an external certificate authority did not issue a certificate");
                     errors.push(format!("{url}: {reason}"));
                 }
             }

@@ -283,7 +283,9 @@ impl EncryptedTunnel {
         };
         match decryptor.decrypt(header, datagram, is_sender_valid) {
             Ok(segment) => reassembler.add(&segment, header.sequence_positions(), |frame| self.tap.write(frame)),
-            Err(reason) => tracing::trace!(network = %self.network, %from, ?reason, "dropped an encrypted datagram"),
+            Err(reason) => {
+                tracing::trace!(network = %self.network, %from, bad = ?reason, "dropped an encrypted datagram")
+            }
         }
     }
 

@@ -281,7 +281,7 @@ impl Server {
         };
         match reason {
             Some(reason) => warn_refused(&self.validity_warnings, remote, format_args!("{reason}")),
-            None => tracing::debug!(%remote, %error, "connection refused"),
+            None => tracing::debug!(%remote, refused = %error, "connection refused"),
         }
     }
 

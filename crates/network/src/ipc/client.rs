@@ -195,7 +195,7 @@ impl DataPathClient {
                 match self.launcher.connect_or_start(is_supervised).await {
                     Ok(handshake) => break handshake,
                     Err(reason) => {
-                        tracing::warn!(reason, "the data path process is unavailable; retrying");
+                        tracing::warn!(why = reason, "the data path process is unavailable; retrying");
                         self.last_error.send_replace(Some(FabricError::new("manage this node's networks", reason)));
                         sleep(RESTART_DELAY).await;
                     }

@@ -325,7 +325,7 @@ impl Fabric for LinuxFabric {
         }
         match result {
             Ok(deleted) => {
-                tracing::debug!(sandbox, deleted, "updated a container's VIP rules");
+                tracing::debug!(sandbox, ended = deleted, "updated a container's VIP rules");
                 Ok(true)
             }
             Err(NamespaceError::NotFound(_)) => Ok(false),

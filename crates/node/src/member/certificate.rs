@@ -94,10 +94,10 @@ impl Member {
         let (until, clock) = (ca::format_utc(until), ca::format_utc(now));
         match trigger {
             RenewalReason::Role | RenewalReason::Promotion => {
-                tracing::debug!(?trigger, reason, "no new certificate yet")
+                tracing::debug!(why = ?trigger, reason, "no new certificate yet")
             }
             _ => {
-                tracing::warn!(?trigger, reason, until, clock, "failed to renew this node's certificate; retrying")
+                tracing::warn!(why = ?trigger, reason, until, clock, "failed to renew this node's certificate; retrying")
             }
         }
     }

@@ -354,7 +354,7 @@ impl Member {
         let (cluster, ingress) = created.map_or_else(
             |reason| {
                 tracing::warn!(
-                    ?reason,
+                    why = ?reason,
                     "failed to create the ingress network: services cannot publish ports on every node"
                 );
                 (new_cluster.cluster.clone(), None)
