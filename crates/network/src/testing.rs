@@ -11,6 +11,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 use std::sync::Arc;
 
+pub use crate::tunnel::fuzzing::{reassemble_frames, split_frame};
+
 /// This node's data-path address.
 pub const NODE: &str = "192.0.2.1";
 

@@ -5,6 +5,8 @@
 //! frames for a known remote container are sent, and broadcasts never are.
 
 mod frame;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod fuzzing;
 mod peers;
 mod replay_window;
 mod session;

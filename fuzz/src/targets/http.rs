@@ -2,6 +2,7 @@
 
 use super::{InputRunner, Target, ensure, texts};
 use crate::targets::json::support::{World, manager};
+use seams::Stream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Runtime;
@@ -84,7 +85,7 @@ fn start() -> InputRunner {
     let (runtime, world) = start_manager();
     let corpus = (TARGET.corpus)();
     Box::new(move |input| {
-        let reply = runtime.block_on(exchange(&world, input));
+        let reply = runtime.block_on(async { exchange(world.connect(), input).await });
         // A valid request must get a response, or the target tests nothing.
         ensure(!reply.is_empty() || !corpus.iter().any(|valid| valid == input), || {
             "no response to a valid request".into()
@@ -96,10 +97,15 @@ fn start() -> InputRunner {
     })
 }
 
-/// Starts a manager with one service, on a runtime whose clock advances automatically when idle.
-pub(super) fn start_manager() -> (Runtime, World) {
+/// Builds a runtime whose clock advances automatically when idle.
+pub(super) fn paused_runtime() -> Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-    let runtime = runtime.expect("failed to build the runtime");
+    runtime.expect("failed to build the runtime")
+}
+
+/// Starts a manager with one service, on a [`paused_runtime`].
+pub(super) fn start_manager() -> (Runtime, World) {
+    let runtime = paused_runtime();
     let world = runtime.block_on(async {
         let world = manager().await;
         world.service("web", 1).await;
@@ -109,8 +115,8 @@ pub(super) fn start_manager() -> (Runtime, World) {
 }
 
 /// Sends bytes, and reads until the server closes the connection.
-pub(super) async fn exchange(world: &World, input: &[u8]) -> Vec<u8> {
-    let (mut from, mut to) = tokio::io::split(world.connect());
+pub(super) async fn exchange(stream: impl Stream, input: &[u8]) -> Vec<u8> {
+    let (mut from, mut to) = tokio::io::split(stream);
     let mut reply = Vec::new();
     // Keep the write half open, because HTTP/1 servers treat a half-close as a disconnect.
     let write = async { drop(to.write_all(input).await) };

@@ -75,7 +75,7 @@ fn start() -> InputRunner {
         )
         .into_bytes();
         request.extend_from_slice(body);
-        let reply = runtime.block_on(exchange(&world, &request));
+        let reply = runtime.block_on(async { exchange(world.connect(), &request).await });
         let (status, response_body) =
             parse_response(&reply).ok_or_else(|| format!("{path}: {}", reply.escape_ascii()))?;
         match status {

@@ -2,6 +2,7 @@
 
 mod compose;
 mod csr;
+mod dns;
 mod frames;
 mod gossip;
 mod grants;
@@ -9,10 +10,13 @@ mod grpc;
 mod http;
 mod json;
 mod names;
+mod proxy;
+mod routes;
 mod sealed;
 mod store;
 mod templates;
 mod tokens;
+mod tunnel;
 
 /// A parser under test, with its seed data and checks.
 #[derive(Clone, Copy)]
@@ -50,6 +54,11 @@ pub fn all() -> &'static [Target] {
         store::TARGET,
         templates::TARGET,
         frames::TARGET,
+        proxy::TARGET,
+        routes::RULES,
+        routes::LABELS,
+        dns::TARGET,
+        tunnel::TARGET,
     ]
 }
 

@@ -40,10 +40,10 @@ pub(super) const TARGET: Target = Target {
 };
 
 /// Produces fixed keys and nonces, so that the corpus is reproducible.
-struct FixedRand(Mutex<FuzzRng>);
+pub(super) struct FixedRand(Mutex<FuzzRng>);
 
 impl FixedRand {
-    fn new(part: u64) -> Arc<FixedRand> {
+    pub(super) fn new(part: u64) -> Arc<FixedRand> {
         Arc::new(FixedRand(Mutex::new(FuzzRng::new("sealed", part, 0))))
     }
 }

@@ -1,0 +1,143 @@
+//! Routing rules, and the service labels that define routes.
+
+use super::{InputRunner, Target, ensure, texts};
+use ::routes::{Labels, Route, RouteRequest, RouteTable, Rule};
+
+/// The requests that rules are evaluated for.
+const REQUESTS: [RouteRequest<'static>; 4] = [
+    RouteRequest { host: "a.org", path: "/", method: "GET" },
+    RouteRequest { host: "a.org", path: "/api/x", method: "POST" },
+    RouteRequest { host: "www.b.org", path: "/api", method: "GET" },
+    RouteRequest { host: "unrelated.example", path: "/", method: "GET" },
+];
+
+const DICTIONARY: &[&[u8]] = &[
+    b"`",
+    b"\"",
+    b"(",
+    b")",
+    b"!",
+    b" && ",
+    b" || ",
+    b",",
+    b";",
+    b":",
+    b"\\",
+    b"{",
+    b"}",
+    b"*.",
+    b"/..",
+    b"%2f",
+    b"%",
+    b"\n",
+    b"=",
+    "ü".as_bytes(),
+    b"Host(`a.org`)",
+    b"PathPrefix(`/`)",
+    b"Query(`a`)",
+    b"Regexp",
+    b"@file",
+    b"65536",
+    b"-1",
+    b"\ntraefik.enable=false",
+    b"\ntraefik.http.routers.web.priority=1",
+    b"\ntraefik.http.routers.web.middlewares=missing",
+];
+
+pub(super) const RULES: Target = Target {
+    name: "route-rules",
+    about: "Traefik's routing rules: parsing and matching",
+    corpus: || {
+        texts(&[
+            "Host(`a.org`)",
+            "Host(`a.org`, `www.b.org`) && PathPrefix(`/api`)",
+            "(Host(`a.org`) && !Path(`/api/x`)) || (Host(`www.b.org`) && Method(`GET`))",
+            "Host(\"a.org\") && (Method(`POST`) || Header(`X-Key`, `1`))",
+            "HostRegexp(`{host:.+}`)",
+            "Host(`a.org`) && PathRegexp(`^/api`)",
+        ])
+    },
+    dictionary: DICTIONARY,
+    bytes_max: 1024,
+    start: start_rules,
+};
+
+/// Each line of an input is one label, as `KEY=VALUE`.
+pub(super) const LABELS: Target = Target {
+    name: "route-labels",
+    about: "the labels of routes: swarmlite.route, Traefik's routers, services and middlewares",
+    corpus: || {
+        texts(&[
+            "swarmlite.route=a.org,www.b.org/api\nswarmlite.route.port=8080",
+            "traefik.enable=true\ntraefik.http.routers.web.rule=Host(`a.org`) && PathPrefix(`/api`)\n\
+             traefik.http.routers.web.tls=true\ntraefik.http.services.web.loadbalancer.server.port=80",
+            "traefik.http.routers.web.rule=Host(`a.org`)\ntraefik.http.routers.web.middlewares=strip,allow\n\
+             traefik.http.middlewares.strip.stripprefix.prefixes=/api\n\
+             traefik.http.middlewares.allow.ipallowlist.sourcerange=192.0.2.0/24",
+            "traefik.http.routers.web.rule=Host(`www.b.org`)\ntraefik.http.routers.web.middlewares=secure\n\
+             traefik.http.middlewares.secure.redirectscheme.scheme=https",
+            "traefik.frontend.rule=Host:a.org;PathPrefix:/api\ntraefik.port=80",
+        ])
+    },
+    dictionary: DICTIONARY,
+    bytes_max: 1024,
+    start: start_labels,
+};
+
+fn start_rules() -> InputRunner {
+    let corpus = (RULES.corpus)();
+    Box::new(move |input| {
+        let text = String::from_utf8_lossy(input);
+        let rule = match Rule::parse(&text) {
+            Ok(rule) => rule,
+            Err(error) => {
+                return ensure(!corpus.iter().any(|valid| valid == input), || {
+                    format!("a valid rule was rejected: {error}")
+                });
+            }
+        };
+        // The negation may exceed the limits, and the result of an unsupported matcher is unknown.
+        let negated = Rule::parse(&format!("!({text})")).ok().filter(|rule| rule.unsupported_matcher().is_none());
+        for request in &REQUESTS {
+            let matches = rule.matches(request);
+            let is_named = rule.hosts().iter().any(|host| host.matches(request.host));
+            ensure(!matches || !rule.names_hosts() || is_named, || {
+                format!("{rule:?} matches a host that it does not name: {request:?}")
+            })?;
+            ensure(negated.as_ref().is_none_or(|negated| negated.matches(request) != matches), || {
+                format!("{rule:?} and its negation agree on {request:?}")
+            })?;
+        }
+        Ok(())
+    })
+}
+
+fn start_labels() -> InputRunner {
+    let corpus = (LABELS.corpus)();
+    Box::new(move |input| {
+        let text = String::from_utf8_lossy(input);
+        let pairs = text.lines().filter_map(|line| line.split_once('='));
+        let labels: Labels = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let parsed = ::routes::read([&labels]).remove(0);
+        let is_valid = !parsed.routes.is_empty() && parsed.errors.is_empty();
+        ensure(is_valid || !corpus.iter().any(|valid| valid == input), || {
+            format!("valid labels were rejected: {parsed:?}")
+        })?;
+        for route in &parsed.routes {
+            ensure(route.is_open || !parsed.errors.is_empty(), || {
+                format!("a route is closed without an error: {route:?}")
+            })?;
+            let is_confined = route.rule.unsupported_matcher().is_none()
+                && (route.rule.names_hosts() || route.middlewares.requires_https());
+            ensure(!route.is_open || is_confined, || format!("an open route can capture other hosts: {route:?}"))?;
+        }
+        let (table, _) = RouteTable::new([parsed.clone()]);
+        for request in &REQUESTS {
+            let applies = |route: &Route| route.entry_points.https && route.rule.matches(request);
+            let found = table.find(true, request).map(|(_, route)| route);
+            let is_correct = found.map_or_else(|| !parsed.routes.iter().any(applies), applies);
+            ensure(is_correct, || format!("the table found {found:?} for {request:?}"))?;
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,116 @@
+//! The frames of encrypted tunnels: segmentation on the sender, and reassembly after decryption on the receiver.
+
+use super::{InputRunner, Target, ensure};
+use network::testing::{reassemble_frames, split_frame};
+use std::ops::Range;
+
+/// The size of both a frame's offload header (`struct virtio_net_hdr`) and a segment's header.
+const HEADER_BYTES: usize = 10;
+/// The position of the destination and source MAC addresses, in both a frame and a segment.
+const MAC_ADDRESSES: Range<usize> = HEADER_BYTES..HEADER_BYTES + 12;
+
+// The offload types, in the second byte of a frame.
+const UNSEGMENTED: u8 = 0;
+const TCP_V4: u8 = 1;
+const TCP_V6: u8 = 4;
+const UDP: u8 = 5;
+
+pub(super) const TARGET: Target = Target {
+    name: "tunnel",
+    about: "frames in encrypted tunnels: offload headers, segments, reassembly",
+    corpus,
+    dictionary: &[
+        b"\0\0",
+        b"\0\x01",
+        b"\xff\xff",
+        b"\x08\x00",
+        b"\x86\xdd",
+        b"\x01\x01",
+        b"\x03\x01",
+        b"\x03\x02",
+        b"\x50",
+        b"\xf0",
+    ],
+    bytes_max: 1024,
+    start,
+};
+
+/// The first byte selects the mode. For 0, the rest is a frame from the kernel. Otherwise it is a sequence of segments
+/// from a peer, each preceded by its length.
+fn corpus() -> Vec<Vec<u8>> {
+    let mut inputs = Vec::new();
+    for frame in [UNSEGMENTED, TCP_V4, TCP_V6, UDP].map(sample_frame) {
+        let mut from_peer = vec![1];
+        for segment in split_frame(&frame) {
+            from_peer.push(u8::try_from(segment.len()).expect("the segment is short"));
+            from_peer.extend(segment);
+        }
+        inputs.extend([[&[0][..], &frame].concat(), from_peer]);
+    }
+    inputs
+}
+
+/// Builds a frame with 100 bytes of payload and a segment size of 40.
+fn sample_frame(offload: u8) -> Vec<u8> {
+    let (protocol, checksum, transport) = match offload {
+        UDP => (17, 6, vec![0, 53, 0, 53, 0, 108, 0, 0]),
+        _ => (6, 16, vec![0x1f, 0x90, 0, 80, 0, 0, 0, 1, 0, 0, 0, 9, 0x50, 0x19, 1, 0, 0, 0, 0, 0]),
+    };
+    let length = transport.len() as u8 + 100;
+    let mut headers = vec![2, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 2];
+    if offload == TCP_V6 {
+        headers.extend([0x86, 0xdd, 0x60, 0, 0, 0, 0, length, protocol, 64]);
+        headers.extend([0xfd; 32]);
+    } else {
+        headers.extend([0x08, 0, 0x45, 0, 0, 20 + length, 0, 1, 0x40, 0, 64, protocol, 0, 0, 10, 0, 1, 5, 10, 0, 1, 6]);
+    }
+    let mut frame = vec![1, offload];
+    frame.extend([0, 40, headers.len() as u16, checksum].into_iter().flat_map(u16::to_ne_bytes));
+    frame.extend(headers.into_iter().chain(transport).chain(0..100));
+    frame
+}
+
+fn start() -> InputRunner {
+    let corpus = corpus();
+    Box::new(move |input| {
+        let Some((mode, rest)) = input.split_first() else { return Ok(()) };
+        let segments = if *mode == 0 { split_frame(rest) } else { length_prefixed(rest) };
+        let frames = reassemble_frames(&segments);
+        ensure(!frames.is_empty() || !corpus.iter().any(|valid| valid == input), || {
+            "a valid frame was dropped".into()
+        })?;
+        if *mode == 0 && !segments.is_empty() && is_reassembled_whole(rest) {
+            let is_unchanged = matches!(&frames[..], [frame] if frame[HEADER_BYTES..] == rest[HEADER_BYTES..]);
+            ensure(is_unchanged, || format!("the frame changed in a round trip: {frames:?}"))?;
+        }
+        let size = |parts: &[Vec<u8>]| parts.iter().map(Vec::len).sum::<usize>();
+        ensure(size(&frames) <= size(&segments), || "the frames are larger than their segments".into())?;
+        // A tunnel checks the source address of each segment, so reassembly must not produce another one.
+        let is_checked =
+            |frame: &Vec<u8>| segments.iter().any(|segment| segment.get(MAC_ADDRESSES) == Some(&frame[MAC_ADDRESSES]));
+        ensure(frames.iter().all(is_checked), || format!("a frame has MAC addresses that no segment has: {frames:?}"))
+    })
+}
+
+/// Returns true for an unsegmented frame, and for a TCP frame with complete headers. UDP datagrams arrive separately.
+fn is_reassembled_whole(frame: &[u8]) -> bool {
+    let Some(&[_, offload, _, _, _, _, first, second, _, _]) = frame.first_chunk::<HEADER_BYTES>() else {
+        return false;
+    };
+    let data_offset = frame.get(HEADER_BYTES + usize::from(u16::from_ne_bytes([first, second])) + 12);
+    match offload {
+        UNSEGMENTED => frame.len() >= MAC_ADDRESSES.end,
+        TCP_V4 | TCP_V6 => data_offset.is_some_and(|byte| byte >> 4 >= 5),
+        _ => false,
+    }
+}
+
+fn length_prefixed(mut bytes: &[u8]) -> Vec<Vec<u8>> {
+    let mut parts = Vec::new();
+    while let Some((length, rest)) = bytes.split_first() {
+        let (part, rest) = rest.split_at(usize::from(*length).min(rest.len()));
+        parts.push(part.to_vec());
+        bytes = rest;
+    }
+    parts
+}
