@@ -1,14 +1,17 @@
-//! The same commands to a real Docker Swarm and to Swarmlite, and in what their answers differ: `cargo xtask compare`.
+//! `cargo xtask compare`: sends the same commands to a real Docker Swarm and to Swarmlite, and compares their output.
 //!
-//! The commands are in `tests/compare/commands.txt`, the known differences, each with an explanation, in
-//! `tests/compare/differences.txt`. A difference without an explanation fails, and so does an explanation without a
-//! difference. `docs/reference/compatibility.md` lists the explanations, and `record.md` beside this file has what both sides answered.
+//! The commands are in `tests/compare/commands.txt`, and the known differences with their explanations are in
+//! `tests/compare/differences.txt`. An unexplained difference fails the run, and so does an unused explanation.
+//! `docs/reference/compatibility.md` lists the explanations, and `record.md` in this directory records the output.
 //!
-//! `--only NAME` runs sections whose name matches (`*` for anything; several times: any of them), `--show` prints all
-//! answers, `--commands PATH` takes other commands, `--docker` prints those of Docker Swarm alone and compares nothing, `--write PATH` writes the record.
+//! - `--only NAME` runs the sections whose names match. `*` is a wildcard, and the option can be repeated.
+//! - `--commands PATH` reads the commands from another file.
+//! - `--show` prints all output.
+//! - `--docker` prints only Docker Swarm's output and compares nothing.
+//! - `--write PATH` writes the record.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::disallowed_methods)] // the real machine
+#![allow(clippy::disallowed_methods)] // runs on the real host
 
 mod judge;
 mod mask;
@@ -29,16 +32,19 @@ use tokio::time::Instant;
 
 const COMMANDS: &str = include_str!("../../../compare/commands.txt");
 const DIFFERENCES: &str = include_str!("../../../compare/differences.txt");
-/// Sections at the same time: two processors are shared by both sides.
-const AT_A_TIME: usize = 10;
-/// When so many sections have differed twice, no more are run again: the comparison has failed, and there is enough to read.
-const TWICE_MAX: usize = 3;
-/// For all sections; it is far less.
-const LIMIT: Duration = Duration::from_secs(1200);
+/// How many sections run concurrently. Both sides share two CPUs.
+const CONCURRENCY: usize = 10;
+/// Reruns stop after this many have failed, because the comparison has failed anyway.
+const MAX_FAILED_RERUNS: usize = 3;
+/// The timeout for the whole comparison, which normally takes much less time.
+const TIMEOUT: Duration = Duration::from_secs(1200);
 
-/// What was asked for.
+/// The result of each step of a section on one side. A successful `until` step yields `None`.
+type StepResults = Vec<Outcome<Option<MaskedOutput>>>;
+
+/// The command-line options.
 #[derive(Debug, Default)]
-struct Asked {
+struct Options {
     only: Vec<String>,
     show: bool,
     docker: bool,
@@ -46,29 +52,31 @@ struct Asked {
     write: Option<PathBuf>,
 }
 
-/// What came of a section.
-pub(crate) struct Played {
+/// The comparison of one section.
+pub(crate) struct SectionResult {
     pub(crate) section: Section,
-    pub(crate) commands: Vec<Answered>,
-    /// What neither side did, or what could not be tried.
-    pub(crate) broken: Vec<String>,
+    pub(crate) commands: Vec<CommandResult>,
+    /// The steps that failed on both sides.
+    errors: Vec<String>,
+    /// Swarmlite's results, which are kept for a rerun of Docker's side.
+    lite: StepResults,
 }
 
-/// What came of a command.
-pub(crate) struct Answered {
+/// The comparison of one command.
+pub(crate) struct CommandResult {
     pub(crate) line: String,
     pub(crate) docker: MaskedOutput,
     pub(crate) lite: MaskedOutput,
-    /// In what they differ, each with the name of the rule that explains it.
+    /// The differences, each with the name of the rule that explains it.
     pub(crate) differences: Vec<(Difference, Option<String>)>,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let outcome = async {
-        let asked = Asked::parse(std::env::args().skip(1))?;
-        let worked = tokio::time::timeout(LIMIT, compare(&asked));
-        worked.await.map_err(|_| format!("it takes longer than {LIMIT:?}"))?
+        let options = Options::parse(std::env::args().skip(1))?;
+        let comparison = tokio::time::timeout(TIMEOUT, compare(&options));
+        comparison.await.map_err(|_| format!("the comparison timed out after {TIMEOUT:?}"))?
     };
     match outcome.await {
         Ok(true) => ExitCode::SUCCESS,
@@ -80,177 +88,191 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Plays all sections; whether all is as expected.
-async fn compare(asked: &Asked) -> Outcome<bool> {
-    let sections = asked.chosen(script::parse(&asked.text()?).map_err(|error| format!("the commands: {error}"))?)?;
+/// Runs the selected sections. Returns true if all of them pass.
+async fn compare(options: &Options) -> Outcome<bool> {
+    let sections = options
+        .select(script::parse(&options.read_commands()?).map_err(|error| format!("invalid commands: {error}"))?)?;
     let rules = judge::rules(DIFFERENCES).map_err(|error| format!("differences.txt: {error}"))?;
     let sides = Sides::start().await?;
-    eprintln!("{} beside {}", sides.lite.version, sides.docker.version);
+    eprintln!("comparing {} with {}", sides.lite.version, sides.docker.version);
     let (alone, together): (Vec<Section>, Vec<Section>) = sections.into_iter().partition(|section| section.alone);
-    if asked.docker {
-        let plays = together.iter().map(|section| dockers(&sides, section));
-        futures::stream::iter(plays).buffered(AT_A_TIME).collect::<()>().await;
+    if options.docker {
+        let runs = together.iter().map(|section| print_docker_output(&sides, section));
+        futures::stream::iter(runs).buffered(CONCURRENCY).collect::<()>().await;
         for section in &alone {
-            dockers(&sides, section).await;
+            print_docker_output(&sides, section).await;
         }
         return Ok(true);
     }
-    let plays = together.into_iter().map(|section| play(&sides, &rules, section));
-    let mut played: Vec<Played> = futures::stream::iter(plays).buffered(AT_A_TIME).collect().await;
+    let runs = together.into_iter().map(|section| run_section(&sides, &rules, section));
+    let mut results: Vec<SectionResult> = futures::stream::iter(runs).buffered(CONCURRENCY).collect().await;
     for section in alone {
-        played.push(play(&sides, &rules, section).await);
+        results.push(run_section(&sides, &rules, section).await);
     }
-    again(&sides, &rules, &mut played).await;
-    let mut failed = played.iter().filter(|played| !played.report(asked.show)).count();
-    let passed = played.len() - failed;
-    if asked.all() {
-        let used: BTreeSet<&str> = played.iter().flat_map(Played::rules).collect();
+    rerun_docker(&sides, &rules, &mut results).await;
+    let mut failed = results.iter().filter(|result| !result.report(options.show)).count();
+    let passed = results.len() - failed;
+    if options.runs_all_sections() {
+        let used: BTreeSet<&str> = results.iter().flat_map(SectionResult::rules).collect();
         for rule in rules.iter().filter(|rule| !used.contains(rule.name.as_str())) {
-            println!("rule {}: nothing differs like this any more; remove it from differences.txt", rule.name);
+            println!("rule {}: no difference matches it; remove it from differences.txt", rule.name);
             failed += 1;
         }
     }
-    if let Some(path) = &asked.write {
-        let text = record::markdown(&sides, &played);
-        std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    if let Some(path) = &options.write {
+        let text = record::markdown(&sides, &results);
+        std::fs::write(path, text).map_err(|error| format!("failed to write {}: {error}", path.display()))?;
     }
     println!("{passed} passed, {failed} failed");
     Ok(failed == 0)
 }
 
-/// Shows what Docker Swarm alone makes of a section.
-async fn dockers(sides: &Sides, section: &Section) {
-    let answers = sides.docker.play(&section.steps).await;
-    for (step, answer) in section.steps.iter().zip(answers) {
-        match answer {
+/// Prints Docker Swarm's output for a section.
+async fn print_docker_output(sides: &Sides, section: &Section) {
+    let results = sides.docker.run_steps(&section.steps).await;
+    for (step, result) in section.steps.iter().zip(results) {
+        match result {
             Ok(None) => {}
-            Ok(Some(seen)) => println!("\n[{}] $ {}\n{}", section.name, step.line, record::answer(&seen)),
-
+            Ok(Some(output)) => println!("\n[{}] $ {}\n{}", section.name, step.line, record::format_output(&output)),
             Err(error) => println!("\n[{}] {error}", section.name),
         }
     }
 }
 
-/// Runs the sections once more that should not differ, with nothing beside them. Ten at a time, one side or the other now and then
-/// does not come to something in time (Docker's resolver gives no answer, its start-first update takes the old task along), and on
-/// a machine that is slow for a minute neither does; what differs for a reason differs again.
-async fn again(sides: &Sides, rules: &[Rule], played: &mut [Played]) {
-    let mut twice = 0;
-    for first in played.iter_mut().filter(|played| !played.is_good()) {
-        println!("once more, with nothing beside it, as this should not differ:");
-        first.report(false);
-        *first = play(sides, rules, first.section.clone()).await;
-        twice += usize::from(!first.is_good());
-        if twice == TWICE_MAX {
+/// Runs Docker's side of each failed section again, one section at a time. Under load, Docker Swarm sometimes misses a
+/// deadline: its resolver does not respond, or a start-first update stops the old task too early. Swarmlite gets no
+/// second attempt.
+async fn rerun_docker(sides: &Sides, rules: &[Rule], results: &mut [SectionResult]) {
+    let mut failed = 0;
+    for result in results.iter_mut().filter(|result| !result.passed()) {
+        println!("running Docker Swarm's side again, alone, because of this failure:");
+        result.report(false);
+        *result = result.with_docker_results(rules, sides.docker.run_steps(&result.section.steps).await);
+        failed += usize::from(!result.passed());
+        if failed == MAX_FAILED_RERUNS {
             return;
         }
     }
 }
 
-/// Runs a section on both sides, each in its own time.
-async fn play(sides: &Sides, rules: &[Rule], section: Section) -> Played {
-    let began = Instant::now();
-    let (docker, lite) = tokio::join!(sides.docker.play(&section.steps), sides.lite.play(&section.steps));
-    let (mut commands, mut broken) = (Vec::new(), Vec::new());
-    for ((step, docker), lite) in section.steps.iter().zip(docker).zip(lite) {
-        let (docker, lite, differences) = match (docker, lite) {
-            (Ok(None), Ok(None)) => continue,
-            (Ok(Some(docker)), Ok(Some(lite))) => {
-                let differences = docker.differences(&lite);
-                (docker, lite, differences)
-            }
-            (Err(docker), Err(lite)) => {
-                broken.push(format!("on both sides: {docker}\n{lite}"));
-                continue;
-            }
-            (docker, lite) => {
-                let text =
-                    |outcome: Outcome<Option<MaskedOutput>>| outcome.err().unwrap_or_else(|| "it comes to that".into());
-                let difference = Difference::new("until", &text(docker), &text(lite));
-                (MaskedOutput::nothing(), MaskedOutput::nothing(), vec![difference])
-            }
-        };
-        let explained = |difference: &Difference| {
-            rules.iter().find(|rule| rule.explains(&section.name, &step.line, difference)).map(|rule| rule.name.clone())
-        };
-        let differences = differences.into_iter().map(|difference| (explained(&difference), difference));
-        let differences = differences.map(|(rule, difference)| (difference, rule)).collect();
-        commands.push(Answered { line: step.line.clone(), docker, lite, differences });
-    }
-    eprintln!("  {} ({:.1} s)", section.name, began.elapsed().as_secs_f64());
-    Played { section, commands, broken }
+/// Runs a section on both sides concurrently.
+async fn run_section(sides: &Sides, rules: &[Rule], section: Section) -> SectionResult {
+    let started = Instant::now();
+    let (docker, lite) = tokio::join!(sides.docker.run_steps(&section.steps), sides.lite.run_steps(&section.steps));
+    eprintln!("  {} ({:.1} s)", section.name, started.elapsed().as_secs_f64());
+    SectionResult::new(section, rules, docker, lite)
 }
 
-// === impl Asked ===
+// === impl Options ===
 
-impl Asked {
+impl Options {
     fn parse(args: impl Iterator<Item = String>) -> Outcome<Self> {
-        let (mut asked, mut args) = (Self::default(), args);
+        let (mut options, mut args) = (Self::default(), args);
         while let Some(arg) = args.next() {
-            let mut value = || args.next().ok_or_else(|| format!("{arg} needs a value"));
+            let mut value = || args.next().ok_or_else(|| format!("{arg} requires a value"));
             match arg.as_str() {
-                "--only" => asked.only.push(value()?),
-                "--commands" => asked.commands = Some(PathBuf::from(value()?)),
-                "--write" => asked.write = Some(PathBuf::from(value()?)),
-                "--show" => asked.show = true,
-                "--docker" => asked.docker = true,
+                "--only" => options.only.push(value()?),
+                "--commands" => options.commands = Some(PathBuf::from(value()?)),
+                "--write" => options.write = Some(PathBuf::from(value()?)),
+                "--show" => options.show = true,
+                "--docker" => options.docker = true,
                 _ => {
                     return Err(format!(
-                        "unknown argument {arg}: there are --only NAME, --commands PATH, --show, --docker and --write PATH"
+                        "unknown argument {arg}; the options are --only NAME, --commands PATH, --show, --docker and --write PATH"
                     ));
                 }
             }
         }
-        if asked.write.is_some() && !asked.all() {
-            return Err("--write records all sections: it does not go with --only and --commands".into());
+        if options.write.is_some() && !options.runs_all_sections() {
+            return Err("--write records all sections, so it cannot be combined with --only or --commands".into());
         }
-        Ok(asked)
+        Ok(options)
     }
 
-    /// Whether all sections are run.
-    fn all(&self) -> bool {
+    /// Returns true if all sections run.
+    fn runs_all_sections(&self) -> bool {
         self.only.is_empty() && self.commands.is_none()
     }
 
-    fn text(&self) -> Outcome<String> {
+    fn read_commands(&self) -> Outcome<String> {
         match &self.commands {
             None => Ok(COMMANDS.into()),
             Some(path) => std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display())),
         }
     }
 
-    fn chosen(&self, mut sections: Vec<Section>) -> Outcome<Vec<Section>> {
+    fn select(&self, mut sections: Vec<Section>) -> Outcome<Vec<Section>> {
         sections.retain(|section| {
             self.only.is_empty() || self.only.iter().any(|pattern| judge::matches(pattern, &section.name))
         });
-        if sections.is_empty() { Err("no section has such a name".into()) } else { Ok(sections) }
+        if sections.is_empty() { Err("no section matches --only".into()) } else { Ok(sections) }
     }
 }
 
-// === impl Played ===
+// === impl SectionResult ===
 
-impl Played {
-    /// The rules that explain something here.
+impl SectionResult {
+    /// Compares the results of both sides.
+    fn new(section: Section, rules: &[Rule], docker: StepResults, lite: StepResults) -> Self {
+        let (mut commands, mut errors) = (Vec::new(), Vec::new());
+        for ((step, docker), lite) in section.steps.iter().zip(docker).zip(lite.clone()) {
+            let (docker, lite, differences) = match (docker, lite) {
+                (Ok(None), Ok(None)) => continue,
+                (Ok(Some(docker)), Ok(Some(lite))) => {
+                    let differences = docker.differences(&lite);
+                    (docker, lite, differences)
+                }
+                (Err(docker), Err(lite)) => {
+                    errors.push(format!("failed on both sides: {docker}\n{lite}"));
+                    continue;
+                }
+                (docker, lite) => {
+                    let text = |outcome: Outcome<Option<MaskedOutput>>| {
+                        outcome.err().unwrap_or_else(|| "the condition was met".into())
+                    };
+                    let difference = Difference::new("until", &text(docker), &text(lite));
+                    (MaskedOutput::nothing(), MaskedOutput::nothing(), vec![difference])
+                }
+            };
+            let explained = |difference: &Difference| {
+                rules
+                    .iter()
+                    .find(|rule| rule.explains(&section.name, &step.line, difference))
+                    .map(|rule| rule.name.clone())
+            };
+            let differences = differences.into_iter().map(|difference| (explained(&difference), difference));
+            let differences = differences.map(|(rule, difference)| (difference, rule)).collect();
+            commands.push(CommandResult { line: step.line.clone(), docker, lite, differences });
+        }
+        Self { section, commands, errors, lite }
+    }
+
+    /// Compares new results from Docker Swarm with Swarmlite's original results.
+    fn with_docker_results(&self, rules: &[Rule], docker: StepResults) -> Self {
+        Self::new(self.section.clone(), rules, docker, self.lite.clone())
+    }
+
+    /// Returns the names of the rules that explain this section's differences.
     fn rules(&self) -> impl Iterator<Item = &str> {
         self.commands.iter().flat_map(|command| &command.differences).filter_map(|(_, rule)| rule.as_deref())
     }
 
-    /// Whether everything was tried, and every difference has its rule.
-    fn is_good(&self) -> bool {
-        self.broken.is_empty()
+    /// Returns true if no step failed on both sides and a rule explains every difference.
+    fn passed(&self) -> bool {
+        self.errors.is_empty()
             && self.commands.iter().flat_map(|command| &command.differences).all(|(_, rule)| rule.is_some())
     }
 
-    /// Says what is wrong, and everything on request; whether nothing is.
+    /// Prints the failures, and all output if `all` is set. Returns true if the section passed.
     fn report(&self, all: bool) -> bool {
-        for text in &self.broken {
+        for text in &self.errors {
             println!("section {}: {text}", self.section.name);
         }
         for command in &self.commands {
             if all {
                 println!("\n[{}] $ {}", self.section.name, command.line);
-                for (side, seen) in [("docker", &command.docker), ("swarmlite", &command.lite)] {
-                    println!("  {side} ({}):\n{}\n{}", seen.code, seen.stdout, seen.stderr);
+                for (side, output) in [("docker", &command.docker), ("swarmlite", &command.lite)] {
+                    println!("  {side} ({}):\n{}\n{}", output.code, output.stdout, output.stderr);
                 }
             }
             for (difference, _) in command.differences.iter().filter(|(_, rule)| rule.is_none()) {
@@ -259,7 +281,7 @@ impl Played {
                 println!("    Swarmlite:    {}", difference.lite.replace('\n', "\n                  "));
             }
         }
-        self.is_good()
+        self.passed()
     }
 }
 
@@ -269,29 +291,29 @@ mod tests {
 
     // Promise: cli-compare
     #[test]
-    fn the_record_has_every_command_and_every_difference() {
+    fn record_has_every_command_and_difference() {
         let record = include_str!("record.md");
         let missing = |text: &str| (!record.contains(text)).then(|| text.trim().to_string());
         let mut stale: Vec<String> = Vec::new();
-        for section in script::parse(COMMANDS).expect("the commands are good") {
+        for section in script::parse(COMMANDS).expect("the commands are valid") {
             stale.extend(missing(&format!("\n## {}\n\n{}\n", section.name, section.about)));
             let recorded = section.steps.iter().filter(|step| step.until.is_none());
             stale.extend(recorded.filter_map(|step| missing(&format!("\n$ {}\n", step.line))));
         }
-        for rule in judge::rules(DIFFERENCES).expect("the differences are good") {
+        for rule in judge::rules(DIFFERENCES).expect("the differences are valid") {
             stale.extend(missing(&format!("| {} |\n", rule.name)));
         }
-        assert!(stale.is_empty(), "`cargo xtask compare --write`: record.md does not have {stale:#?}");
+        assert!(stale.is_empty(), "run `cargo xtask compare --write`; record.md lacks {stale:#?}");
         assert!(!record.contains("NOT EXPLAINED"));
     }
 
     #[test]
-    fn users_find_every_difference_with_its_reason() {
-        let rules = judge::rules(DIFFERENCES).expect("the differences are good");
+    fn compatibility_page_lists_every_difference() {
+        let rules = judge::rules(DIFFERENCES).expect("the differences are valid");
         let list: String = rules.iter().map(|rule| format!("- {}\n", rule.because)).collect();
         let (_, section) = include_str!("../../../../docs/reference/compatibility.md")
             .split_once("\n## Differences in API and CLI output\n")
-            .expect("docs/reference/compatibility.md has a section for them");
+            .expect("docs/reference/compatibility.md has a section for the differences");
         let section = section.split("\n## ").next().unwrap_or_default();
         let listed: String =
             section.lines().filter(|line| line.starts_with("- ")).map(|line| format!("{line}\n")).collect();
@@ -302,13 +324,33 @@ mod tests {
     }
 
     #[test]
-    fn arguments() {
-        let parse = |line: &str| Asked::parse(line.split_whitespace().map(String::from));
-        let asked = parse("--only a* --only b --show").expect("they are good");
-        assert!(asked.only == ["a*", "b"] && asked.show && !asked.docker && !asked.all());
-        assert!(parse("").expect("nothing is good").all());
+    fn rerun_forgives_only_dockers_failures() {
+        let mut section = script::parse(COMMANDS).expect("the commands are valid").remove(0);
+        section.steps.truncate(1);
+        let printed = |text: &str| vec![Ok(Some(MaskedOutput { stdout: text.into(), ..MaskedOutput::nothing() }))];
+        let timed_out = || vec![Err("timed out".to_owned())];
+        for (docker, lite, passes) in [
+            (printed("wrong"), printed("right"), true),
+            (timed_out(), printed("right"), true),
+            (printed("right"), printed("wrong"), false),
+            (printed("right"), timed_out(), false),
+            (timed_out(), timed_out(), false),
+        ] {
+            let case = format!("Docker Swarm: {docker:?}, Swarmlite: {lite:?}");
+            let first = SectionResult::new(section.clone(), &[], docker, lite);
+            assert!(!first.passed(), "{case}");
+            assert_eq!(first.with_docker_results(&[], printed("right")).passed(), passes, "{case}");
+        }
+    }
+
+    #[test]
+    fn arguments_are_parsed() {
+        let parse = |line: &str| Options::parse(line.split_whitespace().map(String::from));
+        let options = parse("--only a* --only b --show").expect("the arguments are valid");
+        assert!(options.only == ["a*", "b"] && options.show && !options.docker && !options.runs_all_sections());
+        assert!(parse("").expect("no argument is required").runs_all_sections());
         for (line, expected) in [
-            ("--only", "--only needs a value"),
+            ("--only", "--only requires a value"),
             ("--only a --write x", "--write records all sections"),
             ("--fast", "unknown argument --fast"),
         ] {

@@ -2,45 +2,45 @@
 
 use crate::judge::{MaskedOutput, json, leaves};
 use crate::sides::Sides;
-use crate::{Answered, Played};
+use crate::{CommandResult, SectionResult};
 use std::fmt::Write;
 
 /// For longer JSON output, the record shows only the number of values.
 const JSON_LINES_MAX: usize = 12;
 
 /// Renders `record.md`.
-pub(crate) fn markdown(sides: &Sides, played: &[Played]) -> String {
-    let commands: Vec<&Answered> = played.iter().flat_map(|played| &played.commands).collect();
+pub(crate) fn markdown(sides: &Sides, results: &[SectionResult]) -> String {
+    let commands: Vec<&CommandResult> = results.iter().flat_map(|result| &result.commands).collect();
     let same = commands.iter().filter(|command| command.differences.is_empty()).count();
     let mut text = format!(
-        "# Beside a real Docker Swarm\n\n\
-         The same commands, given by the same unmodified `docker` command line to a real Docker Swarm ({})\n\
-         and to Swarmlite. Below is what Docker Swarm answered, and under each section in what Swarmlite's answers differ, if\n\
-         they do. `cargo xtask compare` repeats all of it and fails when they differ in anything that is not\n\
-         explained, and when something that is explained does not differ any more; `cargo xtask compare --write` writes this\n\
-         file. The commands are in [commands.txt](../../../compare/commands.txt). The last column names the entry of\n\
-         [differences.txt](../../../compare/differences.txt) that explains a difference; the reasons are listed in\n\
-         [compat.md](../../../../docs/reference/compatibility.md#differences-in-api-and-cli-output), too.\n\n\
-         Each side has one node, on engines of the same build. Ids, times, addresses and versions are masked (`ID`, `TIME`,\n\
-         `WHILE`, `HOST`, `ADDRESS`), progress displays are left out. Both are asked in API 1.41, the newest that this Docker\n\
-         speaks: what came after it has tests of its own.\n\n\
-         {} sections, {} commands: {same} are answered alike to the letter, {} with differences.\n",
+        "# Comparison with Docker Swarm\n\n\
+         The unmodified `docker` CLI sent the same commands to Swarmlite and to a real Docker Swarm ({}).\n\
+         Each section shows Docker Swarm's output, followed by a table of Swarmlite's differences, if there are any.\n\
+         `cargo xtask compare` repeats the comparison, and fails on an unexplained difference or an unused explanation.\n\
+         `cargo xtask compare --write` generates this file from [commands.txt](../../../compare/commands.txt).\n\
+         The last column of each table names the entry in [differences.txt](../../../compare/differences.txt) that\n\
+         explains the difference. The explanations are also on the\n\
+         [compatibility page](../../../../docs/reference/compatibility.md#differences-in-api-and-cli-output).\n\n\
+         Each side has one node, and both use the same engine build. IDs, times, addresses and versions are masked (`ID`,\n\
+         `TIME`, `WHILE`, `HOST`, `ADDRESS`), and progress output is omitted. Both sides use API version 1.41, the newest\n\
+         that this Docker Engine supports. Separate tests cover later versions.\n\n\
+         {} sections, {} commands: {same} with identical output, {} with differences.\n",
         sides.docker.version,
-        played.len(),
+        results.len(),
         commands.len(),
         commands.len() - same,
     );
-    for section in played {
+    for section in results {
         let _ = write!(text, "\n## {}\n\n{}\n\n```console\n", section.section.name, section.section.about);
         for command in &section.commands {
             let _ = writeln!(text, "$ {}", command.line);
-            text.push_str(&answer(&command.docker));
+            text.push_str(&format_output(&command.docker));
         }
         text.push_str("```\n");
-        let differing: Vec<&Answered> =
+        let differing: Vec<&CommandResult> =
             section.commands.iter().filter(|command| !command.differences.is_empty()).collect();
         if !differing.is_empty() {
-            text.push_str("\n| in | Docker Swarm | Swarmlite | |\n|---|---|---|---|\n");
+            text.push_str("\n| Location | Docker Swarm | Swarmlite | Rule |\n|---|---|---|---|\n");
         }
         for command in differing {
             for (difference, rule) in &command.differences {
@@ -59,7 +59,7 @@ pub(crate) fn markdown(sides: &Sides, played: &[Played]) -> String {
 }
 
 /// Formats a command's output for the record.
-pub(crate) fn answer(output: &MaskedOutput) -> String {
+pub(crate) fn format_output(output: &MaskedOutput) -> String {
     let mut text = String::new();
     let lines = output.stdout.lines().count();
     match json(&output.stdout) {

@@ -123,7 +123,7 @@ impl Side {
     }
 
     /// Runs the commands of a section. A successful `until` step yields `None`.
-    pub(crate) async fn play(&self, steps: &[ScriptStep]) -> Vec<Outcome<Option<MaskedOutput>>> {
+    pub(crate) async fn run_steps(&self, steps: &[ScriptStep]) -> Vec<Outcome<Option<MaskedOutput>>> {
         let mut limit = UNTIL_TIMEOUT;
         let mut output = Vec::new();
         for step in steps {
