@@ -41,10 +41,10 @@ pub struct Args {
     #[arg(long, requires = "seed")]
     trace: bool,
     /// Turn on an injected bug. Without a seed, run seeds until one catches it.
-    #[arg(long, value_name = "NAME")]
-    canary: Option<Bug>,
+    #[arg(long, alias = "canary", value_name = "NAME")]
+    inject_bug: Option<Bug>,
     /// Run the scenario in which a node is partitioned until its certificate expires.
-    #[arg(long, conflicts_with_all = ["seeds", "canary"])]
+    #[arg(long, conflicts_with_all = ["seeds", "inject_bug"])]
     expiry: bool,
     /// Number of seeds to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
@@ -82,7 +82,7 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 impl Args {
     fn layer(&self) -> u8 {
-        self.layer.unwrap_or_else(|| self.canary.map_or(3, Bug::layer))
+        self.layer.unwrap_or_else(|| self.inject_bug.map_or(3, Bug::layer))
     }
 }
 
@@ -99,7 +99,7 @@ pub fn main() -> ExitCode {
         (Some(seed), _) => run_seed(seed, &args),
         (None, Some(seeds)) => run_seeds(seeds, &args),
         (None, None) if args.expiry => run_seed(1, &args),
-        (None, None) => match args.canary {
+        (None, None) => match args.inject_bug {
             Some(_) if args.layer() == 2 => run_seeds(0..BUG_SEEDS_LAYER2, &args),
             Some(_) => run_seeds(0..BUG_SEEDS_LAYER3, &args),
             None => run_seeds(0..20, &args),
@@ -166,9 +166,9 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
         };
     }
     if args.layer() == 2 {
-        return crate::layer2::run_seed(seed, RunOptions { print: args.trace, bug: args.canary });
+        return crate::layer2::run_seed(seed, RunOptions { print: args.trace, bug: args.inject_bug });
     }
-    match layer3::run(seed, RunOptions { print: args.trace, bug: args.canary }) {
+    match layer3::run(seed, RunOptions { print: args.trace, bug: args.inject_bug }) {
         Ok(summary) => {
             eprintln!(
                 "seed {seed}: {} after {:.1} s, {} operations, {} leader changes, {:?}",
@@ -194,7 +194,7 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
 fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
     if args.layer() == 2 {
         let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-        return crate::layer2::run_seeds(seeds, jobs, args.canary);
+        return crate::layer2::run_seeds(seeds, jobs, args.inject_bug);
     }
     let Ok(executable) = std::env::current_exe() else {
         eprintln!("failed to find the path of the simulator's executable");
@@ -203,7 +203,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let next = AtomicU64::new(seeds.start);
     let failed: Mutex<Vec<u64>> = Mutex::default();
-    let stop = |failed: &[u64]| args.canary.is_some() && !failed.is_empty();
+    let stop = |failed: &[u64]| args.inject_bug.is_some() && !failed.is_empty();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
@@ -214,8 +214,8 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
                     }
                     let mut command = Command::new(&executable);
                     command.args(["--layer", &args.layer().to_string(), "--seed", &seed.to_string()]);
-                    if let Some(bug) = args.canary {
-                        command.args(["--canary", bug.name()]);
+                    if let Some(bug) = args.inject_bug {
+                        command.args(["--inject-bug", bug.name()]);
                     }
                     let output = command.stdin(Stdio::null()).output();
                     let (passed, text) = match output {
@@ -236,7 +236,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
 }
 
 fn report_result(seeds: &Range<u64>, failed: &[u64], args: &Args) -> ExitCode {
-    match (args.canary, failed) {
+    match (args.inject_bug, failed) {
         (Some(bug), []) => {
             eprintln!("injected bug {} was NOT CAUGHT by {} seeds", bug.name(), seeds.end - seeds.start);
             ExitCode::from(EXIT_NOT_CAUGHT)

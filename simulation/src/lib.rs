@@ -24,7 +24,5 @@ pub mod layer2;
 pub mod layer3;
 mod log_content;
 pub mod oracle;
-#[cfg(test)]
-mod raft_tests;
 pub mod rng;
 pub mod trace;

@@ -80,14 +80,14 @@ pub(crate) fn injected_bugs(context: Context) -> StepResult {
     let mut sum = Outcome::default();
     for bug in bug_names(&help) {
         let mut simulator = context.binary_command(SIMULATOR)?;
-        sum = sum.and(context.logging_to(&format!("sim-bug-{bug}")).check(simulator.args(["--canary", bug])));
+        sum = sum.and(context.logging_to(&format!("sim-bug-{bug}")).check(simulator.args(["--inject-bug", bug])));
     }
     Ok(sum.require_tests())
 }
 
 /// Extracts the names of the injected bugs from the simulator's help.
 fn bug_names(help: &str) -> Vec<&str> {
-    let option = help.split_once("--canary").map_or("", |(_, rest)| rest);
+    let option = help.split_once("--inject-bug").map_or("", |(_, rest)| rest);
     let values = option.split_once("[possible values:").and_then(|(_, rest)| rest.split_once(']'));
     values.map_or("", |(values, _)| values).split(',').map(str::trim).filter(|value| !value.is_empty()).collect()
 }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn bug_names_are_read_from_the_help() {
-        let help = "  --layer <N>  [possible values: 2, 3]\n  --canary <NAME>  Turn it on\n          [possible values: ack-before-sync,\n          forget-brake]\n";
+        let help = "  --layer <N>  [possible values: 2, 3]\n  --inject-bug <NAME>  Turn it on\n          [possible values: ack-before-sync,\n          forget-brake]\n";
         assert_eq!(bug_names(help), ["ack-before-sync", "forget-brake"]);
         assert!(bug_names("nothing").is_empty());
     }

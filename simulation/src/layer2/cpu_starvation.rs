@@ -19,23 +19,24 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The pattern in which managers on an overloaded host stall.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct StallSchedule {
+pub struct StallSchedule {
     /// How long each manager stalls in each period.
-    pub(super) stall: Duration,
+    pub stall: Duration,
     /// The time between the starts of two stalls of one manager.
-    pub(super) period: Duration,
+    pub period: Duration,
 }
 
 /// The results of one client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct ClientStats {
+pub struct ClientStats {
     /// The number of acknowledged writes.
-    pub(super) writes: u32,
+    pub writes: u32,
     /// The longest time without an acknowledgement.
-    pub(super) longest_gap: Duration,
-    pub(super) leader_changes: u64,
+    pub longest_gap: Duration,
+    /// The number of leader changes during the stalls.
+    pub leader_changes: u64,
     /// The latency of a write after the stalls have ended.
-    pub(super) latency_after: Duration,
+    pub latency_after: Duration,
 }
 
 // === impl StallSchedule ===
@@ -54,7 +55,7 @@ impl StallSchedule {
     }
 
     /// Stalls all managers, with their stalls spread evenly over the period.
-    pub(super) async fn apply(self, processes: &[Arc<ManagerProcess>], duration: Duration) {
+    async fn apply(self, processes: &[Arc<ManagerProcess>], duration: Duration) {
         let share = self.period / u32::try_from(processes.len()).unwrap_or(1).max(1);
         let stalls = processes
             .iter()
@@ -65,7 +66,7 @@ impl StallSchedule {
 }
 
 /// Stalls three managers in turn while a client writes through each of them.
-pub(super) fn run(seed: u64, schedule: StallSchedule, duration: Duration) -> Result<Vec<ClientStats>, Failure> {
+pub fn run(seed: u64, schedule: StallSchedule, duration: Duration) -> Result<Vec<ClientStats>, Failure> {
     trace::begin(false);
     let scenario = Scenario {
         managers: 3,

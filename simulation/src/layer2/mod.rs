@@ -7,8 +7,7 @@
 
 mod checker;
 mod client;
-#[cfg(test)]
-mod cpu_starvation;
+pub mod cpu_starvation;
 mod disk;
 mod faults;
 mod manager;
@@ -16,9 +15,8 @@ mod net;
 mod partial;
 mod run;
 mod runtime;
+pub mod scenarios;
 mod sweep;
-#[cfg(test)]
-mod tests;
 mod user;
 mod worker;
 mod world;

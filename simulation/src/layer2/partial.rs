@@ -14,7 +14,7 @@ use store::StoreClient as _;
 /// L13: how long a connected majority may take to acknowledge a write.
 const RECOVERY_MAX: Duration = Duration::from_secs(20);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The shape of a partial partition. Each contains a majority whose members all reach each other, and the old leader is not part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,90 +121,12 @@ pub(super) async fn majority_recovers(
     check_violations(world)
 }
 
-async fn try_write(world: &World, manager: Addr) -> bool {
+/// Returns true if a write through this manager is acknowledged.
+pub(super) async fn try_write(world: &World, manager: Addr) -> bool {
     sleep(RETRY_DELAY).await;
     let Some(process) = world.manager(manager).process() else { return false };
     let written = process.run(move |process| async move {
         write_cluster_label(&process.client.current().await, &process, manager).await
     });
     matches!(within(ATTEMPT_TIMEOUT, written).await, Some(Some(Ok(()))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::faults::{RELIABLE_NETWORK, Scenario};
-    use super::super::run::bootstrap;
-    use super::*;
-    use openraft_rt::AsyncRuntime as _;
-    use openraft_rt_sim::SimRuntime;
-
-    /// Runs a scenario on a new, healthy cluster.
-    fn with_cluster<T: Send>(seed: u64, managers: usize, test: impl AsyncFnOnce(&Arc<World>) -> T) -> T {
-        crate::trace::begin(false);
-        let scenario = Scenario {
-            managers,
-            workers: 1,
-            fault_kinds: Vec::new(),
-            conditions: RELIABLE_NETWORK,
-            permanently_down: 0,
-            ..Scenario::generate(seed)
-        };
-        SimRuntime::with_seed(seed).block_on(async {
-            let world = World::new(seed, scenario, None);
-            within(Duration::from_secs(60), bootstrap(&world)).await.expect("the cluster starts");
-            let outcome = test(&world).await;
-            world.shut_down();
-            outcome
-        })
-    }
-
-    // Promise: L13
-    #[test]
-    fn connected_majority_elects_a_leader_in_every_topology() {
-        let mut failures = Vec::new();
-        for (managers, topology) in [5, 7].into_iter().flat_map(|n| TOPOLOGIES.map(|topology| (n, topology))) {
-            for seed in 0..3 {
-                let rand = SeededRand::new(seed, "partial partition");
-                let outcome =
-                    with_cluster(seed, managers, async |world| majority_recovers(world, topology, &rand).await);
-                failures.extend(outcome.err().map(|failure| format!("{managers} managers, seed {seed}: {failure}")));
-            }
-        }
-        assert!(failures.is_empty(), "{failures:#?}");
-    }
-
-    // Promise: raft-patience
-    #[test]
-    fn leader_survives_a_short_stall_of_all_followers() {
-        for seed in 0..3 {
-            with_cluster(seed, 5, async |world| {
-                let term = || world.manager(0).process().and_then(|process| process.raft.leading_term());
-                let before = term().expect("the first manager is the leader");
-                let followers: Vec<_> = world.managers[1..].iter().filter_map(|m| m.process()).collect();
-                followers.iter().for_each(|process| process.group.pause());
-                sleep(Duration::from_millis(1500)).await;
-                followers.iter().for_each(|process| process.group.resume());
-                sleep(Duration::from_secs(10)).await;
-                assert_eq!(term(), Some(before), "seed {seed}");
-            });
-        }
-    }
-
-    /// The leader's log is the longest and its vote is needed, so no election can succeed before it has sent that log.
-    #[test]
-    fn paused_leader_recovers_when_one_follower_returns() {
-        for outage in 4..12 {
-            with_cluster(outage, 3, async |world| {
-                world.managers[1..].iter().for_each(|manager| manager.crash(world, false));
-                let process = world.manager(0).process().expect("the first manager is running");
-                let unconfirmed = process
-                    .run(|process| async move { write_cluster_label(&Ok(process.client.local()), &process, 0).await });
-                let _outcome_is_unknown = within(RETRY_DELAY, unconfirmed).await;
-                sleep(Duration::from_secs(outage)).await;
-                world.manager(1).start(world).await;
-                let recovered = within(Duration::from_secs(3), async { while !try_write(world, 0).await {} }).await;
-                assert!(recovered.is_some(), "after an outage of {outage} s");
-            });
-        }
-    }
 }

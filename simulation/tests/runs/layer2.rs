@@ -1,9 +1,9 @@
 //! Tests that run a few seeds. Use `swarmlite-sim --layer 2` for full sweeps.
 
-use super::cpu_starvation::{self, StallSchedule};
-use super::run;
-use crate::layer3::{Bug, RunOptions};
 use std::time::Duration;
+use swarmlite_simulation::layer2::cpu_starvation::{self, StallSchedule};
+use swarmlite_simulation::layer2::{run, scenarios};
+use swarmlite_simulation::layer3::{Bug, RunOptions};
 
 #[test]
 fn trace_depends_only_on_the_seed() {
@@ -52,5 +52,36 @@ fn rotating_stalls_do_not_prevent_writes() {
     for user in stats.iter().flatten() {
         assert!(user.longest_gap <= Duration::from_secs(20) && user.writes >= 5, "{stats:#?}");
         assert!(user.latency_after <= Duration::from_secs(3) && user.leader_changes <= 6, "{stats:#?}");
+    }
+}
+
+// Promise: L13
+#[test]
+fn connected_majority_elects_a_leader_in_every_topology() {
+    let mut failures = Vec::new();
+    for managers in [5, 7] {
+        for seed in 0..3 {
+            let found = scenarios::partial_partitions(seed, managers);
+            failures.extend(found.iter().map(|failure| format!("{managers} managers, seed {seed}: {failure}")));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+// Promise: raft-patience
+#[test]
+fn leader_survives_a_short_stall_of_all_followers() {
+    for seed in 0..3 {
+        let (before, after) = scenarios::stall_followers(seed, Duration::from_millis(1500));
+        assert_eq!(after, Some(before), "seed {seed}");
+    }
+}
+
+/// The leader's log is the longest and its vote is needed, so no election can succeed before it has sent that log.
+#[test]
+fn paused_leader_recovers_when_one_follower_returns() {
+    for outage in 4..12 {
+        let recovered = scenarios::restart_one_follower(outage, Duration::from_secs(outage), Duration::from_secs(3));
+        assert!(recovered, "after an outage of {outage} s");
     }
 }

@@ -1,4 +1,10 @@
-//! Tests of the simulator binary: its output and its determinism.
+//! Tests that run simulations. This file tests the simulator binary: its output and its determinism.
+//!
+//! A unit test that reaches Raft or a whole layer would make the compiler generate that code a second time, so such
+//! tests belong here.
+
+mod layer2;
+mod raft_group;
 
 use std::process::{Command, Output};
 
@@ -42,6 +48,7 @@ fn invalid_arguments_are_reported() {
         (&["--seeds", "5"][..], "invalid seed range"),
         (&["--seeds", "5..5"], "is empty: B must be greater than A"),
         (&["--layer", "1"], "1 is not in 2..=3"),
+        (&["--inject-bug", "no-such-bug"], "possible values"),
         (&["--canary", "no-such-bug"], "possible values"),
         (&["--trace"], "--seed"),
     ] {
