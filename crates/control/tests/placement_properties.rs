@@ -196,7 +196,7 @@ fn step(world: &mut World, services: &mut usize, op: Op) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 250, max_shrink_iters: 3000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 250, max_shrink_iters: 3000, ..ProptestConfig::default() })]
 
     // Promise: S18, S19, S20
     #[test]

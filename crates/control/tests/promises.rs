@@ -76,7 +76,7 @@ fn is_even(world: &World, id: &ServiceId) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, max_shrink_iters: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, max_shrink_iters: 2000, ..ProptestConfig::default() })]
 
     /// A stop-first update stops at most `parallelism` replicas at a time. A start-first update or a move never reduces
     /// the running count.
@@ -135,7 +135,7 @@ proptest! {
 
 proptest! {
     // Fewer cases, because each runs many updates to completion.
-    #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 500, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 500, ..ProptestConfig::default() })]
 
     /// On identical nodes, a service's task counts differ by at most one after any scaling and updates. After nodes
     /// have joined, this holds once the service has been rebalanced.

@@ -380,7 +380,7 @@ fn dry_run_predicts_rebalance() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
     /// From any distribution, rebalancing all services concurrently terminates, evenly and with few moves.
     // Promise: rebalance-moves

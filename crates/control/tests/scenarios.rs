@@ -1,8 +1,8 @@
 //! Runs the scenario files in `tests/scenarios/`. Each describes a cluster, commands and time steps, and their expected
 //! output. They are written for readers who do not know this code; `script/mod.rs` documents the commands.
 //!
-//! `SWARMLITE_RECORD_SCENARIOS=1 cargo test -p swarmlite-control --test scenarios` records the current output. Review
-//! the diff before you commit it.
+//! `SWARMLITE_RECORD_SCENARIOS=1 cargo test -p swarmlite-control --test integration scenarios::` records the current
+//! output. Review the diff before you commit it.
 #![allow(clippy::disallowed_methods)] // reads and records the scenario files
 
 use crate::script::{self, Scenario, Script};

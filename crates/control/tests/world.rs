@@ -3,7 +3,6 @@
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
-use proptest::test_runner::FileFailurePersistence;
 use std::sync::Arc;
 use store::Transaction;
 
@@ -329,12 +328,7 @@ fn heal_all(world: &mut World) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 300,
-        max_shrink_iters: 4000,
-        failure_persistence: Some(Box::new(FileFailurePersistence::Direct("tests/world.regressions"))),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig { cases: 300, max_shrink_iters: 4000, ..ProptestConfig::default() })]
 
     // Promise: L4
     #[test]

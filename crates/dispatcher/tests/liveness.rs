@@ -3,8 +3,9 @@
 use crate::common::{cluster, id, node};
 use model::{BugSwitch, EngineDescription, Node, NodeDescription, NodeId, NodeState, NodeTls, Role, Timestamp};
 use rpc::proto::cluster::SessionReport;
-use seams::RandExt as _;
+use seams::{Rand, RandExt as _};
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Store, Transaction};
 use swarmlite_dispatcher::{
@@ -332,10 +333,21 @@ async fn leader_stall_extends_heartbeat_deadlines() {
     assert_eq!(evaluate_at(&sessions, Instant::now() + stall), 2);
 }
 
+/// Uniformly distributed bytes that depend only on the seed.
+struct HashedSeed(u64);
+
+impl Rand for HashedSeed {
+    fn fill(&self, buf: &mut [u8]) {
+        for (n, byte) in buf.iter_mut().enumerate() {
+            *byte = BuildHasherDefault::<DefaultHasher>::default().hash_one((self.0, n)) as u8;
+        }
+    }
+}
+
 // Promise: gossip-large
 #[test]
 fn large_swarm_gossips_with_managers_and_a_subset() {
-    let ids: Vec<NodeId> = (0..10_000).map(|_| seams::real::OsRand.id25().parse().expect("an id")).collect();
+    let ids: Vec<NodeId> = (0..10_000).map(|n| HashedSeed(n).id25().parse().expect("an id")).collect();
     let gossiping = |count: usize| {
         let store = Store::new();
         let mut tx = Transaction::new(Timestamp(0));

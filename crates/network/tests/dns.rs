@@ -2,9 +2,10 @@
 
 use model::NetworkId;
 use proptest::prelude::*;
-use seams::real::OsRand;
+use seams::Rand;
 use simple_dns::rdata::{OPT, RData};
 use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, TYPE};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,6 +15,16 @@ use swarmlite_network::testing::{address, id, no_networks, put_container, put_ne
 
 /// The default client of these tests: `web.1` on `front`.
 const CLIENT: &str = "10.1.0.11";
+
+/// Gives each response another seed for shuffling. Each test has its own thread, and so the same seeds in every run.
+struct CountingRng;
+
+impl Rand for CountingRng {
+    fn fill(&self, buf: &mut [u8]) {
+        thread_local!(static NEXT: Cell<u8> = const { Cell::new(0) });
+        buf.fill(NEXT.replace(NEXT.get().wrapping_add(1)));
+    }
+}
 
 /// Two networks and an internal one. `web` is on the first two.
 fn sample_networks() -> (DesiredNetworks, NetworkId) {
@@ -69,7 +80,7 @@ fn respond_to(
     transport: Transport,
     packet: &Packet<'_>,
 ) -> QueryOutcome {
-    respond(&names.zones(), network, address(from), transport, &packet.build_bytes_vec().unwrap(), &OsRand)
+    respond(&names.zones(), network, address(from), transport, &packet.build_bytes_vec().unwrap(), &CountingRng)
 }
 
 /// Returns a response's records as text, or its error code.
@@ -215,7 +226,8 @@ fn long_response_is_truncated_only_over_udp() {
 fn unknown_type_is_forwarded_or_empty() {
     let (desired, front) = sample_networks();
     let names = dns_state(desired);
-    let respond_raw = |bytes: &[u8]| respond(&names.zones(), &front, address(CLIENT), Transport::Udp, bytes, &OsRand);
+    let respond_raw =
+        |bytes: &[u8]| respond(&names.zones(), &front, address(CLIENT), Transport::Udp, bytes, &CountingRng);
     // DNAME, SSHFP, TLSA, URI.
     for kind in [39_u16, 44, 52, 256] {
         let with_kind = |name| {
@@ -258,7 +270,7 @@ fn addresses_are_shuffled() {
 fn malformed_query_is_rejected_or_ignored() {
     let (desired, front) = sample_networks();
     let names = dns_state(desired);
-    let raw = |bytes: &[u8]| respond(&names.zones(), &front, address(CLIENT), Transport::Udp, bytes, &OsRand);
+    let raw = |bytes: &[u8]| respond(&names.zones(), &front, address(CLIENT), Transport::Udp, bytes, &CountingRng);
     let code = |packet: &Packet<'_>| records(&raw(&packet.build_bytes_vec().unwrap()));
     assert_eq!(raw(&[]), QueryOutcome::Ignore);
     assert_eq!(raw(&[0; 11]), QueryOutcome::Ignore);
@@ -294,7 +306,7 @@ proptest! {
             let start = query("tasks.web", TYPE::A).build_bytes_vec().unwrap();
             bytes.splice(0..bytes.len().min(12), start[..12 + bytes.len() % 8].iter().copied());
         }
-        let found = respond(&dns_state(desired).zones(), &front, address(CLIENT), Transport::Udp, &bytes, &OsRand);
+        let found = respond(&dns_state(desired).zones(), &front, address(CLIENT), Transport::Udp, &bytes, &CountingRng);
         if let QueryOutcome::Reply(reply) = found {
             prop_assert_eq!(&reply[..2], &bytes[..2]);
         }

@@ -71,8 +71,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-
         #[test]
         fn normalization_is_idempotent(path in "/([a./%]|%2[eEfF5]|%[0-9a-f]{2}|ü){0,12}") {
             if let Some(normal) = normal_path(&path) {

@@ -571,8 +571,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-
         #[test]
         fn parser_never_panics(text in "(Host|Path|[(`\"!&|, )\\\\]|/|a\\.org|ü){0,24}") {
             if let Ok(rule) = Rule::parse(&text) {

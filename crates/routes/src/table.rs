@@ -285,8 +285,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-
         #[test]
         fn host_index_agrees_with_linear_search(
             rules in prop::collection::vec("(!?(Host\\(`(\\*\\.)?[ab]\\.c`\\)|PathPrefix\\(`/[ab]`\\)|ClientIP\\(`1`\\))( && | \\|\\| )){0,3}Host\\(`[ab]\\.c`\\)", 1..8),

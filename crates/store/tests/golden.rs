@@ -2,7 +2,7 @@
 //!
 //! Golden files are never modified. Version 1 has every field of the first release. A new field needs `serde(default)`,
 //! so that old files still decode. To record the current form under a new number, run `SWARMLITE_RECORD_GOLDEN=<n>
-//! cargo test -p swarmlite-store --test golden`.
+//! cargo test -p swarmlite-store --test integration golden::`.
 #![allow(clippy::disallowed_methods)] // reads and records the golden files
 
 use crate::sample;

@@ -65,7 +65,7 @@ fn naive(snapshot: &Snapshot, node: &NodeId) -> NodeUsage {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     // Promise: place-usage
     #[test]
