@@ -105,6 +105,7 @@ fn other_managers(leader: usize) -> Vec<usize> {
 
 // Promise: chaos-leader-killed, bench-1, bench-4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn leader_crash_loses_no_writes() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         let before = running_containers(&run.cluster).await?;
@@ -126,6 +127,7 @@ async fn leader_crash_loses_no_writes() -> Outcome<()> {
 
 // Promise: chaos-leader-killed, bench-2, bench-4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn leader_shutdown_loses_no_writes() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         let before = running_containers(&run.cluster).await?;
@@ -145,6 +147,7 @@ async fn leader_shutdown_loses_no_writes() -> Outcome<()> {
 
 // Promise: chaos-worker-killed, bench-3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn worker_failure_reschedules_its_tasks() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         let worker = 3;
@@ -173,6 +176,7 @@ async fn worker_failure_reschedules_its_tasks() -> Outcome<()> {
 
 // Promise: chaos-worker-back
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn returning_worker_stops_replaced_containers() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         let worker = 4;
@@ -199,6 +203,7 @@ async fn replicas_run_elsewhere(cluster: &Cluster, worker: usize) -> Outcome<()>
 
 // Promise: chaos-pause
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn paused_leader_is_replaced_and_rejoins() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         let leader = run.cluster.leader().await?;
@@ -215,6 +220,7 @@ async fn paused_leader_is_replaced_and_rejoins() -> Outcome<()> {
 
 // Promise: chaos-cut
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn partitioned_managers_rejoin() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         let leader = run.cluster.leader().await?;
@@ -241,6 +247,7 @@ async fn partitioned_managers_rejoin() -> Outcome<()> {
 
 // Promise: node-resume, chaos-restart
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn restarting_all_managers_keeps_containers() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         let before = running_containers(&run.cluster).await?;
@@ -264,6 +271,7 @@ async fn restarting_all_managers_keeps_containers() -> Outcome<()> {
 
 // Promise: engine-restart, chaos-engine
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn engine_crash_replaces_its_containers() -> Outcome<()> {
     let scratch = tempfile::Builder::new().prefix("sle-").tempdir().map_err(|error| error.to_string())?;
     let network = Network::new(NetworkKind::Namespaces, 1)?;
@@ -287,6 +295,7 @@ async fn engine_crash_replaces_its_containers() -> Outcome<()> {
 
 // Promise: chaos-keys
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn key_rotations_do_not_disrupt_the_cluster() -> Outcome<()> {
     run_chaos(ClusterOptions::default(), async |run| {
         rotation::rotate_all(run).await?;
@@ -298,12 +307,14 @@ async fn key_rotations_do_not_disrupt_the_cluster() -> Outcome<()> {
 
 // Promise: chaos-update
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the swarmlite binary, which `cargo xtask chaos` builds"]
 async fn leader_crash_does_not_change_rollback_result() -> Outcome<()> {
     update::scenario().await
 }
 
 // Promise: chaos-disk
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn manager_stops_on_full_disk_and_recovers() -> Outcome<()> {
     const DISK_BYTES: u64 = 96 << 20;
     let options = ClusterOptions { small_disk: Some((1, DISK_BYTES)), ..ClusterOptions::default() };

@@ -43,18 +43,20 @@ fn three_daemons() -> ClusterOptions {
 
 /// Defines two tests per scenario, one for each CLI, each with its own daemons.
 macro_rules! with_both {
-    ($($name:ident: $story:ident on $options:expr;)*) => { $(
+    ($($name:ident: $scenario:ident on $options:expr;)*) => { $(
         mod $name {
             use super::*;
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "requires root and Docker"]
             async fn by_docker() -> Outcome<()> {
-                tell(Cli::docker(), $options, async |cli, cluster| $story(cli, cluster).await).await
+                run_on_cluster(Cli::docker(), $options, async |cli, cluster| $scenario(cli, cluster).await).await
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "requires root and Docker"]
             async fn by_swarmlite() -> Outcome<()> {
-                tell(Cli::swarmlite(), $options, async |cli, cluster| $story(cli, cluster).await).await
+                run_on_cluster(Cli::swarmlite(), $options, async |cli, cluster| $scenario(cli, cluster).await).await
             }
         }
     )* };
@@ -72,7 +74,7 @@ with_both! {
     every_field: every_field_scenario on ClusterOptions { managers: 1, workers: 0, network: NetworkKind::Loopback, ..ClusterOptions::default() };
 }
 
-async fn tell(
+async fn run_on_cluster(
     cli: Cli,
     options: ClusterOptions,
     scenario: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>,

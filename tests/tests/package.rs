@@ -179,6 +179,7 @@ fn packages() -> Outcome<String> {
 }
 
 #[test]
+#[ignore = "requires the packages that `cargo xtask test package` builds"]
 fn package_depends_on_docker_cli_on_debian_13() -> Outcome<()> {
     // In this version, docker.io only recommends the CLI.
     const ENGINE: &str = "26.1.5+dfsg1-9";
@@ -199,6 +200,7 @@ fn package_depends_on_docker_cli_on_debian_13() -> Outcome<()> {
 
 // Promise: network-daemon
 #[test]
+#[ignore = "requires root"]
 fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     let packages = packages()?;
     let (first, second) = packages.split_once(':').ok_or("two packages are needed")?;

@@ -25,6 +25,7 @@ fn script_task(n: u8, script: &str) -> Task {
 
 // Promise: agent-adopts
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires Docker"]
 async fn tasks_survive_agent_restart_and_clean_up() {
     make_image(IMAGE, "sh sleep");
     let engine = Arc::new(DockerEngine::new(&DockerOptions { host: host(), ..DockerOptions::default() }).unwrap());
@@ -91,6 +92,7 @@ async fn docker_fixture(node: u8) -> (Fixture, Arc<DockerEngine>) {
 
 // Promise: api-fields
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires Docker"]
 async fn container_reflects_the_whole_task() {
     let (mut fixture, engine) = docker_fixture(31).await;
     let mut task = with_container(script_task(11, "sleep 1000"), |c| {
@@ -133,6 +135,7 @@ async fn container_reflects_the_whole_task() {
 
 // Promise: task-error
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires Docker"]
 async fn task_errors_match_docker_messages() {
     let (mut fixture, engine) = docker_fixture(32).await;
     let missing_binary = with_container(script_task(21, ""), |c| c.command = vec!["/no/such/program".into()]);

@@ -100,6 +100,7 @@ async fn run_node(dir: &Path) {
 }
 
 #[test]
+#[ignore = "requires root and Docker"]
 fn task_gets_address_and_reaches_service_by_name() {
     if let Some(dir) = std::env::var_os(INSIDE) {
         return run_node(Path::new(&dir));

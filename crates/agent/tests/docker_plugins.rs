@@ -24,6 +24,7 @@ fn plugin(n: u8, name: &str, remote: &str, change: impl FnOnce(&mut PluginSpec))
 
 // Promise: plugin-life
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires Docker"]
 async fn plugin_is_installed_upgraded_and_removed() {
     let registry = Registry::start().await;
     let engine = Arc::new(DockerEngine::new(&DockerOptions { host: host(), ..DockerOptions::default() }).unwrap());

@@ -115,6 +115,7 @@ impl TestNode {
 
 // Promise: secret-memory, secret-files
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires root and Docker"]
 async fn attack_24_secrets_in_real_containers() {
     let mut node = TestNode::new().await;
     node.start().await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 // Promise: cli-services
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the docker CLI"]
 async fn service_lifecycle_commands_work() {
     let cli = DockerCli::start().await;
     let flags = "--name web --replicas 3 --label a=b --env X=1 --mount type=volume,src=v,dst=/v --limit-memory 64m \
@@ -51,6 +52,7 @@ async fn service_lifecycle_commands_work() {
 
 // Promise: api-modes
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the docker CLI"]
 async fn services_of_all_modes_are_created_and_shown() {
     let cli = DockerCli::start().await;
     let placement = "--constraint node.role==worker --placement-pref spread=node.labels.zone";
@@ -91,6 +93,7 @@ async fn services_of_all_modes_are_created_and_shown() {
 
 // Promise: cli-cluster
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the docker CLI"]
 async fn nodes_tokens_and_info_are_shown() {
     let cli = DockerCli::start().await;
     let nodes = DockerCli::expect_success(cli.run("node ls").await);
@@ -120,6 +123,7 @@ async fn nodes_tokens_and_info_are_shown() {
 
 // Promise: cli-cluster
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the docker CLI"]
 async fn swarm_init_join_and_update_flags_are_applied() {
     let cli = DockerCli::start().await;
     let addresses =
@@ -187,6 +191,7 @@ async fn swarm_init_join_and_update_flags_are_applied() {
 
 // Promise: cli-services
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the docker CLI"]
 async fn nodes_services_and_tasks_are_listed_and_filtered() {
     let cli = DockerCli::start().await;
     DockerCli::expect_success(cli.run("node update --label-add zone=a --availability pause host2").await);

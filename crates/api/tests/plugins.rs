@@ -165,6 +165,7 @@ async fn plugin_credentials_are_stored_but_hidden() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the docker CLI"]
 async fn docker_cli_shows_plugin_services() {
     let cli = DockerCli::start().await;
     cli.world.post("/services/create", &plugin("net")).await.ok(201);

@@ -14,6 +14,7 @@ use swarmlite_engine::{
 use tokio::time::{Instant, timeout};
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn describe_reports_host_info() {
     let description = engine().describe().await.unwrap();
     assert_eq!(description.platform.os, "linux");
@@ -23,6 +24,7 @@ async fn describe_reports_host_info() {
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn container_lifecycle() {
     with_fixture("life", |b| async move {
         let mut new = b.container("echo hello; echo oops >&2; trap 'exit 3' TERM; while :; do sleep 0.05; done");
@@ -70,6 +72,7 @@ async fn container_lifecycle() {
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn stop_kills_container_after_grace_period() {
     with_fixture("grace", |b| async move {
         let id = b.run(&b.container("trap '' TERM; while :; do sleep 0.05; done")).await;
@@ -84,6 +87,7 @@ async fn stop_kills_container_after_grace_period() {
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn events_start_at_the_time_of_the_call() {
     with_fixture("events", |b| async move {
         let id = b.engine.create(&b.container("exit 7")).await.unwrap();
@@ -104,6 +108,7 @@ async fn events_start_at_the_time_of_the_call() {
 
 // Promise: task-health
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn health_check_results_are_reported() {
     with_fixture("health", |b| async move {
         let mut new = b.container("while :; do sleep 0.05; done");
@@ -133,6 +138,7 @@ async fn health_check_results_are_reported() {
 
 // Promise: task-health
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn paused_or_exited_container_is_not_unhealthy() {
     with_fixture("unchecked", |b| async move {
         let mut job = b.container("sleep 3");
@@ -167,6 +173,7 @@ async fn paused_or_exited_container_is_not_unhealthy() {
 
 // Promise: task-memory
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn oom_kill_is_reported_immediately() {
     with_fixture("memory", |b| async move {
         let mut new = b.container("exec /bin/busybox tail /dev/zero");
@@ -182,6 +189,7 @@ async fn oom_kill_is_reported_immediately() {
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn long_tty_line_has_no_embedded_timestamps() {
     with_fixture("terminal", |b| async move {
         let mut new =
@@ -197,6 +205,7 @@ async fn long_tty_line_has_no_embedded_timestamps() {
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn logs_include_stream_and_timestamp() {
     with_fixture("logs", |b| async move {
         let id =
@@ -230,6 +239,7 @@ async fn logs_include_stream_and_timestamp() {
 
 // Promise: task-error
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn errors_are_classified_and_keep_engine_message() {
     with_fixture("errors", |b| async move {
         let id = b.run(&b.container("sleep 100")).await;
@@ -264,6 +274,7 @@ async fn errors_are_classified_and_keep_engine_message() {
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn offline_pull_quickly_uses_local_image() {
     make_image().await;
     let engine = engine();
@@ -287,6 +298,7 @@ async fn offline_pull_quickly_uses_local_image() {
 
 // Promise: engine-registry
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn unresponsive_registry_falls_back_to_local_image() {
     make_image().await;
     // A registry that accepts connections but never responds, on an address that the engine treats as insecure.

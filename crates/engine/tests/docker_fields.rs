@@ -315,6 +315,7 @@ fn newer_engine_cases() -> Vec<(usize, FieldCase)> {
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn newer_fields_are_applied_or_rejected_by_version() {
     with_fixture("newer", |b| async move {
         let engine_version = client().negotiate_version().await.unwrap().client_version().minor_version;
@@ -348,6 +349,7 @@ async fn differences(id: &str, name: &str, expected_values: Vec<(&'static str, V
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn every_field_appears_in_docker_inspect() {
     with_fixture("fields", |b| async move {
         let cases = process_cases().into_iter().chain(privilege_cases()).chain(mount_cases());
@@ -378,6 +380,7 @@ async fn script_output(b: &Fixture, configure: impl FnOnce(&mut NewContainer), s
 }
 
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn fields_take_effect_inside_the_container() {
     with_fixture("seen", |b| async move {
         type ScriptCase = (fn(&mut NewContainer), &'static str, &'static str);

@@ -168,6 +168,7 @@ async fn make_image(host: &str) {
 
 // Promise: logs-details
 #[tokio::test]
+#[ignore = "requires Docker"]
 async fn commands_run_in_real_containers() {
     let host = support::host();
     make_image(&host).await;

@@ -86,6 +86,7 @@ fn assert_connectivity(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "requires root and Docker"]
 fn containers_on_two_machines_reach_each_other() {
     if let Some(dir) = std::env::var_os(DRIVER) {
         return run_driver(dir.into());

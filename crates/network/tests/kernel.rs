@@ -53,6 +53,7 @@ fn overlay(local: &str) -> Overlay {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_converges_to_desired_state() {
     in_new_namespace("a", async |fabric| {
         let mut desired = Overlays::from([(Vni(4096), overlay("192.0.2.1")), (Vni(4097), overlay("192.0.2.1"))]);
@@ -73,6 +74,7 @@ fn kernel_converges_to_desired_state() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_supports_tunnels_over_ipv6() {
     in_new_namespace("b", async |fabric| {
         converge(fabric, &Overlays::from([(Vni(4096), overlay("2001:db8::1"))])).await;
@@ -81,6 +83,7 @@ fn kernel_supports_tunnels_over_ipv6() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_reports_uplink_mtu() {
     in_new_namespace("u", async |fabric| {
         for command in [
@@ -125,6 +128,7 @@ fn kernel_reports_uplink_mtu() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_detects_ports_in_use() {
     in_new_namespace("o", async |fabric| {
         for command in
@@ -179,6 +183,7 @@ fn kernel_detects_ports_in_use() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_adds_and_removes_veth_pairs() {
     in_new_namespace("c", async |fabric| {
         let mut desired = Overlays::from([(Vni(4096), overlay("192.0.2.1"))]);

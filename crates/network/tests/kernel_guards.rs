@@ -24,6 +24,7 @@ fn delete_table(host: &str, table: &str) {
 
 // Promise: network-members
 #[test]
+#[ignore = "requires root"]
 fn kernel_only_swarm_nodes_can_send_to_tunnels() {
     const CONTAINER: &str = "10.70.0.11";
     let mut lab = NetnsLab::new("s", &[NODES[0], NODES[1], OUTSIDER]);
@@ -73,6 +74,7 @@ fn kernel_only_swarm_nodes_can_send_to_tunnels() {
 
 // Promise: network-identity
 #[test]
+#[ignore = "requires root"]
 fn kernel_container_cannot_spoof_an_address() {
     const WEB: &str = "10.0.1.5";
     const CLIENT: &str = "10.0.1.6";
@@ -102,6 +104,7 @@ fn kernel_container_cannot_spoof_an_address() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_outbound_mss_is_clamped_to_node_mtu() {
     const CONTAINER: &str = "172.18.0.2";
     let mut lab = NetnsLab::new("gw", &[NODES[0], OUTSIDER]);

@@ -129,6 +129,7 @@ fn servers(observed: BTreeSet<(String, String)>) -> Vec<String> {
 
 // Promise: network-published
 #[test]
+#[ignore = "requires root"]
 fn kernel_every_node_serves_port_with_client_ip() {
     let fixture = MeshFixture::new("m");
     for node in NODES {
@@ -161,6 +162,7 @@ fn kernel_every_node_serves_port_with_client_ip() {
 
 // Promise: network-published
 #[test]
+#[ignore = "requires root"]
 fn kernel_host_mode_port_is_open_over_ipv6() {
     let fixture = MeshFixture::new("m6");
     for (host, at) in [(NODES[0], "fd00::21"), (CLIENT, "fd00::29")] {
@@ -197,6 +199,7 @@ fn kernel_host_mode_port_is_open_over_ipv6() {
 
 // Promise: network-published
 #[test]
+#[ignore = "requires root"]
 fn kernel_port_is_open_on_all_node_addresses() {
     let fixture = MeshFixture::new("ma");
     let second = |node: &str| node.replace("10.1.0.", "10.2.0.");
@@ -228,6 +231,7 @@ fn kernel_port_is_open_on_all_node_addresses() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_port_53_spares_systemd_resolved() {
     let mut fixture = MeshFixture::new("mr");
     publish(&mut fixture.desired, &fixture.ingress, 1, 53);
@@ -249,6 +253,7 @@ fn kernel_port_53_spares_systemd_resolved() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_udp_flow_works_after_port_opens() {
     let mut fixture = MeshFixture::new("mu");
     let services = std::mem::take(&mut fixture.desired.services);
@@ -261,6 +266,7 @@ fn kernel_udp_flow_works_after_port_opens() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_udp_flow_follows_moved_port() {
     let mut fixture = MeshFixture::new("mv");
     put_service(&mut fixture.desired, &fixture.ingress, 2, "other", "10.1.0.3");
@@ -279,6 +285,7 @@ fn kernel_udp_flow_follows_moved_port() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_ports_open_despite_overlapping_subnets() {
     let mut fixture = MeshFixture::new("mo");
     put_network(&mut fixture.desired, 2, "old", "10.9.1.0/24");
@@ -293,6 +300,7 @@ fn kernel_ports_open_despite_overlapping_subnets() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_out_of_window_packet_causes_no_reset() {
     let fixture = MeshFixture::new("mt");
     let raw = |host: &str| {
@@ -340,6 +348,7 @@ fn kernel_out_of_window_packet_causes_no_reset() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_client_can_reuse_port_across_nodes() {
     let mut fixture = MeshFixture::new("z");
     // Every node forwards to the same container.
@@ -356,6 +365,7 @@ fn kernel_client_can_reuse_port_across_nodes() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_connections_drain_then_reset_on_loss() {
     let mut fixture = MeshFixture::new("l");
     // A container that is not ready keeps its connections and gets no new ones.
@@ -382,6 +392,7 @@ fn kernel_connections_drain_then_reset_on_loss() {
 
 // Promise: network-repaired
 #[test]
+#[ignore = "requires root"]
 fn kernel_mesh_is_repaired_and_cleaned_up() {
     let mut fixture = MeshFixture::new("mp");
     for damage in [
@@ -441,6 +452,7 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
 
 /// The race cannot be triggered reliably, so the test flushes the first chains instead.
 #[test]
+#[ignore = "requires root"]
 fn kernel_connection_survives_rule_update() {
     let fixture = MeshFixture::new("ag");
     for chain in ["from_outside", "from_here", "sources"] {
@@ -452,6 +464,7 @@ fn kernel_connection_survives_rule_update() {
 
 // Promise: network-repaired
 #[test]
+#[ignore = "requires root"]
 fn kernel_interface_sysctls_are_restored() {
     let mut fixture = MeshFixture::new("y");
     let tunnels = |fixture: &MeshFixture| NODES.map(|node| fixture.shell(node, "cat /sys/class/net/slwmesh/ifindex"));
@@ -478,6 +491,7 @@ fn kernel_interface_sysctls_are_restored() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_mesh_works_without_default_route() {
     let fixture = MeshFixture::new("mw");
     for node in NODES {
@@ -492,6 +506,7 @@ fn kernel_mesh_works_without_default_route() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_mesh_works_with_arp_filter() {
     let fixture = MeshFixture::new("f");
     for node in NODES {
@@ -501,6 +516,7 @@ fn kernel_mesh_works_with_arp_filter() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_policy_rules_survive_networkd() {
     let fixture = MeshFixture::new("mn");
     let (rules, ours) = (fixture.shell(NODES[0], "ip -d rule"), ["0x52", "0x53", "goto", "nop", "1375731712"]);
@@ -509,6 +525,7 @@ fn kernel_policy_rules_survive_networkd() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_interface_churn_loses_no_container() {
     let mut fixture = MeshFixture::new("mg");
     let host = fixture.lab.host(NODES[0]);

@@ -69,6 +69,7 @@ fn responds_to_ping(lab: &NetnsLab, from: &str, to: &str) -> bool {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_overlay_works_behind_nat() {
     for is_encrypted in [false, true] {
         let mut lab = behind_router(if is_encrypted { "ne" } else { "np" });

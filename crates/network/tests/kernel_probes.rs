@@ -47,6 +47,7 @@ impl ProbeHost {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_probes_share_port_and_obey_firewall() {
     let lab = NetnsLab::new("p", &[A, B]);
     for (at, six) in [(A, "fd00::2"), (B, "fd00::3")] {

@@ -16,6 +16,7 @@ use swarmlite_network::dns::{DnsServer, DnsState, Resolvers};
 use swarmlite_network::testing::{address, id, no_networks, put_container, put_network, put_service};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires root"]
 async fn kernel_vip_balances_and_drains_connections() {
     let (one, two, three) = ("10.1.0.11", "10.1.0.12", "10.1.0.13");
     let lab = NetnsLab::new("v", &[one, two, three]);
@@ -84,6 +85,7 @@ async fn kernel_vip_balances_and_drains_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires root"]
 async fn kernel_forwarded_traffic_reaches_vips() {
     let (web, gateway, behind) = ("10.1.0.11", "10.1.0.12", "10.2.0.2");
     let mut lab = NetnsLab::new("vp", &[web, gateway]);
@@ -118,6 +120,7 @@ async fn kernel_forwarded_traffic_reaches_vips() {
 
 // Promise: rollout-lost
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires root"]
 async fn kernel_pending_connection_moves_to_new_backend() {
     let (lost, other, client) = ("10.1.0.11", "10.1.0.12", "10.1.0.13");
     let lab = NetnsLab::new("w", &[lost, other, client]);
@@ -147,6 +150,7 @@ async fn kernel_pending_connection_moves_to_new_backend() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires root"]
 async fn kernel_udp_flow_moves_to_ready_backend() {
     let (one, two, three) = ("10.1.0.11", "10.1.0.12", "10.1.0.13");
     let lab = NetnsLab::new("u", &[one, two, three]);
@@ -172,6 +176,7 @@ async fn kernel_udp_flow_moves_to_ready_backend() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "requires root"]
 async fn kernel_removed_rules_are_restored() {
     let lab = NetnsLab::new("r", &["10.1.0.11"]);
     let mut desired = no_networks();
@@ -206,6 +211,7 @@ async fn kernel_removed_rules_are_restored() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn kernel_names_resolve_over_udp_and_tcp() {
     let mut lab = NetnsLab::new("n", &["10.1.0.11"]);
     lab.add("node");

@@ -158,6 +158,7 @@ fn nodes(test: &str) -> (NetnsLab, [TunnelNode; 2]) {
 
 // Promise: network-encrypted
 #[test]
+#[ignore = "requires root"]
 fn kernel_eavesdropper_sees_no_plaintext() {
     const BYTES: usize = 50 << 20;
     for is_encrypted in [false, true] {
@@ -188,6 +189,7 @@ fn kernel_eavesdropper_sees_no_plaintext() {
 
 // Promise: network-encrypted
 #[test]
+#[ignore = "requires root"]
 fn kernel_keys_rotate_during_a_transfer() {
     let (mut lab, nodes) = nodes("k");
     for (index, node) in nodes.iter().enumerate() {
@@ -242,6 +244,7 @@ fn forged(text: &[u8]) -> Vec<u8> {
 
 // Promise: network-encrypted
 #[test]
+#[ignore = "requires root"]
 fn kernel_encrypted_network_rejects_plaintext() {
     for is_encrypted in [false, true] {
         let (mut lab, nodes) = nodes(if is_encrypted { "f" } else { "g" });
@@ -269,6 +272,7 @@ fn kernel_encrypted_network_rejects_plaintext() {
 
 // Promise: network-encrypted
 #[test]
+#[ignore = "requires root"]
 fn kernel_join_fails_without_a_key() {
     let (mut lab, [node, _]) = nodes("n");
     node.converge(&lab, 0, &desired_overlays(0, true, &[]));

@@ -157,6 +157,7 @@ async fn with_daemon(config: DaemonConfig, driver: impl Future<Output = ()>) {
 
 // Promise: api-tcp
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the docker CLI"]
 async fn attack_29_tcp_api_requires_a_client_certificate() {
     let (ip, dir) = (support::ip(251, 1), tempfile::tempdir().expect("a directory"));
     let ip = ip.as_str();

@@ -161,6 +161,7 @@ fn note(line: &str) {
 
 /// Runs in the child, until it is killed.
 #[test]
+#[ignore = "requires root"]
 fn writer() {
     let Some(dir) = std::env::var_os(WRITER).map(PathBuf::from) else { return };
     let name = std::env::var(WORK).unwrap();
@@ -301,7 +302,7 @@ impl Writer {
         // Syncs the empty file system, so that all later changes come from the writer.
         run("sync", &["-f", text(&disk.0)]);
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "writer", "--nocapture"]).stdout(Stdio::null());
+        command.args(["--exact", "writer", "--include-ignored", "--nocapture"]).stdout(Stdio::null());
         command.env(WRITER, &disk.0).env(WORK, format!("{work:?}")).env(NOTES, dir.join("notes"));
         Writer { child: command.spawn().unwrap(), dir: dir.to_owned(), _disk: disk }
     }
@@ -375,6 +376,7 @@ fn cuts() -> u64 {
 
 // Promise: raft-writes
 #[tokio::test]
+#[ignore = "requires root"]
 async fn acknowledged_writes_survive_power_cuts() {
     for n in 0..cuts() {
         let dir = tempfile::tempdir().unwrap();
@@ -405,24 +407,28 @@ async fn cut_after(work: Workload) {
 
 // Promise: raft-compaction
 #[tokio::test]
+#[ignore = "requires root"]
 async fn nothing_is_lost_after_a_compaction() {
     cut_after(Workload::Compaction).await;
 }
 
 // Promise: raft-compaction
 #[tokio::test]
+#[ignore = "requires root"]
 async fn nothing_is_lost_after_a_compaction_of_large_entries() {
     cut_after(Workload::LargeCompaction).await;
 }
 
 // Promise: raft-compaction
 #[tokio::test]
+#[ignore = "requires root"]
 async fn nothing_is_lost_after_a_truncation() {
     cut_after(Workload::Truncation).await;
 }
 
 // Promise: raft-compaction
 #[tokio::test]
+#[ignore = "requires root"]
 async fn nothing_is_lost_while_a_log_is_opened() {
     cut_after(Workload::Reopening).await;
 }
@@ -430,6 +436,7 @@ async fn nothing_is_lost_while_a_log_is_opened() {
 /// Validates the test method: sled without our sync must lose data that it reported as flushed.
 // Promise: raft-method
 #[tokio::test]
+#[ignore = "requires root"]
 async fn plain_sled_loses_data_in_a_power_cut() {
     let dir = tempfile::tempdir().unwrap();
     let writer = Writer::start(dir.path(), Workload::SledAlone);

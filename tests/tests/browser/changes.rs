@@ -14,6 +14,7 @@ fn plan_response() -> MockResponse {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn removing_a_down_node_does_not_force() -> Outcome<()> {
     let node = json!({
         "ID": id('n', 1), "Name": "lost", "Role": "worker", "State": "down", "Availability": "active",
@@ -42,6 +43,7 @@ fn respond_to_create(request: &str) -> Option<MockResponse> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn form_keeps_input_after_a_failed_change() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), respond_to_create);
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -65,6 +67,7 @@ async fn form_keeps_input_after_a_failed_change() -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn failure_is_shown_after_leaving_the_dialog() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), respond_to_create);
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -115,6 +118,7 @@ fn respond_to_image_update(request: &str) -> Option<MockResponse> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn update_resolves_the_tag_to_its_current_digest() -> Outcome<()> {
     let web = id('s', 1);
     let service =
@@ -169,6 +173,7 @@ fn respond_without_digest(request: &str) -> Option<MockResponse> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn update_drops_the_digest_if_registry_denies_access() -> Outcome<()> {
     let service = |(number, [image, ..]): (usize, &[&str; 3])| {
         let name = format!("web{number}");

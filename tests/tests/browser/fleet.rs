@@ -50,6 +50,7 @@ fn task(number: usize, state: &str) -> Value {
 
 // Promise: dashboard-fleet
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
     let node = |number: usize| {
         json!({

@@ -16,6 +16,7 @@ fn events() -> MockResponse {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn simultaneous_events_are_each_shown_once() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| request.starts_with("GET /events?").then(events));
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -62,6 +63,7 @@ async fn hide_and_show(browser: &Browser) -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn tty_logs_are_shown() -> Outcome<()> {
     let handler = |request: &str| request.contains("/logs?").then(|| tty_log(&["hello", "good day"]));
     let manager = MockManager::new(json!({"All": true}), handler);
@@ -73,6 +75,7 @@ async fn tty_logs_are_shown() -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn logs_resume_when_a_hidden_page_is_shown() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| {
         let lines: &[&str] = if request.contains("&since=") { &["hello", "good day", "goodbye"] } else { &["hello"] };
@@ -88,6 +91,7 @@ async fn logs_resume_when_a_hidden_page_is_shown() -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn resumed_logs_skip_lines_before_the_first_shown() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| {
         // The initial tail contains only one task's lines, although another task logged something before them.

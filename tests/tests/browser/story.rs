@@ -12,6 +12,7 @@ const MARKUP: &str = "\"><img src=x onerror=document.title='hit'><script>documen
 
 // Promise: dashboard-use, dashboard-text
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn dashboard_manages_a_service_and_shows_failures() -> Outcome<()> {
     let cluster = Cluster::start(ClusterOptions { embedded: true, ..ClusterOptions::default() }).await?;
     cluster.run_scenario(async |cluster| scenario(cluster).await).await

@@ -21,6 +21,7 @@ const REPAIRED_AFTER: Duration = Duration::from_millis(1000);
 
 // Promise: network-planned, network-lost
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn published_port_survives_maintenance_and_faults() -> Outcome<()> {
     let options = ClusterOptions { managers: 3, workers: 2, private_engines: true, ..ClusterOptions::default() };
     Cluster::start(options).await?.run_scenario(scenario).await

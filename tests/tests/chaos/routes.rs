@@ -14,6 +14,7 @@ const REPLICAS: u64 = 2;
 
 // Promise: proxy-planned, proxy-update
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn route_loses_no_requests_during_maintenance() -> Outcome<()> {
     let options = ClusterOptions { managers: MANAGERS, workers: 2, private_engines: true, ..ClusterOptions::default() };
     Cluster::start(options).await?.run_scenario(scenario).await

@@ -47,6 +47,7 @@ async fn run_ok(cli: &Cli, host: &str, args: &[&str]) -> Outcome<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn dev_cluster_has_networks_and_published_ports() -> Outcome<()> {
     let engine = Engine::find().await?;
     image::ensure(&engine.api).await?;

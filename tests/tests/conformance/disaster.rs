@@ -19,6 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 // Promise: restore-whole
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn wiped_cluster_is_restored_from_backup() -> Outcome<()> {
     let options =
         ClusterOptions { managers: 3, workers: 2, network: NetworkKind::Loopback, ..ClusterOptions::default() };
@@ -30,6 +31,7 @@ async fn wiped_cluster_is_restored_from_backup() -> Outcome<()> {
 
 // Promise: force-new
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn force_new_cluster_recovers_from_lost_quorum() -> Outcome<()> {
     let options =
         ClusterOptions { managers: 3, workers: 2, network: NetworkKind::Loopback, ..ClusterOptions::default() };

@@ -15,6 +15,7 @@ const MOUNT: &str = "type=bind,source=/var/run/docker.sock,target=/var/run/docke
 
 // Promise: docker-socket
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn mounted_socket_serves_the_swarm_api() -> Outcome<()> {
     Cluster::start(ClusterOptions { managers: 1, workers: 1, ..three_daemons() }).await?.run_scenario(scenario).await
 }

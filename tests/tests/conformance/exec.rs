@@ -78,6 +78,7 @@ impl ExecCluster {
 
 // Promise: exec-anywhere, events-order
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn docker_exec_reaches_a_container_on_another_node() -> Outcome<()> {
     let cluster = ExecCluster::start().await?;
     scenario(&cluster).await.map_err(|error| format!("{error}\n{}", cluster.log_tails()))

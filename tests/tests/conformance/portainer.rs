@@ -14,6 +14,7 @@ const PORT: &str = "9001";
 
 // Promise: client-portainer
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn api_supports_portainer_agents_and_web_client() -> Outcome<()> {
     let options = ClusterOptions { managers: 2, workers: 1, private_engines: true, ..ClusterOptions::default() };
     Cluster::start(options).await?.run_scenario(scenario).await

@@ -19,6 +19,7 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: secret-cli, secret-update
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn by_docker() -> Outcome<()> {
     let options =
         ClusterOptions { managers: 3, workers: 2, network: NetworkKind::Loopback, ..ClusterOptions::default() };
@@ -27,6 +28,7 @@ async fn by_docker() -> Outcome<()> {
 
 // Promise: secret-cli
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn by_swarmlite() -> Outcome<()> {
     let options =
         ClusterOptions { managers: 1, workers: 1, network: NetworkKind::Loopback, ..ClusterOptions::default() };

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 
 /// Runs a scenario on a swarm with a service, and checks that its containers are unchanged afterward.
-async fn tell(cli: Cli, scenario: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>) -> Outcome<()> {
+async fn run_on_swarm(cli: Cli, scenario: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>) -> Outcome<()> {
     let options =
         ClusterOptions { managers: 3, workers: 2, network: NetworkKind::Loopback, ..ClusterOptions::default() };
     Cluster::start(options)
@@ -44,18 +44,20 @@ async fn run_without_restarts(
 }
 
 macro_rules! with_both {
-    ($($name:ident: $story:ident;)*) => { $(
+    ($($name:ident: $scenario:ident;)*) => { $(
         mod $name {
             use super::*;
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "requires root and Docker"]
             async fn by_docker() -> Outcome<()> {
-                tell(Cli::docker(), async |cli, cluster| $story(cli, cluster).await).await
+                run_on_swarm(Cli::docker(), async |cli, cluster| $scenario(cli, cluster).await).await
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "requires root and Docker"]
             async fn by_swarmlite() -> Outcome<()> {
-                tell(Cli::swarmlite(), async |cli, cluster| $story(cli, cluster).await).await
+                run_on_swarm(Cli::swarmlite(), async |cli, cluster| $scenario(cli, cluster).await).await
             }
         }
     )* };

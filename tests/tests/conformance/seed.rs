@@ -28,12 +28,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: cli-orchestration, cli-talk
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn by_docker() -> Outcome<()> {
     run_with(Cli::docker()).await
 }
 
 // Promise: cli-talk
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn by_swarmlite() -> Outcome<()> {
     run_with(Cli::swarmlite()).await
 }

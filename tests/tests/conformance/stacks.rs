@@ -24,6 +24,7 @@ fn files() -> Outcome<Vec<PathBuf>> {
 
 // Promise: stack-docker
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires the docker CLI"]
 async fn both_clis_convert_compose_files_identically() -> Outcome<()> {
     let options = ClusterOptions {
         managers: 1,
@@ -90,6 +91,7 @@ configs: {page: {file: page.txt}}
 
 // Promise: stack-deploy, stack-plan
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn stack_plan_deploy_rollback_and_remove() -> Outcome<()> {
     let options = ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() };
     Cluster::start(options).await?.run_scenario(async |cluster| stack_scenario(&cluster.nodes[0]).await).await

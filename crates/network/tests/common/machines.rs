@@ -193,7 +193,7 @@ impl Machine {
     /// driver's socket as standard input.
     pub(crate) fn this_test(&self, test: &str, variable: &str) -> Command {
         let mut command = self.command(std::env::current_exe().unwrap());
-        command.args(["--exact", test, "--nocapture"]).env(variable, &self.dir);
+        command.args(["--exact", test, "--include-ignored", "--nocapture"]).env(variable, &self.dir);
         command.stdin(self.socket.try_clone().unwrap());
         command
     }

@@ -41,6 +41,7 @@ impl MeshFixture {
 
 // Promise: network-published
 #[test]
+#[ignore = "requires root"]
 fn kernel_published_port_answers_over_ipv6() {
     let mut fixture = MeshFixture::new("v6");
     fixture.enable_ipv6();
@@ -68,6 +69,7 @@ fn kernel_published_port_answers_over_ipv6() {
 
 // Promise: network-host-ip
 #[test]
+#[ignore = "requires root"]
 fn kernel_bound_port_is_open_only_on_its_addresses() {
     let mut fixture = MeshFixture::new("hi");
     fixture.enable_ipv6();
@@ -103,6 +105,7 @@ fn kernel_bound_port_is_open_only_on_its_addresses() {
 
 // Promise: network-host-ip
 #[test]
+#[ignore = "requires root"]
 fn kernel_loopback_port_is_closed_to_a_neighbor() {
     let mut fixture = MeshFixture::new("hn");
     let client = fixture.lab.host(CLIENT);
@@ -125,6 +128,7 @@ fn kernel_loopback_port_is_closed_to_a_neighbor() {
 
 // Promise: network-host-ip
 #[test]
+#[ignore = "requires root"]
 fn kernel_host_mode_port_is_bound_to_its_address() {
     let fixture = MeshFixture::new("hh");
     fixture.enable_ipv6();
@@ -143,6 +147,7 @@ fn kernel_host_mode_port_is_bound_to_its_address() {
 
 // Promise: network-many-ports
 #[test]
+#[ignore = "requires root"]
 fn kernel_ten_thousand_ports_open_and_close() {
     let mut fixture = MeshFixture::new("tt");
     // IPv4 only: the nodes share this process, and its limit of open files.

@@ -33,6 +33,7 @@ impl MeshFixture {
 
 // Promise: network-isolation
 #[test]
+#[ignore = "requires root"]
 fn kernel_task_reaches_only_published_ports_on_bridges() {
     let mut fixture = MeshFixture::new("ib");
     // No firewall protects these networks, and they are newer than the rules.
@@ -55,6 +56,7 @@ fn kernel_task_reaches_only_published_ports_on_bridges() {
 
 // Promise: network-isolation
 #[test]
+#[ignore = "requires root"]
 fn kernel_upgrade_restores_isolation_and_keeps_connections() {
     let mut fixture = MeshFixture::new("iu");
     fixture.add_bridge("br-internal", "veth1a2b3c4", DATABASE);

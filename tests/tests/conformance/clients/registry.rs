@@ -19,6 +19,7 @@ const STACK: &str = "{version: '3.8', services: {web: {image: '127.0.0.1:5000/we
 
 // Promise: client-registry
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn stack_deploy_resolves_private_registry_images() -> Outcome<()> {
     let program = from_debian("docker-registry")?.join("docker-registry");
     let cluster = Cluster::start(two_hosts()).await?;

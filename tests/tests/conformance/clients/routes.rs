@@ -16,6 +16,7 @@ const SHORT_VALIDITY: Duration = Duration::from_secs(30);
 
 // Promise: client-routes
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn route_obtains_and_renews_certificates() -> Outcome<()> {
     let pebble = from_debian("pebble")?;
     let options = ClusterOptions { managers: MANAGERS, workers: 1, private_engines: true, ..ClusterOptions::default() };

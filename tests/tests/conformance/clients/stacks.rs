@@ -21,6 +21,7 @@ const DEPLOY: [&str; 4] = ["stack", "deploy", "--with-registry-auth", "--prune"]
 
 // Promise: client-stack
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn docker_stack_deploys_updates_and_removes_stacks() -> Outcome<()> {
     let cluster = Cluster::start(two_hosts()).await?;
     cluster.run_scenario(async |cluster| scenario(cluster).await).await

@@ -23,6 +23,7 @@ const AGENT_ARGS: [&str; 6] = [
 
 // Promise: client-watchers
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
 async fn prometheus_and_serf_discover_tasks() -> Outcome<()> {
     let (prometheus, serf) = (from_debian("prometheus")?, from_debian("serf")?);
     let cluster = Cluster::start(two_hosts()).await?;

@@ -36,13 +36,12 @@ mod tests {
 
     // Promise: proxy-privileges
     #[test]
+    #[ignore = "requires root"]
     #[allow(clippy::disallowed_methods)] // privileges are per thread
     fn only_cap_net_admin_is_kept() {
-        if !geteuid().is_root() {
-            // An unprivileged process has nothing to drop.
-            return drop_privileges().unwrap();
-        }
         let left = std::thread::spawn(|| {
+            drop_privileges().unwrap();
+            // An unprivileged process has nothing to drop.
             drop_privileges().unwrap();
             let user = std::thread::spawn(geteuid).join().unwrap();
             (user.as_raw(), capabilities(None).unwrap().permitted, std::fs::read("/etc/shadow").is_err())
