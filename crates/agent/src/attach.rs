@@ -1,5 +1,6 @@
 //! Creates a task's networks on the engine before its container, and removes them when no task on the node needs them.
 
+use crate::names::TaskEndpoint;
 use crate::{AgentConfig, AgentContext, NODE_LABEL, OutwardAddresses, StandaloneContainers};
 use engine::{EngineError, NetworkEndpoint, NetworkState, NewNetwork};
 use ipnet::IpNet;
@@ -110,9 +111,6 @@ pub(crate) struct EngineNetworks {
     /// The engine's name for each requested network, which differs if the preferred name was taken.
     names: parking_lot::Mutex<BTreeMap<(NetworkId, Option<String>), String>>,
 }
-
-/// A container's endpoint, with the swarm network if it is on one.
-pub(crate) type TaskEndpoint = (NetworkEndpoint, Option<Arc<Network>>);
 
 /// The action needed for the engine to have a network.
 #[derive(Debug, PartialEq, Eq)]

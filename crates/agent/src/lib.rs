@@ -24,6 +24,7 @@
 mod assignment;
 mod assignment_set;
 mod attach;
+mod attachable;
 mod connector;
 mod exec;
 mod handle;
@@ -212,7 +213,7 @@ impl Agent {
         group.spawn_graceful("agent networks", networks::persist(disk, networks_file, network_state_rx, group.clone()));
         group.spawn(
             "agent attachable networks",
-            standalone::maintain_attachable_networks(Arc::clone(&context), handle.clone()),
+            attachable::maintain_attachable_networks(Arc::clone(&context), handle.clone()),
         );
         group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
         group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));

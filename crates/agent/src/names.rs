@@ -1,11 +1,11 @@
 //! The names and labels of task containers. They match Docker Swarm's (moby
 //! daemon/cluster/executor/container/container.go), with one additional label.
 
-use crate::attach::TaskEndpoint;
-use engine::NewContainer;
-use model::{ContainerSpec, GenericResource, NodeId, Task, TaskId};
+use engine::{NetworkEndpoint, NewContainer};
+use model::{ContainerSpec, GenericResource, Network, NodeId, Task, TaskId};
 use network::driver::CUSTOM_DNS_OPTION;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The label on every task container. Its value is empty.
 pub const TASK_LABEL: &str = "com.docker.swarm.task";
@@ -86,6 +86,9 @@ pub(crate) fn set_networks(container: &mut NewContainer, mut endpoints: Vec<Task
     }
     container.networks = endpoints.into_iter().map(|(endpoint, _)| endpoint).collect();
 }
+
+/// A container's endpoint, with the swarm network if it is on one.
+pub(crate) type TaskEndpoint = (NetworkEndpoint, Option<Arc<Network>>);
 
 #[cfg(test)]
 mod tests {

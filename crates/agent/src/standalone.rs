@@ -5,12 +5,11 @@
 //! inform the other nodes. Every report is complete, so no state needs to be kept and a lost report is corrected by the
 //! next.
 
-use crate::handle::WorkerHandle;
-use crate::{AgentContext, TASK_LABEL, attach};
+use crate::{AgentContext, TASK_LABEL};
 use async_trait::async_trait;
 use engine::{EngineError, NetworkMember, NetworkState};
 use ipnet::IpNet;
-use model::{AddressRequest, EndpointRecord, Network, NetworkId, ReportedAttachment, StandaloneContainer};
+use model::{AddressRequest, EndpointRecord, NetworkId, ReportedAttachment, StandaloneContainer};
 use network::DesiredNetworks;
 use network::driver::{self, AddressAllocator, DriverState};
 use parking_lot::Mutex;
@@ -33,7 +32,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the next attempt.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay after a failure of the engine or a manager.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// An allocated address that no container uses after this long is released, because the container failed to start.
 const UNUSED_ADDRESS_TTL: Duration = Duration::from_secs(60);
 /// The same limit while no manager can allocate another address.
@@ -251,49 +250,6 @@ fn addresses_in_use(driver: &DriverState) -> BTreeSet<(NetworkId, IpAddr)> {
     engine_endpoints
         .flat_map(|(network, engine_endpoint)| engine_endpoint.addresses.iter().map(|a| (network.id.clone(), a.addr())))
         .collect()
-}
-
-// === Attachable networks ===
-
-/// Keeps all attachable networks on the engine, so that standalone containers can join them. Never returns.
-pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, worker: WorkerHandle) {
-    let mut desired = context.networks.node.desired.subscribe();
-    let (mut created, mut is_first) = (None, true);
-    loop {
-        desired.mark_unchanged();
-        let attachable = context.networks.node.attachable();
-        let ids: BTreeSet<NetworkId> = attachable.iter().map(|network| network.id.clone()).collect();
-        let mut delay = context.config.resync_period;
-        if created.as_ref() != Some(&ids) {
-            // The state saved before a restart may be stale, so the first pass removes nothing.
-            let is_synced = !std::mem::take(&mut is_first);
-            let result = sync_networks(&context, &worker, &attachable, is_synced).await;
-            if let Err(error) = &result {
-                tracing::warn!("failed to create all attachable networks on the engine: {error}");
-                delay = RETRY_DELAY;
-            }
-            created = result.is_ok().then_some(ids);
-        }
-        tokio::select! {
-            biased;
-            // The context owns the sender, so this cannot fail.
-            _ = desired.changed() => {}
-            // A user may have removed a network from the engine.
-            () = tokio::time::sleep(delay) => created = None,
-        }
-    }
-}
-
-async fn sync_networks(
-    context: &AgentContext,
-    worker: &WorkerHandle,
-    attachable: &[Arc<Network>],
-    is_synced: bool,
-) -> Result<(), EngineError> {
-    if !attachable.is_empty() {
-        attach::ensure_networks(context, attachable).await?;
-    }
-    if is_synced { attach::sweep(context, || worker.networks()).await } else { Ok(()) }
 }
 
 /// Starts the containers that the engine failed to restart because it could not get an address. After a boot, the

@@ -12,7 +12,7 @@ use machines::{IMAGE, Lab, run};
 use model::{Attachment, NetworkRequest, NetworkTarget, Task, TaskState};
 use network::linux::LinuxFabric;
 use network::testing::{id, no_networks, put_container, put_network, put_service};
-use network::{DataPath, driver};
+use network::{DataPath, driver_server};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ async fn run_node(dir: &Path) {
     let (fabric, env) = (Arc::new(LinuxFabric::new("swarmlite", tasks.clone())), seams::real::env());
     let resolv_conf = PathBuf::from("/etc/resolv.conf");
     let data_path = DataPath::open(fabric, env, dir.join("driver"), resolv_conf, desired_rx, &tasks).await.unwrap();
-    tasks.spawn("driver", driver::serve(machines::driver_socket(), Ok(data_path.clone()), tasks.clone()));
+    tasks.spawn("driver", driver_server::serve(machines::driver_socket(), Ok(data_path.clone()), tasks.clone()));
     tasks.spawn("data path", async move { data_path.run().await });
     fixture.networks.desired.send_replace(Some(Arc::new(desired)));
 

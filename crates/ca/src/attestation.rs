@@ -132,7 +132,7 @@ impl IssuanceClaim {
         let names = dns_names(&cert)?;
         let mut attestations = names.iter().filter(|name| name.starts_with(PREFIX));
         let Some(attestation) = attestations.next() else {
-            return Ok(IssuanceClaim::unattested(crate::authority::index_from_serial(cert.raw_serial())));
+            return Ok(IssuanceClaim::unattested(crate::serial::index_from_serial(cert.raw_serial())));
         };
         let (state_index, code) = parse_attestation_name(attestation)
             .filter(|_| attestations.next().is_none())

@@ -4,6 +4,7 @@ use crate::attestation::{self, AttestedClaims};
 use crate::csr::Csr;
 use crate::encoding::parse_single_block;
 use crate::peer::role_ou;
+use crate::serial::indexed_serial;
 use model::{AttestationKey, Cluster, ClusterId, NodeId, Role, RootCa};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -22,9 +23,6 @@ const ROOT_NAME: &str = "swarm-ca";
 const ROOT_VALIDITY: Duration = Duration::from_secs(630_720_000);
 /// How far certificates are backdated, for nodes whose clock is behind (SwarmKit `CertBackdate`).
 pub(crate) const BACKDATE: Duration = Duration::from_secs(3600);
-/// The first byte of a node certificate's serial number. It keeps the number positive and differs from the first byte
-/// of a generated root's serial, which is also shorter.
-const INDEXED_SERIAL: u8 = 0x01;
 /// Shortest validity of a node certificate (SwarmKit `MinNodeCertExpiration`).
 pub const NODE_CERT_EXPIRY_MIN: Duration = Duration::from_secs(3600);
 
@@ -119,26 +117,6 @@ pub(crate) fn serial(rand: &dyn Rand) -> SerialNumber {
     // RFC 5280 requires a positive, non-zero number.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     SerialNumber::from_slice(&bytes)
-}
-
-/// Generates the serial number of a node certificate: random bytes that embed the log index of the approving state. RFC
-/// 5280 allows 20 bytes.
-fn indexed_serial(index: u64, rand: &dyn Rand) -> SerialNumber {
-    let mut bytes = [0; 20];
-    rand.fill(&mut bytes);
-    bytes[0] = INDEXED_SERIAL;
-    bytes[1..9].copy_from_slice(&index.to_be_bytes());
-    SerialNumber::from_slice(&bytes)
-}
-
-/// Extracts the log index from an [`indexed_serial`]. Returns zero for any other serial number.
-pub(crate) fn index_from_serial(serial: &[u8]) -> u64 {
-    match serial {
-        [INDEXED_SERIAL, index @ ..] if serial.len() == 20 => {
-            index.first_chunk().map_or(0, |index| u64::from_be_bytes(*index))
-        }
-        _ => 0,
-    }
 }
 
 pub(crate) fn validity(now: Duration, lifetime: Duration) -> Result<(OffsetDateTime, OffsetDateTime), IssueError> {

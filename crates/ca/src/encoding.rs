@@ -1,4 +1,4 @@
-//! Size-limited PEM parsing and base-36 encoding.
+//! Size-limited PEM parsing, PEM encoding and base-36 encoding.
 
 use rustls_pki_types::CertificateDer;
 
@@ -75,6 +75,10 @@ pub(crate) fn base36(bytes: &[u8], width: usize) -> String {
 /// True when every character is a base-36 digit, lower case.
 pub(crate) fn is_base36(s: &str) -> bool {
     s.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase())
+}
+
+pub(crate) fn pem_text(tag: &str, der: &[u8]) -> String {
+    pem::encode_config(&pem::Pem::new(tag, der), pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF))
 }
 
 #[cfg(test)]

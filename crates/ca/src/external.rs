@@ -6,10 +6,9 @@
 use crate::attestation::{self, AttestedClaims, alt_names, dns_names};
 use crate::authority::{CertificateGrant, InvalidRoot, LocalCa, issuer_chain_pem, root_certificate};
 use crate::csr::Csr;
-use crate::encoding::certificates;
+use crate::encoding::{certificates, pem_text};
 use crate::identity::Identity;
 use crate::peer::{Peer, parse, role_ou, validity};
-use crate::rotation::pem_text;
 use crate::tls::{
     TlsError, chain_and_key, server_verifier, tls12_compatible_client, verify_client_chain, verify_server_certificate,
 };

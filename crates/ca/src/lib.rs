@@ -24,6 +24,7 @@ mod peer;
 mod pem_file;
 mod root;
 mod rotation;
+mod serial;
 mod times;
 mod tls;
 mod token;

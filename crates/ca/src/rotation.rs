@@ -2,7 +2,7 @@
 
 use crate::authority::{CertificateGrant, InvalidRoot, IssueError, LocalCa, root_certificate, serial};
 use crate::csr::{Csr, InvalidCsr, KeyError, NodeKey};
-use crate::encoding::{certificates, parse_single_block};
+use crate::encoding::{certificates, parse_single_block, pem_text};
 use crate::external::{CfsslSignRequest, Extension, parse_response};
 use crate::peer::{parse, validity};
 use crate::root::root_certificates;
@@ -229,10 +229,6 @@ fn verify_test_certificate(
     }
     verify_client_chain(&root_certificates(trusted_pem)?, &chain, now)?
         .map_err(|e| RejectedRoot::Unusable(e.to_string()))
-}
-
-pub(crate) fn pem_text(tag: &str, der: &[u8]) -> String {
-    pem::encode_config(&pem::Pem::new(tag, der), pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF))
 }
 
 /// Copies a name. Returns `None` if the copy would be encoded differently.

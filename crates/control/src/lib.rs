@@ -30,6 +30,7 @@ mod orchestrator;
 mod planning;
 pub mod scheduler;
 mod tls;
+mod volume_location;
 pub mod volumes;
 pub mod why;
 

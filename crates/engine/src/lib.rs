@@ -23,10 +23,11 @@ pub use embedded::EmbeddedEngine;
 pub use error::EngineError;
 pub use exec::{EXEC_CHUNK_BYTES, ExecIo, ExecStart, ExecState, Execs, NewExec, TerminalSize};
 pub use files::{FileMount, FileSetId, HostFile, HostFiles};
-pub use networks::{NetworkEndpoint, NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
+pub use networks::{NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
 pub use plugins::{PluginSource, PluginState, Plugins};
 pub use types::{
-    ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, LogChunk, LogOptions, NewContainer,
+    ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, LogChunk, LogOptions, NetworkEndpoint,
+    NewContainer,
 };
 
 use async_trait::async_trait;

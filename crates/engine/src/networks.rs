@@ -36,17 +36,6 @@ pub struct NetworkState {
     pub internal: bool,
 }
 
-/// A container's attachment to a network.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct NetworkEndpoint {
-    /// The name of a user-defined network, or `host`, `bridge` or `none`.
-    pub network: String,
-    /// At most one address per family. The engine assigns any that are missing.
-    pub addresses: Vec<IpAddr>,
-    /// Options for the network's driver.
-    pub options: BTreeMap<String, String>,
-}
-
 /// A container attached to a network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkMember {

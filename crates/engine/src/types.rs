@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use model::{ContainerSpec, Limits, LogDriver, PortConfig, PortStatus};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// A container to be created.
@@ -145,4 +146,15 @@ pub struct LogChunk {
     pub at_unix_ns: u64,
     /// One line, including its line ending, as the engine sent it.
     pub data: Bytes,
+}
+
+/// A container's attachment to a network.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct NetworkEndpoint {
+    /// The name of a user-defined network, or `host`, `bridge` or `none`.
+    pub network: String,
+    /// At most one address per family. The engine assigns any that are missing.
+    pub addresses: Vec<IpAddr>,
+    /// Options for the network's driver.
+    pub options: BTreeMap<String, String>,
 }

@@ -12,6 +12,7 @@
 pub mod balance;
 pub mod dns;
 pub mod driver;
+pub mod driver_server;
 pub mod frames;
 pub mod ingress;
 pub mod ipc;

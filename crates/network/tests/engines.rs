@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use swarmlite_network::linux::LinuxFabric;
-use swarmlite_network::{DataPath, DesiredNetworks, driver, testing};
+use swarmlite_network::{DataPath, DesiredNetworks, driver, driver_server, testing};
 use tokio::sync::watch;
 
 /// Holds the host's directory when this binary runs as a host's driver.
@@ -46,7 +46,7 @@ async fn run_driver(dir: PathBuf) {
     let resolv_conf = "/etc/resolv.conf".into();
     let data_path = DataPath::open(fabric, seams::real::env(), dir.join("driver"), resolv_conf, receiver, &tasks);
     let data_path = data_path.await.unwrap();
-    tasks.spawn("driver", driver::serve(machines::driver_socket(), Ok(Arc::clone(&data_path)), tasks.clone()));
+    tasks.spawn("driver", driver_server::serve(machines::driver_socket(), Ok(Arc::clone(&data_path)), tasks.clone()));
     tasks.spawn("data path", async move { data_path.run().await });
     loop {
         tokio::time::sleep(Duration::from_millis(20)).await;

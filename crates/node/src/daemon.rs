@@ -9,6 +9,8 @@ pub(crate) mod health_port;
 pub(crate) mod proxy;
 pub(crate) mod tcp_port;
 
+use crate::addr::Interfaces;
+use crate::context::{NodeConfig, NodeContext, SledLogOpener};
 use crate::daemon::api_listener::{ApiAccess, adopt_socket, bind_socket, bind_tcp, remove_socket, socket_path};
 use crate::daemon::dashboard_port::DashboardPort;
 use crate::daemon::data_dir::lock;
@@ -18,8 +20,6 @@ use crate::daemon::health_port::HealthPort;
 use crate::daemon::proxy::ProxyConfig;
 use crate::manager::threads::ManagerThreads;
 use crate::node::Node;
-use crate::node::addr::Interfaces;
-use crate::node::context::{NodeConfig, NodeContext, SledLogOpener};
 use api::{EngineDial, UnixEngine};
 use async_trait::async_trait;
 use engine::embedded::EmbeddedOptions;
@@ -158,7 +158,8 @@ pub async fn run_with_socket(
         node.serve_gated_api(listener, gate, &tasks);
     }
     if let Some(dashboard) = dashboard {
-        node.serve_dashboard(dashboard, &tasks);
+        let api = node.api(&tasks);
+        tasks.spawn("dashboard", dashboard.serve(node.clone(), api, tasks.child()));
     }
     ready();
     let broken = tokio::select! {

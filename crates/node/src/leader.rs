@@ -5,7 +5,7 @@ pub(crate) mod leader_tasks;
 pub(crate) mod task_runner;
 
 use crate::leader::leader_tasks::LEADER_TASKS;
-use crate::manager::raft_store::{LeaderStore, RaftStore};
+use crate::storage::raft_store::{LeaderStore, RaftStore};
 use control::RaftGroup;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
 use dispatcher::LeaderReports;

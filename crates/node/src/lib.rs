@@ -7,7 +7,10 @@
 
 #![forbid(unsafe_code)]
 
+mod addr;
+mod context;
 pub mod daemon;
+mod keys;
 mod leader;
 mod manager;
 mod member;
@@ -17,6 +20,8 @@ mod storage;
 #[cfg(test)]
 mod testing;
 
+pub use addr::{AddrError, CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
+pub use context::{InjectedBugs, NodeConfig, NodeContext, SledLogOpener};
 pub use daemon::api_listener::{ApiAccess, ApiTcp, DashboardTcp};
 pub use daemon::data_path::{
     DataPathConfig, DataPathExit, DataPathOptions, retire_data_path, run_data_path, start_data_path,
@@ -25,16 +30,14 @@ pub use daemon::error::DaemonError;
 pub use daemon::health_port::HealthPort;
 pub use daemon::proxy::{BoundProxy, ProxyConfig, ProxyOptions, drop_privileges, open_proxy, retire_proxy};
 pub use daemon::{DaemonConfig, EngineChoice};
-pub use manager::store_machine::{StoreBugs, StoreMachine, decode_conflict};
 pub use manager::threads::ManagerThreads;
 pub use manager::{ManagerError, RaftLogOpener};
 pub use member::{Member, MemberError};
 pub use model::{GenericResource, InvalidGenericResource};
-pub use node::addr::{AddrError, CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
-pub use node::context::{InjectedBugs, NodeConfig, NodeContext, SledLogOpener};
 pub use node::observe::ManagerWatch;
 pub use node::{Node, OpenError};
 pub use recovery::backup;
 pub use recovery::force_new::ForceNewError;
 pub use storage::disk_keys::{DiskKeys, FoundKeys, RetireError};
 pub use storage::state::{KnownManager, Layout, Membership, StateError};
+pub use storage::store_machine::{StoreBugs, StoreMachine, decode_conflict};

@@ -4,17 +4,15 @@ pub(crate) mod accept_removed;
 pub(crate) mod cluster_service;
 pub(crate) mod compaction;
 pub(crate) mod exec;
-pub(crate) mod raft_store;
-pub(crate) mod store_machine;
 pub(crate) mod threads;
 
 use crate::leader::{LeaderParts, run_while_leader};
 use crate::manager::accept_removed::AcceptRemovedNodes;
 use crate::manager::cluster_service::{ClusterService, report_locally};
-use crate::manager::raft_store::{RaftStore, cluster_client, stay_connected};
-use crate::manager::store_machine::{StoreBugs, StoreMachine};
 use crate::manager::threads::ManagerThreads;
+use crate::storage::raft_store::{RaftStore, cluster_client, stay_connected};
 use crate::storage::state::Layout;
+use crate::storage::store_machine::{StoreBugs, StoreMachine};
 use async_trait::async_trait;
 use dispatcher::{
     Dispatcher, DispatcherParts, ExecCalls, LeaderClient, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,

@@ -1,18 +1,15 @@
 //! A node, which is either outside any swarm or a member of one. All its I/O goes through its [`NodeContext`], so the
 //! same code runs in a daemon and in the simulation.
 
-pub(crate) mod addr;
-pub(crate) mod context;
 mod force_new_cluster;
-pub(crate) mod join;
 pub(crate) mod locked;
 pub(crate) mod observe;
 pub(crate) mod swarm_api;
 
+use crate::context::{NodeConfig, NodeContext};
 use crate::manager::ManagerError;
+use crate::member::join::{UnfinishedJoin, internal};
 use crate::member::{Member, MemberError, MemberParts};
-use crate::node::context::{NodeConfig, NodeContext};
-use crate::node::join::{UnfinishedJoin, internal};
 use crate::recovery::force_new::{ForceNewError, ForceNewIntent};
 use crate::storage::disk_keys::{DiskKeys, FoundKeys};
 use crate::storage::state::{Layout, Membership, StateError};

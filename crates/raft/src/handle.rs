@@ -13,6 +13,7 @@ use crate::state_machine::{StateMachine, StateMachineAdapter};
 use crate::types::{Command, LogId, Member, Snapshot, TypeConfig, decode, encode};
 use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::{BoxFuture, Either, select};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::impls::OneshotResponder;
@@ -43,7 +44,7 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     pub(crate) clock: Arc<ClockHandle>,
     check_quorum: Arc<CheckQuorum>,
     /// Lets background tasks detect that the last handle was dropped.
-    handles: Arc<()>,
+    pub(crate) handles: Arc<()>,
 }
 
 /// The components of a member.
@@ -516,32 +517,6 @@ fn encode_response<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> 
 }
 
 impl Raft<TokioRuntime> {
-    /// Starts a member with the gRPC transport. Serve its [`Raft::service`] at the address that peers dial.
-    ///
-    /// This is not an `async fn`, because the compiler would then instantiate all of openraft again in every binary
-    /// that awaits it.
-    ///
-    /// # Errors
-    /// As for [`Raft::start_with_transport`].
-    pub fn start(parts: RaftParts, dial: Arc<dyn crate::Dial>) -> BoxFuture<'static, Result<Raft, StartError>> {
-        Box::pin(async move {
-            let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
-            let network = crate::grpc::GrpcNetwork::new(&parts.config, dial, addresses.clone(), check_quorum.clone());
-            let raft = Raft::start_with_network(parts, network.clone(), addresses, check_quorum).await?;
-            drop(TokioRuntime::spawn(crate::grpc::maintain_connections(
-                network,
-                raft.inner.clone(),
-                Arc::downgrade(&raft.handles),
-            )));
-            Ok(raft)
-        })
-    }
-
-    /// Returns the gRPC service through which peers reach this member.
-    pub fn service(&self) -> rpc::proto::raft::raft_server::RaftServer<crate::grpc::RaftService> {
-        crate::grpc::RaftService::new(self.clone()).into_server()
-    }
-
     /// Watches the view until `tasks` or the member stops. The passage of time alone is not a change, so durations in
     /// the view are as of the last change. Call [`Raft::view`] for current ones.
     pub fn watch(&self, tasks: &seams::Tasks) -> tokio::sync::watch::Receiver<RaftView> {
@@ -571,5 +546,16 @@ impl Raft<TokioRuntime> {
             }
         });
         receiver
+    }
+}
+
+impl<RT: AsyncRuntime> Raft<RT> {
+    /// Calls `read` with openraft's current metrics, corrected for a panic of its core.
+    pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<TypeConfig<RT>>) -> T) -> T {
+        let mut metrics = self.inner.metrics();
+        drop(metrics.borrow_and_update());
+        let has_ended = metrics.changed().now_or_never().is_some_and(|changed| changed.is_err());
+        let metrics = metrics.borrow_watched();
+        if has_ended { read(&final_metrics::<RT>(&metrics)) } else { read(&metrics) }
     }
 }

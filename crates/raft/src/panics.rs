@@ -4,28 +4,13 @@
 //! openraft reports why it stops, unless its core panics. Its metrics then end without an error, and could show this
 //! member as the leader forever.
 
-use crate::handle::Raft;
 use crate::types::TypeConfig;
-use futures::FutureExt as _;
 use openraft::RaftMetrics;
 use openraft::errors::Fatal;
-use openraft_rt::{AsyncRuntime, WatchReceiver as _};
+use openraft_rt::AsyncRuntime;
 use std::any::Any;
 use std::borrow::Cow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-
-// === impl Raft (its life) ===
-
-impl<RT: AsyncRuntime> Raft<RT> {
-    /// Calls `read` with openraft's current metrics, corrected for a panic of its core.
-    pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<TypeConfig<RT>>) -> T) -> T {
-        let mut metrics = self.inner.metrics();
-        drop(metrics.borrow_and_update());
-        let has_ended = metrics.changed().now_or_never().is_some_and(|changed| changed.is_err());
-        let metrics = metrics.borrow_watched();
-        if has_ended { read(&final_metrics::<RT>(&metrics)) } else { read(&metrics) }
-    }
-}
 
 /// Returns the metrics that apply once the channel has closed with `last` as its final value.
 pub(crate) fn final_metrics<RT: AsyncRuntime>(

@@ -1,7 +1,6 @@
 //! Traefik's `forwardauth` middleware: an auth service approves or rejects each request.
 
-use crate::middleware::is_forwardable_header;
-use crate::values::{parse_bool, split_list};
+use crate::values::{is_forwardable_header, parse_bool, split_list};
 use crate::{Labels, Protocol};
 
 /// The prefix of the labels in which a manager passes the resolved addresses of a service's `forwardauth` middlewares to the proxies.

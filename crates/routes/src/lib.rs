@@ -20,6 +20,7 @@ mod native;
 mod parsed;
 mod path;
 mod pattern;
+mod request;
 mod rewrite;
 mod rule;
 mod step;
@@ -40,8 +41,9 @@ pub use native::{NativeRoute, NativeRouteError, ROUTE_LABEL};
 pub use parsed::{LabelError, Labels, ParsedLabels};
 pub use path::normal_path;
 pub use pattern::Pattern;
+pub use request::RouteRequest;
 pub use rewrite::{PathChange, Rewrite};
-pub use rule::{RouteRequest, Rule, RuleError};
+pub use rule::{Rule, RuleError};
 pub use step::MiddlewareStep;
 pub use table::{Override, RouteConflict, RouteTable};
 

@@ -3,7 +3,7 @@
 use crate::key::{LabelKey, local_name};
 use crate::limits::parse_networks;
 use crate::parsed::Labels;
-use crate::values::{LabelProblem, parse_bool, split_list};
+use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list};
 use crate::{
     Cors, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange, Rate, Redirect, Rewrite, normal_path,
 };
@@ -409,17 +409,6 @@ fn parse_duration(text: &str) -> Option<Duration> {
         (rest, all) = (more, all.checked_add(part)?);
     }
     (!text.is_empty()).then_some(all)
-}
-
-/// Headers that control the connection or message framing. Setting them could make the receiver parse a different
-/// message.
-const HOP_BY_HOP_HEADERS: [&str; 8] =
-    ["connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
-
-pub(crate) fn is_forwardable_header(name: &str) -> bool {
-    !name.is_empty()
-        && !HOP_BY_HOP_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known))
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-^_`|~".contains(&byte))
 }
 
 /// Parses a list of `name:hash` entries with the hash formats that Traefik supports.

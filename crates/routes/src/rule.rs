@@ -4,6 +4,7 @@
 use crate::host::{Host, HostError};
 use crate::path::normal_path;
 use crate::pattern::Pattern;
+use crate::request::RouteRequest;
 
 /// The maximum length of a rule.
 const MAX_RULE_BYTES: usize = 16 << 10;
@@ -52,17 +53,6 @@ pub enum Rule {
     All(Vec<Rule>),
     /// Matches if any rule matches.
     Any(Vec<Rule>),
-}
-
-/// The parts of a request that rules match against.
-#[derive(Debug, Clone, Copy)]
-pub struct RouteRequest<'a> {
-    /// The host, without a port.
-    pub host: &'a str,
-    /// The [normalized](crate::normal_path) path.
-    pub path: &'a str,
-    /// The method, in uppercase.
-    pub method: &'a str,
 }
 
 /// An error from parsing a [`Rule`].

@@ -47,3 +47,14 @@ pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
         _ => Err(format!("`{text}` is not supported: use `http`, `https` or `h2c`")),
     }
 }
+
+/// Headers that control the connection or message framing. Setting them could make the receiver parse a different
+/// message.
+const HOP_BY_HOP_HEADERS: [&str; 8] =
+    ["connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
+
+pub(crate) fn is_forwardable_header(name: &str) -> bool {
+    !name.is_empty()
+        && !HOP_BY_HOP_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known))
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-^_`|~".contains(&byte))
+}

@@ -7,11 +7,11 @@
 //! ```
 //! Numbers are big-endian. Nonces are random, because 192 bits never repeat in practice.
 
-use crate::KeyId;
 use bytes::{Buf as _, Bytes, BytesMut};
 use chacha20poly1305::aead::{AeadInPlace as _, KeyInit as _};
 use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
 use seams::Rand;
+use std::fmt;
 
 pub(crate) type Cipher = XChaCha20Poly1305;
 
@@ -106,6 +106,23 @@ pub(crate) fn open(cipher: &Cipher, context: &[u8], ciphertext: Bytes) -> Result
         .decrypt_in_place_detached(nonce, &aad, &mut buffer, Tag::from_slice(tag.chunk()))
         .map_err(|_| DecryptError::AuthenticationFailed)?;
     Ok(buffer.freeze())
+}
+
+/// The ID of one of a node's data keys. IDs start at 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyId(pub u32);
+
+// === impl KeyId ===
+
+impl KeyId {
+    /// The ID for a key that is not a data key.
+    pub(crate) const NONE: KeyId = KeyId(0);
+}
+
+impl fmt::Display for KeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
 }
 
 #[cfg(test)]

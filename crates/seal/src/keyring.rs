@@ -1,6 +1,6 @@
 //! A node's data keys: the current one for encryption, and older ones for decryption.
 
-use crate::aead::{self, Cipher, DecryptError, Framing};
+use crate::aead::{self, Cipher, DecryptError, Framing, KeyId};
 use crate::{Key, key_file::DataKey};
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -8,10 +8,6 @@ use seams::Rand;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-
-/// The ID of one of a node's data keys. IDs start at 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyId(pub u32);
 
 /// The data keys in use. It is cheap to share: encryption and decryption block only during a key change.
 pub struct Keyring {
@@ -22,19 +18,6 @@ pub struct Keyring {
 struct Ring {
     current: KeyId,
     ciphers: BTreeMap<KeyId, Arc<Cipher>>,
-}
-
-// === impl KeyId ===
-
-impl KeyId {
-    /// The ID for a key that is not a data key.
-    pub(crate) const NONE: KeyId = KeyId(0);
-}
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
 }
 
 // === impl Keyring ===

@@ -31,9 +31,9 @@ mod key_file;
 mod keyring;
 mod store;
 
-pub use aead::{DecryptError, OVERHEAD_BYTES, key_id_of};
+pub use aead::{DecryptError, KeyId, OVERHEAD_BYTES, key_id_of};
 pub use disk::EncryptedDisk;
 pub use key::{InvalidKey, KEY_BYTES, Key, KeyFormat};
 pub use key_file::{KEYS_MAX, KeyFileError};
-pub use keyring::{KeyId, Keyring};
+pub use keyring::Keyring;
 pub use store::{KeyFileLock, KeyStore, KeyStoreError, LoadedKeyStore, LockedStore, WrongKey};

@@ -33,12 +33,11 @@ mod write;
 mod yaml;
 
 pub use convert::{
-    DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, Origin, ProjectDirectory, STACK_LABEL, Stack, StackService,
-    convert,
+    DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, Origin, STACK_LABEL, Stack, StackService, convert,
 };
 pub use document::Source;
 pub use file_source::FileSource;
 pub use load::{LoadOptions, LoadedProject, load, load_with};
-pub use paths::with_absolute_paths;
+pub use paths::{ProjectDirectory, with_absolute_paths};
 pub use tree::{Diagnostic, Entry, Location, Node, Value};
 pub use write::to_yaml;

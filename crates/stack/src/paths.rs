@@ -1,6 +1,5 @@
 //! Path handling for Compose files. Paths from a file in another directory are rebased onto the first file's directory.
 
-use crate::convert::ProjectDirectory;
 use crate::tree::{Node, Value};
 
 /// Returns a file's directory, or an empty string for the working directory.
@@ -101,6 +100,37 @@ fn rebase(directory: &str, path: &str) -> String {
     }
     let path = clean(&join(directory, path));
     if path.starts_with(['/', '.']) { path } else { format!("./{path}") }
+}
+
+/// The directories against which a Compose file's paths are resolved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProjectDirectory {
+    /// The absolute path of the first file's directory.
+    pub path: String,
+    /// The home directory, for `~`.
+    pub home: String,
+}
+
+// === impl ProjectDirectory ===
+
+impl ProjectDirectory {
+    /// Resolves a path from a Compose file to an absolute path.
+    pub(crate) fn absolute(&self, path: &str) -> String {
+        let joined = match path.strip_prefix('~') {
+            Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{}{rest}", self.home),
+            _ if path.starts_with('/') => return path.to_owned(),
+            _ => format!("{}/{path}", self.path),
+        };
+        let mut parts: Vec<&str> = Vec::new();
+        for part in joined.split('/') {
+            match part {
+                "" | "." => {}
+                ".." => drop(parts.pop()),
+                part => parts.push(part),
+            }
+        }
+        format!("/{}", parts.join("/"))
+    }
 }
 
 #[cfg(test)]

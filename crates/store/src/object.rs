@@ -1,6 +1,5 @@
 //! The table of object kinds, and the kind-specific knowledge that the store needs for its indexes.
 
-use crate::Snapshot;
 use crate::table::kinds;
 use model::{
     Attachment, AttachmentId, Cluster, ClusterId, Config, ConfigId, Dependency, DependencyId, DependencyKind, Meta,

@@ -1,6 +1,6 @@
 //! Immutable, indexed views of the whole state. Cloning a snapshot copies only a few pointers.
 
-use crate::object::Objects;
+use crate::object::{Objects, snapshot_getters};
 use crate::{Delta, Kind, Object, ObjectId, size};
 use model::{
     Cluster, Dependency, DependencyId, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId, Service,
@@ -65,6 +65,8 @@ fn address_bits(address: &IpAddr) -> u128 {
 static MIN_TASK_ID: LazyLock<TaskId> = LazyLock::new(|| "0".repeat(25).parse().expect("25 zeros are an id"));
 
 // === impl Snapshot ===
+
+snapshot_getters!();
 
 impl Snapshot {
     /// Returns the log index of the last applied transaction.

@@ -120,19 +120,25 @@ macro_rules! kinds {
             }
         }
 
-        impl Snapshot {
-            $($(
-                #[doc = concat!("Returns the [`", stringify!($kind), "`] with this id.")]
-                pub fn $one(&self, id: &$id) -> Option<&Arc<$kind>> {
-                    self.objects.$all.get(id)
-                }
+        /// Generates the getters of `Snapshot`. `snapshot.rs` expands it, so that `object.rs` does not depend on that file.
+        macro_rules! snapshot_getters {
+            () => {
+                impl Snapshot {
+                    $($(
+                        #[doc = concat!("Returns the [`model::", stringify!($kind), "`] with this id.")]
+                        pub fn $one(&self, id: &model::$id) -> Option<&Arc<model::$kind>> {
+                            self.objects.$all.get(id)
+                        }
 
-                #[doc = concat!("Returns every [`", stringify!($kind), "`], by id.")]
-                pub fn $all(&self) -> impl ExactSizeIterator<Item = &Arc<$kind>> {
-                    self.objects.$all.values()
+                        #[doc = concat!("Returns every [`model::", stringify!($kind), "`], by id.")]
+                        pub fn $all(&self) -> impl ExactSizeIterator<Item = &Arc<model::$kind>> {
+                            self.objects.$all.values()
+                        }
+                    )?)*
                 }
-            )?)*
+            };
         }
+        pub(crate) use snapshot_getters;
     };
 }
 

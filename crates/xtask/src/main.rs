@@ -10,10 +10,10 @@
 
 mod artifacts;
 mod bench;
-mod circles;
 mod cited_tests;
 mod compatibility_table;
 mod context;
+mod cycles;
 mod deny;
 mod docker;
 mod end_to_end;
@@ -69,7 +69,7 @@ fn main() -> ExitCode {
     };
     let outcome = match command {
         "test" => test::run(rest),
-        "tidy" => tidy::command(),
+        "tidy" => tidy::command(steps::is_step),
         "licences" | "licenses" => licenses::command(),
         "sim" => end_to_end::build_and_run(simulation::SIMULATOR, rest),
         "fuzz" => end_to_end::build_and_run(simulation::FUZZER, rest),

@@ -122,6 +122,9 @@ fn count(log: &str) -> (u64, u64) {
     sums
 }
 
+/// The outcome of a step. `Err` means that the step stopped early, for example because the build failed.
+pub(crate) type StepResult = Result<Outcome, Outcome>;
+
 #[cfg(test)]
 mod tests {
     use super::*;

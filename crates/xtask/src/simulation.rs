@@ -1,9 +1,8 @@
 //! The steps that run the simulator and the fuzzer.
 
 use crate::context::Context;
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, StepResult};
 use crate::run;
-use crate::steps::StepResult;
 use std::process::Command;
 
 /// The name of the simulator's binary.

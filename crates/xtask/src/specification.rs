@@ -5,7 +5,6 @@
 
 use crate::cited_tests::code_spans;
 use crate::run;
-use crate::steps::{DEFAULT, EXTENDED};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
@@ -32,7 +31,7 @@ struct Tag {
 }
 
 /// Returns one line for each untested requirement and for each tag with an unknown ID.
-pub(crate) fn violations() -> Vec<String> {
+pub(crate) fn violations(is_step: fn(&str) -> bool) -> Vec<String> {
     let read = |name: &str| fs::read_to_string(run::root().join(name)).map_err(|error| format!("{name}: {error}"));
     let (document, bench) = match (read(DOCUMENT), read(BENCH)) {
         (Ok(document), Ok(bench)) => (document, bench),
@@ -45,10 +44,10 @@ pub(crate) fn violations() -> Vec<String> {
         let name = path.strip_prefix(run::root()).unwrap_or(&path).to_string_lossy().into_owned();
         tags.extend(fs::read_to_string(&path).map(|text| parse_tags(&name, &text)).unwrap_or_default());
     }
-    check_document(&document, &tags)
+    check_document(is_step, &document, &tags)
 }
 
-fn check_document(document: &str, tags: &[Tag]) -> Vec<String> {
+fn check_document(is_step: fn(&str) -> bool, document: &str, tags: &[Tag]) -> Vec<String> {
     let tested: BTreeSet<&str> = tags.iter().map(|tag| tag.id.as_str()).collect();
     let mut requirements = BTreeSet::new();
     let mut found = Vec::new();
@@ -86,10 +85,6 @@ fn ids(row: &str) -> Vec<&str> {
     if ids.iter().all(is_id) { ids } else { Vec::new() }
 }
 
-fn is_step(name: &str) -> bool {
-    DEFAULT.iter().chain(EXTENDED).any(|step| step.name == name)
-}
-
 /// Returns the tags in a file. A tag above an empty line belongs to no test and is ignored.
 fn parse_tags(file: &str, text: &str) -> Vec<Tag> {
     let mut tags = Vec::new();
@@ -114,6 +109,7 @@ fn benchmark_tags(text: &str) -> Vec<Tag> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::steps::is_step;
 
     fn tags(ids: &[&str]) -> Vec<Tag> {
         ids.iter().map(|id| Tag { location: "a.rs:1".into(), id: (*id).into() }).collect()
@@ -159,7 +155,7 @@ mod tests {
                 &["a.rs:1: docs/internals/specification.md has no requirement `join-uze`"],
             ),
         ] {
-            assert_eq!(check_document(row, &tags(tested)), expected, "{row}");
+            assert_eq!(check_document(is_step, row, &tags(tested)), expected, "{row}");
         }
     }
 

@@ -1,13 +1,10 @@
 //! The steps of `cargo xtask test`.
 
 use crate::context::Context;
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, StepResult};
 use crate::{artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, tidy, unit};
 use Lane::{Background, Foreground};
 use std::process::Command;
-
-/// The outcome of a step. `Err` means that the step stopped early, for example because the build failed.
-pub(crate) type StepResult = Result<Outcome, Outcome>;
 
 /// A named check or group of tests.
 pub(crate) struct Step {
@@ -42,7 +39,7 @@ const fn step(
 /// The steps of every run. Their inputs are fixed, so they give the same result each time.
 pub(crate) const DEFAULT: &[Step] = &[
     step("fmt", "formatting", Foreground, 5, fmt),
-    step("tidy", "repository rules", Foreground, 3, |_| Ok(Outcome::of(tidy::check()))),
+    step("tidy", "repository rules", Foreground, 3, |_| Ok(Outcome::of(tidy::check(is_step)))),
     step("licences", "licenses of dependencies", Foreground, 5, |_| Ok(Outcome::of(licenses::check()))),
     step("deny", "sources of dependencies, and banned crates", Foreground, 5, |_| Ok(Outcome::of(deny::check_lock()))),
     step("pages", "type check of the dashboard's scripts", Foreground, 5, pages),
@@ -183,4 +180,9 @@ fn package(context: Context) -> StepResult {
     let packages = format!("{}:{}", build("1")?.display(), build("2")?.display());
     package::ensure_container_tools().map_err(Outcome::failed)?;
     Ok(context.tests(command.arg("--nocapture").env(package::ENV_PACKAGES, packages)))
+}
+
+/// Returns whether a step has this name.
+pub(crate) fn is_step(name: &str) -> bool {
+    DEFAULT.iter().chain(EXTENDED).any(|step| step.name == name)
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask tidy`: repository rules that rustfmt and clippy do not check.
 
-use crate::{circles, cited_tests, compatibility_table, features, layers, run, security_table, specification};
+use crate::{cited_tests, compatibility_table, cycles, features, layers, run, security_table, specification};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -9,22 +9,22 @@ const MAX_FILE_LINES: usize = 700;
 /// The directories that the rules apply to.
 const CHECKED_DIRECTORIES: &[&str] = &["crates", "fuzz", "simulation", "tests", "docs", "proto", ".ci", ".cargo"];
 
-pub(crate) fn command() -> Result<(), String> {
-    let files = check()?;
+pub(crate) fn command(is_step: fn(&str) -> bool) -> Result<(), String> {
+    let files = check(is_step)?;
     println!("tidy: {files} files");
     Ok(())
 }
 
 /// Returns the number of checked files, or an error with one line for each violation.
-pub(crate) fn check() -> Result<usize, String> {
+pub(crate) fn check(is_step: fn(&str) -> bool) -> Result<usize, String> {
     let root = run::root();
     let top_level = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Cargo.toml", "clippy.toml"];
     let mut files: Vec<PathBuf> =
         CHECKED_DIRECTORIES.iter().chain(&top_level).flat_map(|name| run::files(&root.join(name))).collect();
     files.sort();
     let mut violations = layers::violations();
-    violations.extend(circles::offences());
-    violations.extend(specification::violations());
+    violations.extend(cycles::violations());
+    violations.extend(specification::violations(is_step));
     violations.extend(cited_tests::violations());
     violations.extend(security_table::violations());
     violations.extend(compatibility_table::violations());

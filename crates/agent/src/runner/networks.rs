@@ -1,7 +1,8 @@
 //! Prepares the networks of a runner's task.
 
 use super::{Runner, TaskDirective};
-use crate::attach::{self, TaskEndpoint};
+use crate::attach;
+use crate::names::TaskEndpoint;
 use engine::EngineError;
 use model::{Attachment, Network, NetworkRequest, NetworkTarget, Task};
 use std::sync::Arc;

@@ -3,7 +3,6 @@
 use super::mount::mount_in;
 use super::privileges::privileges_in;
 use super::secret::references_in;
-use super::service_in::not_negative;
 use docker_api::{Failure, GoDuration, is_ip_address, is_reference};
 use model::{ContainerSpec, DnsConfig, Healthcheck, HostAccess, Ulimit};
 use std::collections::BTreeSet;
@@ -104,4 +103,9 @@ fn healthcheck(h: docker_api::HealthConfig) -> Result<Healthcheck, Failure> {
         retries: (h.retries != 0).then_some(h.retries),
         test: h.test,
     })
+}
+
+/// Converts a duration, or fails with `message` if it is negative.
+pub(super) fn not_negative(d: GoDuration, message: &str) -> Result<Duration, Failure> {
+    d.to_std().ok_or_else(|| Failure::invalid(message))
 }

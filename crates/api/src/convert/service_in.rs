@@ -1,7 +1,7 @@
 //! Validation and conversion of a service spec from Docker's JSON to the model. The order of the checks and their
 //! messages follow SwarmKit.
 
-use super::container_in::container;
+use super::container_in::{container, not_negative};
 use super::labels::{check_update_label, extensions};
 use super::network::{check_requests, requests_in};
 use super::placement::{placement_in, resources_in};
@@ -140,11 +140,6 @@ fn restart_policy(p: docker_api::RestartPolicy) -> Result<RestartPolicy, Failure
     let delay = p.delay.map(|d| not_negative(d, "TaskSpec: restart-delay cannot be negative")).transpose()?;
     let window = p.window.map(|d| not_negative(d, "TaskSpec: restart-window cannot be negative")).transpose()?;
     Ok(RestartPolicy { condition, delay, max_attempts: p.max_attempts.filter(|n| *n > 0), window })
-}
-
-/// Converts a duration, or fails with `message` if it is negative.
-pub(super) fn not_negative(d: GoDuration, message: &str) -> Result<Duration, Failure> {
-    d.to_std().ok_or_else(|| Failure::invalid(message))
 }
 
 /// Validates and converts the service mode. As in SwarmKit, a count above `i64::MAX` is reported as negative.

@@ -22,4 +22,4 @@ mod rejection;
 #[cfg(test)]
 mod testing;
 
-pub use rejection::Rejection;
+pub use rejection::{DataQuotaExceeded, InUse, PortTaken, Rejection, SubnetError, TooManyVersions};

@@ -1,6 +1,6 @@
 //! Creation and removal of networks.
 
-use super::Rejection;
+use super::{Rejection, SubnetError};
 use crate::{allocator::address, allocator::endpoint};
 use ipnet::IpNet;
 use model::{Cluster, Meta, Network, NetworkId, NetworkName, NetworkSpec, Subnet, SubnetSpec, Timestamp, Vni};
@@ -13,49 +13,6 @@ const IPV6_PREFIX: u8 = 64;
 
 /// Docker's name for the network that carries traffic to published ports.
 const INGRESS_NAME: &str = "ingress";
-
-/// The reason why a subnet cannot be allocated.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SubnetError {
-    /// The subnet overlaps another network.
-    #[error(
-        "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps network {of}; choose another --subnet"
-    )]
-    Taken {
-        /// The requested subnet.
-        subnet: IpNet,
-        /// The other network's name.
-        of: NetworkName,
-    },
-    /// Two requested subnets overlap.
-    #[error(
-        "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps {other}, which is also requested; remove one of them"
-    )]
-    OverlapsRequested {
-        /// The requested subnet.
-        subnet: IpNet,
-        /// The earlier subnet in the request that it overlaps.
-        other: IpNet,
-    },
-    /// The address pools are exhausted.
-    #[error(
-        "could not find an available, non-overlapping address pool among the swarm's pools ({pools}): remove unused networks, or specify a --subnet"
-    )]
-    PoolsExhausted {
-        /// The pools.
-        pools: String,
-    },
-    /// The pools have no free subnet of the requested size.
-    #[error(
-        "could not find an available, non-overlapping /{prefix} subnet in the swarm's pools ({pools}): request a smaller subnet, or give its address"
-    )]
-    NoneOfSize {
-        /// The requested prefix length.
-        prefix: u8,
-        /// The pools.
-        pools: String,
-    },
-}
 
 /// Creates a network and allocates its subnets and its VXLAN network identifier (VNI).
 ///

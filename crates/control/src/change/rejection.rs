@@ -1,9 +1,9 @@
 //! The reasons why a user's change is rejected.
 
-use super::network::SubnetError;
-use super::secret::{DataQuotaExceeded, InUse, TooManyVersions};
-use super::service::PortTaken;
-use model::{HostAccessDenied, NetworkId, NetworkName, NodeId, ReservedHost, ServiceId, ServiceName};
+use ipnet::IpNet;
+use model::{
+    DependencySpec, HostAccessDenied, NetworkId, NetworkName, NodeId, ReservedHost, ServiceId, ServiceName, limits,
+};
 use store::{Kind, ObjectId};
 
 /// The reason why a change is rejected. The API translates it into Docker's error message.
@@ -117,4 +117,126 @@ impl From<SubnetError> for Rejection {
     fn from(error: SubnetError) -> Rejection {
         Rejection::NoSubnet(error)
     }
+}
+
+/// The reason why a subnet cannot be allocated.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SubnetError {
+    /// The subnet overlaps another network.
+    #[error(
+        "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps network {of}; choose another --subnet"
+    )]
+    Taken {
+        /// The requested subnet.
+        subnet: IpNet,
+        /// The other network's name.
+        of: NetworkName,
+    },
+    /// Two requested subnets overlap.
+    #[error(
+        "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps {other}, which is also requested; remove one of them"
+    )]
+    OverlapsRequested {
+        /// The requested subnet.
+        subnet: IpNet,
+        /// The earlier subnet in the request that it overlaps.
+        other: IpNet,
+    },
+    /// The address pools are exhausted.
+    #[error(
+        "could not find an available, non-overlapping address pool among the swarm's pools ({pools}): remove unused networks, or specify a --subnet"
+    )]
+    PoolsExhausted {
+        /// The pools.
+        pools: String,
+    },
+    /// The pools have no free subnet of the requested size.
+    #[error(
+        "could not find an available, non-overlapping /{prefix} subnet in the swarm's pools ({pools}): request a smaller subnet, or give its address"
+    )]
+    NoneOfSize {
+        /// The requested prefix length.
+        prefix: u8,
+        /// The pools.
+        pools: String,
+    },
+}
+
+/// The error for a port that another service already publishes. The message is SwarmKit's.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("port '{port}' is already in use by service '{name}' ({service}) as {publish_mode}")]
+pub struct PortTaken {
+    /// The port.
+    pub port: u16,
+    /// The other service's name.
+    pub name: ServiceName,
+    /// The other service's ID.
+    pub service: ServiceId,
+    /// A description of the other service's publish mode.
+    pub publish_mode: &'static str,
+}
+
+/// The limit on the total data of all secrets and configs, including old versions that are still in use. Every manager
+/// holds this data in memory, and a snapshot larger than 512 MiB can be neither installed nor restored from a backup,
+/// so this limit leaves space for the rest of the state. It is checked against one manager's snapshot, so concurrent
+/// requests can exceed it slightly.
+pub(super) const MAX_TOTAL_DATA_BYTES: usize = 128 << 20;
+
+/// The error for data that would exceed the total size limit of secrets and configs.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the swarm's secrets and configs already hold {held} bytes, and their total limit is {} bytes: remove unused secrets or configs",
+    MAX_TOTAL_DATA_BYTES
+)]
+pub struct DataQuotaExceeded {
+    /// The number of bytes already stored.
+    pub held: usize,
+}
+
+/// The error for a secret or config that services use. The message is Docker's.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InUse {
+    /// `secret` or `config`.
+    pub kind: Kind,
+    /// Its name.
+    pub name: String,
+    /// The names of the services.
+    pub services: Vec<String>,
+    /// Whether the services use it as the certificate of their routes.
+    pub is_certificate: bool,
+}
+
+// === impl InUse ===
+
+impl std::fmt::Display for InUse {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let plural = if self.services.len() == 1 { "" } else { "s" };
+        let services = self.services.join(", ");
+        write!(f, "{} '{}' is in use by the following service{plural}: {services}", self.kind, self.name)?;
+        if self.is_certificate {
+            write!(
+                f,
+                "; it holds the only certificate for a routed host: add another certificate or remove the route first, or stop \
+                 serving it with `secret update --label-rm {} {}`",
+                DependencySpec::CERTIFICATE,
+                self.name
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for InUse {}
+
+/// The error for a data update while the maximum number of versions is in use.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{kind} {name} has {} versions of its data in use: wait until the services that use it are updated",
+    limits::DATA_VERSIONS_MAX
+)]
+pub struct TooManyVersions {
+    /// `secret` or `config`.
+    pub kind: Kind,
+    /// Its name.
+    pub name: String,
 }

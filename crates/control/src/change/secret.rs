@@ -1,16 +1,10 @@
 //! Creation, update and removal of secrets and configs, which follow the same rules.
 
-use super::Rejection;
+use super::rejection::{DataQuotaExceeded, InUse, MAX_TOTAL_DATA_BYTES, Rejection, TooManyVersions};
 use crate::tls::certificate_use::{ParseCertificate, replacements};
 use model::{Data, Dependency, DependencySpec, Meta, Payload, STACK_LABEL, Timestamp, limits};
 use std::collections::BTreeMap;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
-
-/// The limit on the total data of all secrets and configs, including old versions that are still in use. Every manager
-/// holds this data in memory, and a snapshot larger than 512 MiB can be neither installed nor restored from a backup,
-/// so this limit leaves space for the rest of the state. It is checked against one manager's snapshot, so concurrent
-/// requests can exceed it slightly.
-const MAX_TOTAL_DATA_BYTES: usize = 128 << 20;
 
 /// A request to update a secret or config.
 #[derive(Debug, Clone)]
@@ -21,43 +15,6 @@ pub struct SecretUpdate {
     pub labels: BTreeMap<String, String>,
     /// The new data, or `None` to keep it.
     pub data: Option<Data>,
-}
-
-/// The error for a secret or config that services use. The message is Docker's.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InUse {
-    /// `secret` or `config`.
-    pub kind: Kind,
-    /// Its name.
-    pub name: String,
-    /// The names of the services.
-    pub services: Vec<String>,
-    /// Whether the services use it as the certificate of their routes.
-    pub is_certificate: bool,
-}
-
-/// The error for a data update while the maximum number of versions is in use.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{kind} {name} has {} versions of its data in use: wait until the services that use it are updated",
-    limits::DATA_VERSIONS_MAX
-)]
-pub struct TooManyVersions {
-    /// `secret` or `config`.
-    pub kind: Kind,
-    /// Its name.
-    pub name: String,
-}
-
-/// The error for data that would exceed the total size limit of secrets and configs.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the swarm's secrets and configs already hold {held} bytes, and their total limit is {} bytes: remove unused secrets or configs",
-    MAX_TOTAL_DATA_BYTES
-)]
-pub struct DataQuotaExceeded {
-    /// The number of bytes already stored.
-    pub held: usize,
 }
 
 /// Creates a secret or config.
@@ -166,25 +123,3 @@ fn check_data_quota(state: &Snapshot, data: &Data) -> Result<(), Rejection> {
     let fits = held.saturating_add(data.expose().len()) <= MAX_TOTAL_DATA_BYTES;
     if fits { Ok(()) } else { Err(Rejection::DataQuotaExceeded(DataQuotaExceeded { held })) }
 }
-
-// === impl InUse ===
-
-impl std::fmt::Display for InUse {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let plural = if self.services.len() == 1 { "" } else { "s" };
-        let services = self.services.join(", ");
-        write!(f, "{} '{}' is in use by the following service{plural}: {services}", self.kind, self.name)?;
-        if self.is_certificate {
-            write!(
-                f,
-                "; it holds the only certificate for a routed host: add another certificate or remove the route first, or stop \
-                 serving it with `secret update --label-rm {} {}`",
-                DependencySpec::CERTIFICATE,
-                self.name
-            )?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for InUse {}

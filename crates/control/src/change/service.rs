@@ -1,6 +1,6 @@
 //! Creation, update, rollback, removal and rebalancing of services.
 
-use super::{Rejection, host_ip, names, network};
+use super::{PortTaken, Rejection, host_ip, names, network};
 use crate::http_routes::routing;
 use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depends_on};
 use model::limits::GOSSIP_PORT;
@@ -40,20 +40,6 @@ pub enum AuthFrom {
     Spec,
     /// The previous spec.
     PreviousSpec,
-}
-
-/// The error for a port that another service already publishes. The message is SwarmKit's.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("port '{port}' is already in use by service '{name}' ({service}) as {publish_mode}")]
-pub struct PortTaken {
-    /// The port.
-    pub port: u16,
-    /// The other service's name.
-    pub name: ServiceName,
-    /// The other service's ID.
-    pub service: ServiceId,
-    /// A description of the other service's publish mode.
-    pub publish_mode: &'static str,
 }
 
 /// Generates an unused service name.

@@ -9,6 +9,7 @@ pub(crate) mod enforce;
 pub(crate) mod global;
 pub(crate) mod inherit;
 pub(crate) mod job;
+pub(crate) mod placement;
 pub(crate) mod reaper;
 pub(crate) mod rebalance;
 pub(crate) mod replicated;

@@ -13,12 +13,12 @@
 //!
 //! Tasks that are tied to the node of a volume are never moved.
 
+use crate::orchestrator::placement::assign;
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots};
-use crate::scheduler::placement::assign;
 use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequirements};
-use crate::volumes::volume_location::pinned_volumes;
+use crate::volume_location::pinned_volumes;
 use model::{
     Mode, NodeId, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState, limits,
 };

@@ -2,7 +2,7 @@
 
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
-use crate::volumes::volume_location::VolumeLocator;
+use crate::volume_location::VolumeLocator;
 use model::{SlotId, SlotKey, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,7 +11,7 @@ use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Handover, Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements};
-use crate::volumes::volume_location::PlacementTarget;
+use crate::volume_location::PlacementTarget;
 use model::{
     NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
 };

@@ -4,7 +4,7 @@ use crate::InjectedBugs;
 use crate::allocator::endpoint::{AllocationError, Allocations};
 use crate::orchestrator::eligibility::is_down;
 use crate::scheduler::ClusterView;
-use crate::volumes::volume_location::VolumeLocator;
+use crate::volume_location::VolumeLocator;
 use model::{
     Attachment, Availability, NodeId, RebalancePolicy, Service, ServiceId, StopReason, Task, TaskMove, TaskSpec,
     TaskState, Timestamp, Volume, limits,

@@ -8,9 +8,9 @@ use crate::planning::context::ServiceContext;
 use crate::planning::plan::{ChangeGroup, Planner};
 use crate::planning::slot::{self, Slots, StopMode};
 use crate::{
-    orchestrator::cron, orchestrator::data_versions, orchestrator::global, orchestrator::job, orchestrator::reaper,
-    orchestrator::rebalance, orchestrator::replicated, orchestrator::restart, orchestrator::update,
-    scheduler::placement, volumes,
+    orchestrator::cron, orchestrator::data_versions, orchestrator::global, orchestrator::job, orchestrator::placement,
+    orchestrator::reaper, orchestrator::rebalance, orchestrator::replicated, orchestrator::restart,
+    orchestrator::update, volumes,
 };
 use model::{Mode, Service, ServiceId};
 use std::cell::OnceCell;

@@ -7,7 +7,6 @@
 
 mod explain;
 mod filter;
-pub(crate) mod placement;
 mod reason;
 mod request;
 mod tree;

@@ -4,9 +4,7 @@ use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slot;
 use crate::scheduler::{ClusterView, HeldResources, ScheduleResult, TaskDistribution, TaskRequirements};
-use crate::volumes::volume_location::{
-    PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, pinned_volumes,
-};
+use crate::volume_location::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, pinned_volumes};
 use model::{NodeId, Service, Task, TaskSpec};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};

@@ -7,7 +7,6 @@ mod affinity;
 pub mod anonymous_volumes;
 mod record;
 mod report;
-pub(crate) mod volume_location;
 
 pub use report::{service_warnings, swarm_warnings};
 

@@ -2,7 +2,7 @@
 
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slots;
-use crate::volumes::volume_location::{Evidence, observe};
+use crate::volume_location::{Evidence, observe};
 use model::{Node, Role, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -3,9 +3,7 @@
 use super::record::blocking_manager;
 use crate::orchestrator::eligibility::is_down;
 use crate::planning::slot::Slots;
-use crate::volumes::volume_location::{
-    Evidence, PlacementTarget, VolumeLocator, host, observe, on_node_loss, pinned_volumes,
-};
+use crate::volume_location::{Evidence, PlacementTarget, VolumeLocator, host, observe, on_node_loss, pinned_volumes};
 use model::{
     Availability, Concurrency, LocalMount, Mode, OnNodeLoss, Service, ServiceId, ServiceSpec, SlotId, Task,
     UpdateConfig, UpdateOrder, VolumeName,

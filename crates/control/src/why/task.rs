@@ -7,7 +7,7 @@ use crate::orchestrator::eligibility::{Eligibility, down_since, eligibility, is_
 use crate::orchestrator::restart::{ShutdownState, may_restart, must_precede, restart_delay, shutdown_state};
 use crate::planning::slot::{Slot, SlotTask};
 use crate::scheduler::{HeldResources, TaskRequirements};
-use crate::volumes::volume_location::PlacementTarget;
+use crate::volume_location::PlacementTarget;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
 };

@@ -9,16 +9,14 @@ mod allocator;
 mod pool;
 mod protocol;
 mod response;
-mod server;
 mod state;
 
 pub use allocator::AddressAllocator;
 pub use pool::{InvalidPool, Pool};
 pub(crate) use protocol::parse_mtu;
-pub use protocol::{DriverRequest, HostPort, InvalidRequest, NewEndpoint, RequestedAddress};
+pub use protocol::{DriverRequest, InvalidRequest, NewEndpoint, RequestedAddress};
 pub use response::{DriverError, DriverResponse, Join, handle_request};
-pub use server::{DriverBackend, serve};
-pub use state::{DriverNetwork, DriverState, DriverSubnet, Endpoint};
+pub use state::{DriverNetwork, DriverState, DriverSubnet, Endpoint, HostPort};
 
 use model::Network;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The engine's driver requests. Only the fields that affect the response are parsed.
 
-use super::{CUSTOM_DNS_OPTION, DriverNetwork, DriverSubnet, INGRESS, MTU, NETWORK, Pool, VNI};
+use super::{CUSTOM_DNS_OPTION, DriverNetwork, DriverSubnet, HostPort, INGRESS, MTU, NETWORK, Pool, VNI};
 use crate::{Mac, balance};
 use ipnet::IpNet;
 use model::{NetworkSpec, Protocol, Vni};
@@ -74,20 +74,6 @@ pub struct NewEndpoint {
     pub mac: Option<Mac>,
     /// Whether the container has custom DNS servers.
     pub has_custom_dns: bool,
-}
-
-/// A host port that is forwarded to a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct HostPort {
-    /// The transport protocol.
-    pub protocol: Protocol,
-    /// The container's port.
-    pub target: u16,
-    /// The host's port; 0 for any.
-    pub published: u16,
-    /// The host address that the port is bound to; `None` for all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host_ip: Option<IpAddr>,
 }
 
 #[derive(Deserialize)]

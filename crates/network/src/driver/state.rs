@@ -1,10 +1,9 @@
 //! The driver's persistent state.
 
-use super::HostPort;
 use crate::ingress::IngressContainer;
 use crate::{Mac, VethName};
 use ipnet::IpNet;
-use model::{NetworkId, PortConfig, PublishMode, Vni};
+use model::{NetworkId, PortConfig, Protocol, PublishMode, Vni};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -167,4 +166,18 @@ impl DriverState {
     pub fn is_used(&self) -> bool {
         self.endpoints.values().any(|endpoint| endpoint.sandbox.is_some())
     }
+}
+
+/// A host port that is forwarded to a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HostPort {
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The container's port.
+    pub target: u16,
+    /// The host's port; 0 for any.
+    pub published: u16,
+    /// The host address that the port is bound to; `None` for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_ip: Option<IpAddr>,
 }

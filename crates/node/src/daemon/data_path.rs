@@ -7,7 +7,8 @@ use crate::daemon::data_dir::lock_file;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
 use agent::NodeNetworks;
-use network::driver::{self, AddressAllocator};
+use network::driver::AddressAllocator;
+use network::driver_server;
 use network::ipc::{self, DaemonSessions, DataPathLauncher, DataPathStatus, StandIn};
 use network::linux::LinuxFabric;
 use network::{DataPath, DesiredNetworks, Fabric};
@@ -161,7 +162,7 @@ pub async fn run_data_path(
     }
     let is_driver = driver.is_ok();
     if let Ok(driver) = driver {
-        driver_tasks.spawn("network driver", driver::serve(driver, backend.clone(), driver_tasks.clone()));
+        driver_tasks.spawn("network driver", driver_server::serve(driver, backend.clone(), driver_tasks.clone()));
     }
     let state = follow.state.clone();
     tasks.spawn("daemons", Arc::clone(&daemons).serve(listener.into(), follow, tasks.clone()));

@@ -1,7 +1,7 @@
 //! The leader tasks. Each delegates its decision to a component, and [`crate::leader::task_runner`] carries it out.
 
+use crate::keys::gossip_keys::reported_keys;
 use crate::leader::task_runner::{DEFAULT_MIN_INTERVAL, LeaderTask, TaskAction, TaskInputs};
-use crate::member::gossip_keys::reported_keys;
 use control::change::{attachment, network};
 use control::key_ring::RotationStep;
 use control::{autopilot, gossip_keys, tunnel_keys};
@@ -107,7 +107,7 @@ fn rotate_gossip_keys(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp)
 
 fn rotate_tunnel_keys(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
     let reported_keys =
-        |id: &NodeId| inputs.gossip.get(id).map(crate::member::tunnel_keys::reported_keys).unwrap_or_default();
+        |id: &NodeId| inputs.gossip.get(id).map(crate::keys::tunnel_keys::reported_keys).unwrap_or_default();
     let step = tunnel_keys::next_step(state, reported_keys, now);
     rotate(state, inputs, now, "rotating the key of encrypted networks", step, tunnel_keys::apply_step)
 }

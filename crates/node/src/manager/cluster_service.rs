@@ -1,8 +1,8 @@
 //! The `Cluster` gRPC service, which other managers call on the leader. It never forwards: a manager that is not the
 //! leader responds with the leader's address, if known.
 
-use crate::manager::raft_store::{not_leader, propose_locally};
-use crate::manager::store_machine::encode_conflict;
+use crate::storage::raft_store::{not_leader, propose_locally};
+use crate::storage::store_machine::encode_conflict;
 use bytes::Bytes;
 use dispatcher::{LeaderReports, ReportError};
 use model::{ManagerStatus, NodeId, Role, Timestamp};

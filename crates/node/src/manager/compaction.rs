@@ -1,6 +1,6 @@
 //! Log compaction according to the cluster's spec: when to take a snapshot, and how many entries to keep behind it.
 
-use crate::manager::raft_store::RaftStore;
+use crate::storage::raft_store::RaftStore;
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_DEFAULT, SNAPSHOT_INTERVAL_DEFAULT};
 use raft::{Raft, RaftView};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Renews the member's certificate when the managers or its age require it, and switches the node to the role in it.
 
 use super::{Member, RETRY_DELAY};
-use crate::node::join::new_raft_id;
+use crate::member::join::new_raft_id;
 use agent::SessionInfo;
 use ca::Identity;
 use identity::{

@@ -1,7 +1,7 @@
 //! Chooses the manager that this node's agent connects to.
 
+use crate::addr::Interfaces;
 use crate::member::probe::Prober;
-use crate::node::addr::Interfaces;
 use crate::storage::state::Membership;
 use agent::{ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;

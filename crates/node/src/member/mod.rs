@@ -3,18 +3,17 @@
 
 mod certificate;
 mod data_keys;
-pub(crate) mod gossip_keys;
+pub(crate) mod join;
 pub(crate) mod manager_link;
 pub(crate) mod probe;
 mod raft_group;
 mod session;
-pub(crate) mod tunnel_keys;
 
+use crate::context::{InjectedBugs, NodeContext};
 use crate::manager::{Manager, ManagerError, ManagerParts};
+use crate::member::join::{NewCluster, internal};
 use crate::member::manager_link::ManagerLink;
 use crate::member::probe::Prober;
-use crate::node::context::{InjectedBugs, NodeContext};
-use crate::node::join::{NewCluster, internal};
 use crate::storage::disk_keys::DiskKeys;
 use crate::storage::state::{Layout, Membership};
 

@@ -1,9 +1,9 @@
 //! `init --force-new-cluster`: after quorum loss, one manager becomes a new cluster with its current state.
 
 use super::{Node, OpenError, State};
+use crate::addr;
 use crate::member::Member;
-use crate::node::addr;
-use crate::node::join::{self, internal};
+use crate::member::join::{self, internal};
 use crate::recovery::force_new::ForceNewIntent;
 use crate::storage::disk_keys::DiskKeys;
 use api::{InitOptions, SwarmError};
@@ -141,11 +141,11 @@ async fn wait_for_leadership(member: &Member) -> Result<NodeId, SwarmError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manager::store_machine::{StoreBugs, StoreMachine};
-    use crate::node::context::{NodeConfig, NodeContext};
+    use crate::context::{NodeConfig, NodeContext};
     use crate::recovery::force_new::{NewManager, open_offline, write_new_group};
     use crate::storage::disk_keys::FoundKeys;
     use crate::storage::state::{Layout, Membership};
+    use crate::storage::store_machine::{StoreBugs, StoreMachine};
     use crate::testing::{FaultyDisk, test_context};
     use api::{LocalState, Swarm as _};
     use seams::Env;

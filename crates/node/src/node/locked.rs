@@ -1,7 +1,7 @@
 //! The two operations of a locked manager: unlocking and leaving.
 
-use crate::node::context::NodeContext;
-use crate::node::join::internal;
+use crate::context::NodeContext;
+use crate::member::join::internal;
 use crate::storage::disk_keys::DiskKeys;
 use crate::storage::state::Layout;
 use agent::AgentConfig;

@@ -1,9 +1,8 @@
 //! The node's implementation of the API's [`Swarm`] trait.
 
-use crate::daemon::dashboard_port::DashboardPort;
+use crate::keys::gossip_keys;
 use crate::manager::Manager;
-use crate::member::gossip_keys;
-use crate::node::join::certificate_error;
+use crate::member::join::certificate_error;
 use crate::node::{JOIN_TIMEOUT, Node};
 use api::{
     Api, ApiDeps, Authenticator, ExecError, ExecRequest, ExecResponse, InitOptions, JoinOptions, LocalState, LocalView,
@@ -230,13 +229,7 @@ impl Node {
         tasks.spawn_graceful("gated api", async move { api.serve_authenticated(listener, gate, listening).await });
     }
 
-    /// Serves the dashboard.
-    pub(crate) fn serve_dashboard(&self, port: DashboardPort, tasks: &Tasks) {
-        let (api, node, listening) = (self.api(tasks), self.clone(), tasks.child());
-        tasks.spawn("dashboard", async move { port.serve(node, api, listening).await });
-    }
-
-    fn api(&self, tasks: &Tasks) -> Api {
+    pub(crate) fn api(&self, tasks: &Tasks) -> Api {
         let context = self.context();
         Api::new(ApiDeps {
             swarm: Arc::new(self.clone()),

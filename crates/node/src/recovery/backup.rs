@@ -6,17 +6,17 @@
 //! ```
 //! Numbers are big-endian. The state includes the root CA key, the join tokens, the unlock key and every secret.
 
+use crate::addr::AddrError;
+use crate::context::{NodeConfig, NodeContext, SledLogOpener};
 use crate::daemon::HostInterfaces;
 use crate::daemon::data_dir::lock;
 use crate::daemon::error::DaemonError;
 use crate::manager::threads::ManagerThreads;
 use crate::node::Node;
-use crate::node::addr::AddrError;
-use crate::node::context::{NodeConfig, NodeContext, SledLogOpener};
 use crate::recovery::force_new::{ForceNewError, NewManager, open_offline, write_new_group};
 use crate::storage::disk_keys::DiskKeys;
 use crate::storage::state::{FORMAT as MEMBERSHIP_FORMAT, KnownManager, Layout, Membership, StateError};
-use crate::{node::addr, node::join};
+use crate::{addr, member::join};
 use api::SwarmError;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use engine::EmbeddedEngine;

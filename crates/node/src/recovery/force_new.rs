@@ -4,9 +4,9 @@
 //! The intent is first recorded in a file and carried out when the node starts: either by the call that requested it,
 //! or by the next daemon start after a crash.
 
-use crate::manager::store_machine::{StoreBugs, StoreMachine};
-use crate::node::context::NodeContext;
+use crate::context::NodeContext;
 use crate::storage::state::{KnownManager, Layout, Membership, StateError};
+use crate::storage::store_machine::{StoreBugs, StoreMachine};
 use bytes::Bytes;
 use control::key_ring::MAX_KEYS;
 use model::{ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, Role, SharedKey, Timestamp};

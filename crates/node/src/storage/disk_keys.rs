@@ -1,8 +1,8 @@
 //! The node's data keys, and transparent encryption at rest. Everything written below the data directory is encrypted
 //! and decrypted without callers having to know.
 
+use crate::context::NodeContext;
 use crate::manager::RaftLogOpener;
-use crate::node::context::NodeContext;
 use crate::storage::state::Layout;
 use async_trait::async_trait;
 use parking_lot::Mutex;

@@ -1,4 +1,6 @@
-//! A node's data directory: its layout, the membership file and encryption at rest.
+//! A node's stored state: the data directory, the membership file, encryption at rest, and the store on top of Raft.
 
 pub(crate) mod disk_keys;
+pub(crate) mod raft_store;
 pub(crate) mod state;
+pub(crate) mod store_machine;

@@ -9,7 +9,7 @@
 //! when no data arrives at all. Other peers get whole messages, with a timeout that grows with their size.
 
 use super::RECEIPTS_HEADER;
-use super::client::{C, RpcError, network_error, status_error, timeout_error};
+use super::error::{C, RpcError, network_error, status_error, timeout_error};
 use super::send_window::SendWindow;
 use crate::types::{decode, encode};
 use bytes::Bytes;

@@ -1,6 +1,7 @@
 //! The gRPC client.
 
 use super::append_stream::AppendStream;
+use super::error::{C, RpcError, network_error, status_error, timeout_error};
 use super::{Dial, RECEIPTS_HEADER, TARGET_HEADER, snapshots};
 use crate::check_quorum::{CheckQuorum, Lane};
 use crate::config::RaftConfig;
@@ -31,9 +32,6 @@ use tokio::sync::watch;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
-
-pub(super) type C = TypeConfig<TokioRuntime>;
-pub(super) type RpcError = RPCError<C>;
 
 /// The maximum number of cached channels, far more than a group has members.
 const MAX_CACHED_CHANNELS: usize = 256;
@@ -194,20 +192,6 @@ impl GrpcPeer {
         let response = C::timeout(limit, call).await.map_err(|_| timeout_error(limit))?.map_err(status_error)?;
         decode("a peer's response", &body(response.into_inner())).map_err(|e| network_error(&e))
     }
-}
-
-pub(super) fn network_error(e: &std::io::Error) -> RpcError {
-    RPCError::Network(NetworkError::new(e))
-}
-
-pub(super) fn timeout_error(limit: Duration) -> RpcError {
-    RPCError::Network(NetworkError::from_string(format!("no answer within {limit:?}")))
-}
-
-/// Always returns `Unreachable`, for which openraft backs off, whereas it retries a `Network` error immediately. A call
-/// on a broken connection also fails immediately, whatever its code, and would be retried in a busy loop.
-pub(super) fn status_error(status: Status) -> RpcError {
-    RPCError::Unreachable(Unreachable::new(&status))
 }
 
 impl RaftNetworkV2<C> for GrpcPeer {

@@ -2,6 +2,7 @@
 
 mod append_stream;
 mod client;
+mod error;
 mod preconnect;
 mod receipts;
 mod send_window;
@@ -12,7 +13,15 @@ pub(crate) use client::GrpcNetwork;
 pub(crate) use preconnect::maintain_connections;
 pub use server::RaftService;
 
+use crate::check_quorum::CheckQuorum;
+use crate::error::StartError;
+use crate::handle::{Raft, RaftParts};
+use crate::peer::PeerAddresses;
 use crate::types::Member;
+use futures::future::BoxFuture;
+use openraft_rt::AsyncRuntime as _;
+use openraft_rt_tokio::TokioRuntime;
+use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
@@ -39,3 +48,29 @@ pub trait Dial: Send + Sync + 'static {
 const TARGET_HEADER: &str = "swarmlite-raft-target";
 /// The metadata key with which a client requests receipts and a server confirms that it sends them.
 const RECEIPTS_HEADER: &str = "swarmlite-raft-receipts";
+
+// === impl Raft ===
+
+impl Raft<TokioRuntime> {
+    /// Starts a member with the gRPC transport. Serve its [`Raft::service`] at the address that peers dial.
+    ///
+    /// This is not an `async fn`, because the compiler would then instantiate all of openraft again in every binary
+    /// that awaits it.
+    ///
+    /// # Errors
+    /// As for [`Raft::start_with_transport`].
+    pub fn start(parts: RaftParts, dial: Arc<dyn Dial>) -> BoxFuture<'static, Result<Raft, StartError>> {
+        Box::pin(async move {
+            let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
+            let network = GrpcNetwork::new(&parts.config, dial, addresses.clone(), check_quorum.clone());
+            let raft = Raft::start_with_network(parts, network.clone(), addresses, check_quorum).await?;
+            drop(TokioRuntime::spawn(maintain_connections(network, raft.inner.clone(), Arc::downgrade(&raft.handles))));
+            Ok(raft)
+        })
+    }
+
+    /// Returns the gRPC service through which peers reach this member.
+    pub fn service(&self) -> rpc::proto::raft::raft_server::RaftServer<RaftService> {
+        RaftService::new(self.clone()).into_server()
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::RECEIPTS_HEADER;
 use super::append_stream::sender_ready;
-use super::client::{RpcError, status_error, timeout_error};
+use super::error::{RpcError, status_error, timeout_error};
 use super::send_window::SendWindow;
 use bytes::Bytes;
 use futures::channel::mpsc;

@@ -13,7 +13,7 @@ mod tests;
 mod words;
 
 use crate::file_source::Variables;
-use crate::{Diagnostic, FileSource, LoadedProject, Location};
+use crate::{Diagnostic, FileSource, LoadedProject, Location, ProjectDirectory};
 use docker_api::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use reader::{Field, Report};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,15 +77,6 @@ pub enum DependencyCondition {
 struct StackScope<'a> {
     name: &'a str,
     directory: &'a ProjectDirectory,
-}
-
-/// The directories against which a Compose file's paths are resolved.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProjectDirectory {
-    /// The absolute path of the first file's directory.
-    pub path: String,
-    /// The home directory, for `~`.
-    pub home: String,
 }
 
 /// The top-level definitions that services refer to by name.
@@ -234,27 +225,5 @@ impl StackScope<'_> {
     fn label(self, mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
         labels.insert(STACK_LABEL.to_owned(), self.name.to_owned());
         labels
-    }
-}
-
-// === impl ProjectDirectory ===
-
-impl ProjectDirectory {
-    /// Resolves a path from a Compose file to an absolute path.
-    fn absolute(&self, path: &str) -> String {
-        let joined = match path.strip_prefix('~') {
-            Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{}{rest}", self.home),
-            _ if path.starts_with('/') => return path.to_owned(),
-            _ => format!("{}/{path}", self.path),
-        };
-        let mut parts: Vec<&str> = Vec::new();
-        for part in joined.split('/') {
-            match part {
-                "" | "." => {}
-                ".." => drop(parts.pop()),
-                part => parts.push(part),
-            }
-        }
-        format!("/{}", parts.join("/"))
     }
 }

@@ -1,8 +1,7 @@
-//! The driver's HTTP server on a Unix socket.
+//! The network driver's HTTP server on a Unix socket.
 
-use super::protocol::InvalidRequest;
-use super::{DriverError, DriverRequest, DriverResponse, DriverState, handle_request};
 use crate::DataPath;
+use crate::driver::{DriverError, DriverRequest, DriverResponse, DriverState, InvalidRequest, handle_request};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};

@@ -1,6 +1,6 @@
 //! Reports a node's keys for encrypted networks to the leader through gossip.
 
-use crate::member::gossip_keys::format_ids;
+use crate::keys::gossip_keys::format_ids;
 use control::key_ring::KeyReport;
 use gossip::{Gossip, metadata_key};
 use network::DesiredNetworks;
@@ -31,5 +31,5 @@ fn common_key_ids(desired: &DesiredNetworks) -> Option<String> {
 
 /// Parses what a node has published with [`publish`].
 pub(crate) fn reported_keys(metadata: &BTreeMap<String, String>) -> KeyReport {
-    crate::member::gossip_keys::parse_key_ring(metadata, metadata_key::TUNNEL_KEYS)
+    crate::keys::gossip_keys::parse_key_ring(metadata, metadata_key::TUNNEL_KEYS)
 }

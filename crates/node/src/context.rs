@@ -1,9 +1,9 @@
 //! What the composition root passes to a node: its context, its configuration and the simulation's injected bugs.
 
+use crate::addr::{CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
 use crate::manager::RaftLogOpener;
-use crate::manager::store_machine::StoreBugs;
 use crate::manager::threads::ManagerThreads;
-use crate::node::addr::{CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
+use crate::storage::store_machine::StoreBugs;
 use agent::NodeNetworks;
 use api::EngineDial;
 use engine::Engine;

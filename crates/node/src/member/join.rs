@@ -1,7 +1,7 @@
 //! Initializing and joining a cluster: the steps before the node becomes a member.
 
-use crate::node::addr::{self, AddrError};
-use crate::node::context::{NodeConfig, NodeContext};
+use crate::addr::{self, AddrError};
+use crate::context::{NodeConfig, NodeContext};
 use crate::storage::state::{FORMAT, KnownManager, Membership};
 use api::{InitOptions, JoinOptions, SwarmError};
 use ca::Identity;

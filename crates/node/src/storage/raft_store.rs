@@ -1,7 +1,7 @@
 //! The store for all components of a manager: local reads, linearizable reads on request, and proposals that are
 //! forwarded to the leader.
 
-use crate::manager::store_machine::decode_conflict;
+use crate::storage::store_machine::decode_conflict;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt as _;

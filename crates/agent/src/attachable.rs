@@ -1,0 +1,50 @@
+//! Creates the attachable networks on the engine, for standalone containers.
+
+use crate::handle::WorkerHandle;
+use crate::standalone::RETRY_DELAY;
+use crate::{AgentContext, attach};
+use engine::EngineError;
+use model::{Network, NetworkId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Keeps all attachable networks on the engine, so that standalone containers can join them. Never returns.
+pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, worker: WorkerHandle) {
+    let mut desired = context.networks.node.desired.subscribe();
+    let (mut created, mut is_first) = (None, true);
+    loop {
+        desired.mark_unchanged();
+        let attachable = context.networks.node.attachable();
+        let ids: BTreeSet<NetworkId> = attachable.iter().map(|network| network.id.clone()).collect();
+        let mut delay = context.config.resync_period;
+        if created.as_ref() != Some(&ids) {
+            // The state saved before a restart may be stale, so the first pass removes nothing.
+            let is_synced = !std::mem::take(&mut is_first);
+            let result = sync_networks(&context, &worker, &attachable, is_synced).await;
+            if let Err(error) = &result {
+                tracing::warn!("failed to create all attachable networks on the engine: {error}");
+                delay = RETRY_DELAY;
+            }
+            created = result.is_ok().then_some(ids);
+        }
+        tokio::select! {
+            biased;
+            // The context owns the sender, so this cannot fail.
+            _ = desired.changed() => {}
+            // A user may have removed a network from the engine.
+            () = tokio::time::sleep(delay) => created = None,
+        }
+    }
+}
+
+async fn sync_networks(
+    context: &AgentContext,
+    worker: &WorkerHandle,
+    attachable: &[Arc<Network>],
+    is_synced: bool,
+) -> Result<(), EngineError> {
+    if !attachable.is_empty() {
+        attach::ensure_networks(context, attachable).await?;
+    }
+    if is_synced { attach::sweep(context, || worker.networks()).await } else { Ok(()) }
+}

@@ -1,0 +1,25 @@
+//! Converts transport failures to openraft's errors.
+
+use crate::types::TypeConfig;
+use openraft::errors::{NetworkError, RPCError, Unreachable};
+use openraft_rt_tokio::TokioRuntime;
+use std::time::Duration;
+use tonic::Status;
+
+pub(super) type C = TypeConfig<TokioRuntime>;
+
+pub(super) type RpcError = RPCError<C>;
+
+pub(super) fn network_error(e: &std::io::Error) -> RpcError {
+    RPCError::Network(NetworkError::new(e))
+}
+
+/// Always returns `Unreachable`, for which openraft backs off, whereas it retries a `Network` error immediately. A call
+/// on a broken connection also fails immediately, whatever its code, and would be retried in a busy loop.
+pub(super) fn status_error(status: Status) -> RpcError {
+    RPCError::Unreachable(Unreachable::new(&status))
+}
+
+pub(super) fn timeout_error(limit: Duration) -> RpcError {
+    RPCError::Network(NetworkError::from_string(format!("no answer within {limit:?}")))
+}
