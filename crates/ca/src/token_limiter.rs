@@ -3,19 +3,15 @@
 //! A token's secret has 128 bits, so it cannot be guessed. The limit protects the managers' time and log, because each
 //! attempt costs a linearizable read.
 
-use sources::network_of;
+use sources::{RateLimit, network_of};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The interval at which a source regains one attempt.
-const SOURCE_PERIOD: Duration = Duration::from_secs(6);
-/// The burst size per source. It gives a user who types a token a few attempts.
-const SOURCE_BURST: u32 = 10;
-/// The interval at which one attempt is regained across all sources.
-const TOTAL_PERIOD: Duration = Duration::from_millis(20);
-/// The burst size across all sources.
-const TOTAL_BURST: u32 = 500;
+/// The limit per source. The burst gives a user who types a token a few attempts.
+const SOURCE_LIMIT: RateLimit = RateLimit { interval: Duration::from_secs(6), burst: 10 };
+/// The limit across all sources.
+const TOTAL_LIMIT: RateLimit = RateLimit { interval: Duration::from_millis(20), burst: 500 };
 /// The maximum number of tracked sources. Beyond it, the source closest to full recovery is evicted. The global limit
 /// still applies.
 const SOURCES_MAX: usize = 4096;
@@ -54,13 +50,11 @@ impl JoinTokenLimiter {
     pub fn check(&mut self, source: IpAddr, now: Duration) -> Result<(), TooManyInvalidTokens> {
         let source = network_of(source);
         let source_until = self.by_source.get(&source).copied().unwrap_or_default();
-        let over_limit = |until: Duration, period: Duration, burst: u32, source_addr| {
-            let ahead = until.saturating_sub(now);
-            let allowance = period * (burst - 1);
-            (ahead > allowance).then(|| TooManyInvalidTokens { source_addr, retry_after: ahead - allowance })
+        let over_limit = |until: Duration, limit: RateLimit, source_addr| {
+            limit.retry_after(until, now).map(|retry_after| TooManyInvalidTokens { source_addr, retry_after })
         };
-        let rejected = over_limit(source_until, SOURCE_PERIOD, SOURCE_BURST, Some(source))
-            .or_else(|| over_limit(self.total, TOTAL_PERIOD, TOTAL_BURST, None));
+        let rejected =
+            over_limit(source_until, SOURCE_LIMIT, Some(source)).or_else(|| over_limit(self.total, TOTAL_LIMIT, None));
         match rejected {
             Some(rejected) => {
                 self.rejected += 1;
@@ -74,7 +68,7 @@ impl JoinTokenLimiter {
     pub fn record_failure(&mut self, source: IpAddr, now: Duration) {
         let source = network_of(source);
         self.failures += 1;
-        self.total = self.total.max(now) + TOTAL_PERIOD;
+        self.total = TOTAL_LIMIT.consume(self.total, now);
         if self.by_source.len() >= SOURCES_MAX && !self.by_source.contains_key(&source) {
             self.by_source.retain(|_, until| *until > now);
             if self.by_source.len() >= SOURCES_MAX
@@ -84,7 +78,7 @@ impl JoinTokenLimiter {
             }
         }
         let until = self.by_source.entry(source).or_default();
-        *until = (*until).max(now) + SOURCE_PERIOD;
+        *until = SOURCE_LIMIT.consume(*until, now);
     }
 
     /// Returns the numbers of invalid tokens and of rate-limited attempts since the manager started.

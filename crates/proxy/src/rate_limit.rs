@@ -2,6 +2,7 @@
 
 use parking_lot::Mutex;
 use routes::Rate;
+use sources::RateLimit;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use tokio::time::Instant;
@@ -28,10 +29,10 @@ impl RateLimiter {
             }
         }
         let refilled_at = clients.entry((route, sources::network_of(client))).or_insert(now);
-        let next = (*refilled_at).max(now) + rate.interval;
-        let is_allowed = next <= now + rate.interval.saturating_mul(rate.burst);
+        let limit = RateLimit { interval: rate.interval, burst: rate.burst };
+        let is_allowed = limit.retry_after(*refilled_at, now).is_none();
         if is_allowed {
-            *refilled_at = next;
+            *refilled_at = limit.consume(*refilled_at, now);
         }
         is_allowed
     }

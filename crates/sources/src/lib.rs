@@ -1,12 +1,16 @@
-//! Connection limits per source.
+//! Connection and rate limits per source.
 //!
 //! **Owns** the mapping from an address to its source network, and connection slots with a total and a per-source
 //! limit, so that one source cannot lock out the others. A slot held by an unauthenticated client can be evicted for a
-//! new connection.
+//! new connection. It also owns the arithmetic of rate limits.
 //!
 //! **Must never** know what a slot is used for, or the identity of the peer.
 
 #![forbid(unsafe_code)]
+
+mod rate_limit;
+
+pub use rate_limit::RateLimit;
 
 use parking_lot::Mutex;
 use std::cmp::Reverse;
