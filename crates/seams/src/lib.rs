@@ -48,7 +48,7 @@ pub struct Env {
 pub mod real {
     pub use crate::clock::SystemClock;
     pub use crate::disk::FileDisk;
-    pub use crate::net::TokioNet;
+    pub use crate::net::{TokioDatagramSocket, TokioListener, TokioNet};
     pub use crate::rand::OsRand;
     use std::sync::Arc;
 

@@ -77,8 +77,13 @@ pub trait DatagramSocket: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TokioNet;
 
-struct TokioListener(tokio::net::TcpListener);
-struct TokioDatagramSocket(tokio::net::UdpSocket);
+/// A TCP listener of the host.
+#[derive(Debug)]
+pub struct TokioListener(pub tokio::net::TcpListener);
+
+/// A UDP socket of the host.
+#[derive(Debug)]
+pub struct TokioDatagramSocket(pub tokio::net::UdpSocket);
 
 // === impl TokioNet ===
 

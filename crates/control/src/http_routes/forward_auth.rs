@@ -35,6 +35,9 @@ impl<'a> AuthenticatorResolver<'a> {
 
     /// The client's own stack comes first, then its networks in the order of its spec. A name that several services share resolves
     /// to none of them, because a service of any stack could otherwise approve requests.
+    ///
+    /// This deliberately differs from [`model::resolve_name`]: it accepts no network suffix, `tasks.` prefix or container
+    /// name, and it finds some services that share no network with the client.
     fn resolve(&self, client: &Service, host: &str) -> Option<&'a Arc<Service>> {
         let names = self.names.get_or_init(|| names(self.snapshot));
         let on_network = |network: &NetworkId| names.get(&(network, host.to_ascii_lowercase())).cloned();

@@ -4,12 +4,11 @@ use super::container_dns::ContainerNet;
 use crate::balance::DnsRedirect;
 use crate::fabric::DnsSockets;
 use crate::namespace::{inside, on_thread, open};
-use async_trait::async_trait;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
-use seams::{BoxStream, DatagramSocket, Listener, Net};
+use seams::Net;
+use seams::real::{TokioDatagramSocket, TokioListener};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader};
-use std::net::SocketAddr;
 use std::os::fd::{OwnedFd, RawFd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,9 +23,6 @@ pub(crate) struct ProcessSockets {
     /// File descriptors in that process, by inode.
     descriptors: BTreeMap<u64, RawFd>,
 }
-
-struct SharedUdp(UdpSocket);
-struct SharedTcp(TcpListener);
 
 // === impl ProcessSockets ===
 
@@ -54,7 +50,10 @@ impl ProcessSockets {
         let Some((udp, tcp)) = found else { return Ok(None) };
         // The non-blocking flag is shared with the original.
         let (udp, tcp) = (UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?);
-        Ok(Some(((Box::new(SharedUdp(udp)), Box::new(SharedTcp(tcp))), Arc::new(ContainerNet(namespace)))))
+        Ok(Some((
+            (Box::new(TokioDatagramSocket(udp)), Box::new(TokioListener(tcp))),
+            Arc::new(ContainerNet(namespace)),
+        )))
     }
 
     /// Duplicates the process's server socket on the resolver address in this thread's network namespace.
@@ -77,32 +76,5 @@ impl ProcessSockets {
             return Ok((rustix::fs::fstat(&socket)?.st_ino == *inode).then_some(socket));
         }
         Ok(None)
-    }
-}
-
-#[async_trait]
-impl DatagramSocket for SharedUdp {
-    async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
-        self.0.send_to(bytes, to).await.map(drop)
-    }
-
-    async fn recv_from(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        self.0.recv_from(buf).await
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
-}
-
-#[async_trait]
-impl Listener for SharedTcp {
-    async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)> {
-        let (stream, peer) = self.0.accept().await?;
-        Ok((Box::new(stream), peer))
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
     }
 }
