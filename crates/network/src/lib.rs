@@ -18,6 +18,7 @@ pub mod ingress;
 pub mod ipc;
 pub mod linux;
 pub mod overlay;
+mod tcp_port;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
@@ -35,4 +36,5 @@ pub use desired::DesiredNetworks;
 pub use fabric::{DnsSockets, Fabric, FabricError, MemoryFabric, PortBinding, Uplink};
 pub use mac::{InvalidMac, Mac};
 pub use overlay::VethName;
+pub use tcp_port::TcpPort;
 pub use underlay::{Probes, Underlay};

@@ -7,7 +7,6 @@ pub(crate) mod data_path;
 pub(crate) mod error;
 pub(crate) mod health_port;
 pub(crate) mod proxy;
-pub(crate) mod tcp_port;
 
 use crate::addr::Interfaces;
 use crate::context::{NodeConfig, NodeContext, SledLogOpener};

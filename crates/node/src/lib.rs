@@ -1,9 +1,10 @@
 //! A running node, assembled from all components.
 //!
 //! **Owns** the composition: a node's parts, their start and stop order, joining and leaving a swarm, and the
-//! surrounding daemon.
+//! surrounding daemon with its child processes. It also owns the data directory, backups and recovery from quorum loss,
+//! because they need the store, Raft, the keys and the node's identity together.
 //!
-//! **Must never** contain logic that belongs to a component. It only connects them.
+//! **Must never** contain logic that a single component could own, such as a decision about tasks.
 
 #![forbid(unsafe_code)]
 

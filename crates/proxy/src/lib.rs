@@ -2,7 +2,7 @@
 //! service whose route matches.
 //!
 //! **Owns** everything between the client and the task: load balancing, forwarding headers, middlewares and error
-//! responses.
+//! responses. [`process`] adds the control protocol and the handover of ports between proxy processes.
 //!
 //! **Must never** query other components for backends. The node's daemon pushes the configuration, and the proxy keeps
 //! using the last one that it received.
@@ -27,6 +27,7 @@ mod headers;
 mod http2_pool;
 mod middleware;
 mod password;
+pub mod process;
 mod proxy_protocol;
 mod rate_limit;
 mod request_scanner;

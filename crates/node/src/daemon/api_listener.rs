@@ -1,10 +1,10 @@
 //! The API's listeners: a Unix socket owned by root and a group, and a TCP port with mutual TLS.
 
 use crate::daemon::error::DaemonError;
-use crate::daemon::tcp_port::TcpPort;
 use api::{AccessLevel, Authenticator, Caller};
 use async_trait::async_trait;
 use ca::PemFile;
+use network::TcpPort;
 use seams::{BoxStream, Disk, Env, Listener};
 use socket2::TcpKeepalive;
 use std::io;

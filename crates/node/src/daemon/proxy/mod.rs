@@ -4,13 +4,10 @@
 //! The daemon starts it when the managers assign routes to this node, and sends it every change. A proxy from a
 //! different build is replaced by a new one that takes over its ports, so no connection is refused in between.
 
-mod ports;
-mod privileges;
 mod process;
-mod wire;
 
-pub use privileges::drop_privileges;
 pub use process::{BoundProxy, ProxyOptions, open_proxy};
+pub use proxy::process::drop_privileges;
 
 use crate::daemon::data_path::spawn;
 use crate::daemon::error::DaemonError;
@@ -18,6 +15,7 @@ use crate::storage::state::Layout;
 use agent::{NodeNetworks, RoutedService, Routing};
 use model::{Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
 use network::{DesiredNetworks, frames};
+use proxy::process::{ProxyCommand, ResponseCounts, Welcome, handshake, ports};
 use proxy::{Config, Pem, Service, TaskAddress};
 use seams::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +29,6 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use wire::{ProxyCommand, ResponseCounts, Welcome};
 
 /// How long a newly started proxy may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -300,12 +297,6 @@ impl ProxySupervisor {
         self.report(None);
         leave(&self.socket).await
     }
-}
-
-async fn handshake(socket: &Path) -> io::Result<(UnixStream, Welcome)> {
-    let mut stream = UnixStream::connect(socket).await?;
-    let welcome = frames::read(&mut stream).await?;
-    Ok((stream, welcome))
 }
 
 #[cfg(test)]

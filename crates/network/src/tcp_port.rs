@@ -9,12 +9,15 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
 /// A listening TCP port.
-#[derive(Clone)]
-pub(crate) struct TcpPort(pub(crate) Arc<TcpListener>);
+#[derive(Debug, Clone)]
+pub struct TcpPort(pub Arc<TcpListener>);
 
 impl TcpPort {
     /// Wraps a listener and enables TCP keepalive for its connections.
-    pub(crate) fn new(listener: TcpListener, keepalive: &TcpKeepalive) -> io::Result<TcpPort> {
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the option.
+    pub fn new(listener: TcpListener, keepalive: &TcpKeepalive) -> io::Result<TcpPort> {
         // Accepted sockets inherit the option from the listener (tcp(7)).
         SockRef::from(&listener).set_tcp_keepalive(keepalive)?;
         Ok(TcpPort(Arc::new(listener)))

@@ -1,29 +1,35 @@
 //! The proxy's control protocol. Fields are only ever added, because either side may briefly run an older release.
 
+use crate::Config;
+use network::frames;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::io;
 use std::net::IpAddr;
+use std::path::Path;
+use tokio::net::UnixStream;
 
 /// The proxy's first message on every connection.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Welcome {
+pub struct Welcome {
     /// Identifies the proxy's build and ports.
-    pub(super) name: String,
+    pub name: String,
 }
 
 /// The number of responses that a proxy has sent, by status class.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct ResponseCounts {
-    pub(super) answered: [u64; 5],
+pub struct ResponseCounts {
+    /// The counts, from 1xx to 5xx.
+    pub answered: [u64; 5],
 }
 
 /// A message to the proxy.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ProxyCommand {
+pub enum ProxyCommand {
     /// Replaces the whole configuration.
     #[serde(rename = "Tell")]
-    Configure(proxy::Config),
+    Configure(Config),
     /// Replaces only the set of live containers. It is sent only to a proxy of the same build or to one that was taken
     /// over. An older release would not understand it, but has disconnected by then.
     Containers(Option<BTreeSet<IpAddr>>),
@@ -31,6 +37,16 @@ pub(super) enum ProxyCommand {
     Leave,
     /// Requests the [`ResponseCounts`].
     Count,
-    /// A new proxy takes over. It receives the sockets and then a [`proxy::Config`].
+    /// A new proxy takes over. It receives the sockets and then a [`Config`].
     TakeOver,
+}
+
+/// Connects to a proxy's control socket and reads its first message.
+///
+/// # Errors
+/// Fails if no proxy listens there.
+pub async fn handshake(socket: &Path) -> io::Result<(UnixStream, Welcome)> {
+    let mut stream = UnixStream::connect(socket).await?;
+    let welcome = frames::read(&mut stream).await?;
+    Ok((stream, welcome))
 }

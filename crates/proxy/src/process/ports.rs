@@ -1,7 +1,7 @@
 //! The proxy's listening sockets, either newly bound or taken over from the previous proxy with their pending
 //! connections.
 
-use crate::daemon::tcp_port::TcpPort;
+use network::TcpPort;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
 };
@@ -22,7 +22,10 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const MAX_PORTS: usize = 8;
 
 /// Listens on a port at all of the host's addresses.
-pub(super) fn open(number: u16) -> io::Result<TcpPort> {
+///
+/// # Errors
+/// Fails if the port cannot be bound.
+pub fn open(number: u16) -> io::Result<TcpPort> {
     // Falls back to IPv4 on a host without IPv6.
     let opened = listen(Domain::IPV6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, number)));
     from_fd(opened.or_else(|_| listen(Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, number))))?.into())
@@ -36,17 +39,26 @@ pub(super) fn from_fd(socket: OwnedFd) -> io::Result<TcpPort> {
 }
 
 /// Returns the port number.
-pub(super) fn number(port: &TcpPort) -> io::Result<u16> {
+///
+/// # Errors
+/// Fails if the socket's address cannot be read.
+pub fn number(port: &TcpPort) -> io::Result<u16> {
     Ok(port.0.local_addr()?.port())
 }
 
 /// Duplicates the socket for another runtime.
-pub(super) fn duplicate(port: &TcpPort) -> io::Result<StdListener> {
+///
+/// # Errors
+/// Fails if the process has no free file descriptor.
+pub fn duplicate(port: &TcpPort) -> io::Result<StdListener> {
     Ok(port.0.as_fd().try_clone_to_owned()?.into())
 }
 
-/// Fails if [`open`] would. The socket never listens, so it cannot keep a starting proxy from the port.
-pub(super) fn check(number: u16) -> io::Result<()> {
+/// Checks that a port is free. The socket never listens, so it cannot keep a starting proxy from the port.
+///
+/// # Errors
+/// Fails if [`open`] would.
+pub fn check(number: u16) -> io::Result<()> {
     let bound = bind(Domain::IPV6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, number)));
     bound.or_else(|_| bind(Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, number)))).map(drop)
 }
@@ -68,7 +80,10 @@ fn bind(domain: Domain, at: SocketAddr) -> io::Result<Socket> {
 }
 
 /// Sends listening sockets to another process.
-pub(super) async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Result<()> {
+///
+/// # Errors
+/// Fails if the connection is broken, or there are too many sockets.
+pub async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Result<()> {
     let sockets: Vec<_> = ports.iter().map(|port| port.0.as_fd()).collect();
     let send = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_PORTS))];
