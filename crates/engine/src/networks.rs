@@ -1,6 +1,6 @@
 //! The engine's networks and their containers.
 
-use crate::{ContainerState, EngineError};
+use crate::{ContainerState, EngineError, NetworkEndpoint};
 use async_trait::async_trait;
 use ipnet::IpNet;
 use std::collections::BTreeMap;

@@ -6,10 +6,11 @@ pub(crate) mod locked;
 pub(crate) mod observe;
 pub(crate) mod swarm_api;
 
+use crate::addr;
 use crate::context::{NodeConfig, NodeContext};
 use crate::manager::ManagerError;
 use crate::member::join::{UnfinishedJoin, internal};
-use crate::member::{Member, MemberError, MemberParts};
+use crate::member::{Member, MemberError, MemberParts, join};
 use crate::recovery::force_new::{ForceNewError, ForceNewIntent};
 use crate::storage::disk_keys::{DiskKeys, FoundKeys};
 use crate::storage::state::{Layout, Membership, StateError};

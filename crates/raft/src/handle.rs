@@ -14,7 +14,7 @@ use crate::types::{Command, LogId, Member, Snapshot, TypeConfig, decode, encode}
 use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
 use bytes::Bytes;
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, Either, select};
+use futures::future::{Either, select};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::impls::OneshotResponder;
 use openraft::network::RaftNetworkFactory;

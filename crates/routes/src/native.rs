@@ -118,7 +118,7 @@ impl NativeRoute {
 #[cfg(test)]
 mod tests {
     use super::NativeRoute;
-    use crate::rule::RouteRequest;
+    use crate::request::RouteRequest;
 
     #[test]
     fn parses_host_path_and_port() {

@@ -7,7 +7,7 @@ use super::network::{check_requests, requests_in};
 use super::placement::{placement_in, resources_in};
 use super::{plugin, templates};
 use crate::state::rejection::ChangeError;
-use docker_api::{Failure, GoDuration, unsupported_in_service_spec};
+use docker_api::{Failure, unsupported_in_service_spec};
 use model::{
     EndpointMode, EndpointSpec, FailureAction, LogDriver, Mode, NetworkRequest, PortConfig, Protocol, PublishMode,
     RegistryAuth, RestartCondition, RestartPolicy, Runtime, ServiceName, ServiceSpec, TaskSpec, UpdateConfig,

@@ -4,8 +4,8 @@ use super::{CUSTOM_DNS_OPTION, DriverNetwork, DriverSubnet, HostPort, INGRESS, M
 use crate::{Mac, balance};
 use ipnet::IpNet;
 use model::{NetworkSpec, Protocol, Vni};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -10,6 +10,7 @@ mod raft_group;
 mod session;
 
 use crate::context::{InjectedBugs, NodeContext};
+use crate::keys::{gossip_keys, tunnel_keys};
 use crate::manager::{Manager, ManagerError, ManagerParts};
 use crate::member::join::{NewCluster, internal};
 use crate::member::manager_link::ManagerLink;

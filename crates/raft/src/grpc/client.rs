@@ -6,11 +6,11 @@ use super::{Dial, RECEIPTS_HEADER, TARGET_HEADER, snapshots};
 use crate::check_quorum::{CheckQuorum, Lane};
 use crate::config::RaftConfig;
 use crate::peer::PeerAddresses;
-use crate::types::{Member, Snapshot, TypeConfig, Vote, decode, encode};
+use crate::types::{Member, Snapshot, Vote, decode, encode};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
 use openraft::raft::{

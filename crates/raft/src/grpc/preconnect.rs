@@ -3,7 +3,8 @@
 //! Between members that are short of CPU, each step of a TLS handshake waits until both ends are scheduled. If a new
 //! leader had to connect first, its followers would learn of it only seconds after the election.
 
-use super::client::{C, GrpcNetwork};
+use super::client::GrpcNetwork;
+use super::error::C;
 use crate::state_machine::StateMachineAdapter;
 use crate::types::Member;
 use openraft_rt::WatchReceiver as _;
