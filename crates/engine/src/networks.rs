@@ -1,6 +1,6 @@
 //! The engine's networks and their containers.
 
-use crate::{ContainerState, EngineError};
+use crate::{ContainerState, EngineError, NetworkEndpoint};
 use async_trait::async_trait;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -34,17 +34,6 @@ pub struct NetworkState {
     pub labels: BTreeMap<String, String>,
     /// Whether the network has no external connectivity.
     pub internal: bool,
-}
-
-/// A container's attachment to a network.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct NetworkEndpoint {
-    /// The name of a user-defined network, or `host`, `bridge` or `none`.
-    pub network: String,
-    /// At most one address per family. The engine assigns any that are missing.
-    pub addresses: Vec<IpAddr>,
-    /// Options for the network's driver.
-    pub options: BTreeMap<String, String>,
 }
 
 /// A container attached to a network.

@@ -12,11 +12,13 @@
 pub mod balance;
 pub mod dns;
 pub mod driver;
+pub mod driver_server;
 pub mod frames;
 pub mod ingress;
 pub mod ipc;
 pub mod linux;
 pub mod overlay;
+mod tcp_port;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
@@ -34,4 +36,5 @@ pub use desired::DesiredNetworks;
 pub use fabric::{DnsSockets, Fabric, FabricError, MemoryFabric, PortBinding, Uplink};
 pub use mac::{InvalidMac, Mac};
 pub use overlay::VethName;
+pub use tcp_port::TcpPort;
 pub use underlay::{Probes, Underlay};
