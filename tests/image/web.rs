@@ -1,7 +1,8 @@
 //! The program in the test image, compiled offline into a static binary. By default, or when given flags, it is a web
 //! server. Usage: `web [serve [PORT]]`, `web ask NAME [PORT [TIMES]]`, `web poll NAME`, `web find NAME`, `web sleep`,
 //! `web say TEXT…`, `web fail CODE`, `web cat`, `web lines N`, `web look PATH…`, `web look-and-sleep PATH…`. It also
-//! handles `/bin/sh -c 'web …'`, which is enough for health checks.
+//! handles `/bin/sh -c 'web …'`, which is enough for health checks, and stands in for the `wget` and `pg_isready`
+//! commands of the example stacks.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -29,7 +30,7 @@ fn main() {
     if let [flag, line] = args.as_slice()
         && flag == "-c"
     {
-        args = line.split_whitespace().skip(1).map(String::from).collect();
+        args = shell_command(line);
     }
     let rest = args.get(1..).unwrap_or_default();
     match args.first().map(String::as_str) {
@@ -66,6 +67,17 @@ fn main() {
             std::process::exit(127);
         }
     }
+}
+
+/// Converts a shell command line to this program's arguments.
+fn shell_command(line: &str) -> Vec<String> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let args = match words.as_slice() {
+        ["wget", .., url] => vec!["ask", url.split('/').nth(2).unwrap_or_default()],
+        ["pg_isready", ..] => vec!["ask", "127.0.0.1"],
+        _ => words.iter().skip(1).copied().collect(),
+    };
+    args.into_iter().map(String::from).collect()
 }
 
 fn sleep() {

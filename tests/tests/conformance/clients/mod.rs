@@ -2,7 +2,9 @@
 //! through its API.
 
 mod acme_server;
+mod examples;
 mod https;
+mod manual;
 mod registry;
 mod routes;
 mod stacks;

@@ -1,0 +1,206 @@
+//! Runs the commands of the README's quick start and of the getting-started pages, and checks their output.
+
+mod page;
+
+use super::{TIMEOUT, tag_test_image};
+use page::Step;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::network::{Network, NetworkKind};
+use swarmlite_tests::node::binary;
+use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
+
+/// The commands that cannot run in a test, by their first words, with the reason. Every other command is run.
+const EXCEPTIONS: [(&str, &str); 8] = [
+    ("cargo install ", "makes a release build from crates.io; the binary under test is used instead"),
+    ("cargo xtask package", "makes a release build"),
+    ("apt install ", "installs packages on the host"),
+    ("sudo install -m 755 ", "writes to the host's /usr/local/bin"),
+    ("install -m 644 ", "writes to the host's /etc/systemd"),
+    ("systemctl ", "needs systemd, which the test's hosts do not run"),
+    ("swarmlite swarm update --acme-server letsencrypt ", "needs the public ACME server; routes.rs uses a local one"),
+    ("curl --silent --head https://hello.example.org", "needs public DNS and a publicly trusted certificate"),
+];
+/// Parts of the lines that are printed only because the test's hosts cannot reach a registry. They are ignored
+/// unless the page shows them.
+const OFFLINE_WARNINGS: [&str; 4] = [
+    "could not be accessed on a registry",
+    "its digest. Each node will access",
+    "possibly leading to different nodes",
+    "versions of the image.",
+];
+/// The getting-started pages in reading order. Each continues where the previous one ends.
+const PAGES: [&str; 3] = ["install.md", "first-cluster.md", "first-application.md"];
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
+
+fn read(path: &str) -> Outcome<String> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+    std::fs::read_to_string(&path).map_err(|error| format!("failed to read {}: {error}", path.display()))
+}
+
+fn quick_start() -> Outcome<Vec<Step>> {
+    let readme = read("README.md")?;
+    let section = readme.split("\n## ").find(|section| section.starts_with("Quick start\n"));
+    page::steps(section.ok_or("the README has no quick start")?)
+}
+
+fn getting_started() -> Outcome<Vec<Step>> {
+    let pages: Outcome<Vec<String>> = PAGES.iter().map(|name| read(&format!("docs/getting-started/{name}"))).collect();
+    page::steps(&pages?.join("\n"))
+}
+
+#[test]
+fn every_page_is_tested_and_every_exception_is_used() -> Outcome<()> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/getting-started");
+    assert_eq!(std::fs::read_dir(directory).unwrap().count(), PAGES.len(), "add the new page to PAGES");
+    let steps: Vec<Step> = quick_start()?.into_iter().chain(getting_started()?).collect();
+    for (start, _) in EXCEPTIONS {
+        let matches = |step: &Step| matches!(step, Step::Run { command, .. } if command.starts_with(start));
+        assert!(steps.iter().any(matches), "no page has the command `{start}`");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
+async fn quick_start_works_as_written() -> Outcome<()> {
+    // A network namespace keeps the cluster's loopback addresses apart from those of other tests.
+    let network = Network::new(NetworkKind::Namespaces, 1)?;
+    let shell = |_: &str| -> Outcome<Command> { Ok(network.command(0, Path::new("sh"))) };
+    let mut reader = Reader::new(&shell)?;
+    let dev_dir = reader.dir.path().join("dev").display().to_string();
+    reader.replacements.push(("/tmp/swarmlite-dev".into(), dev_dir.clone()));
+    let outcome = reader.follow(quick_start()?).await;
+    if outcome.is_err() {
+        // The quick start did not reach its own `dev down`.
+        let _ = reader.run("", &format!("swarmlite dev --dir {dev_dir} down")).await;
+    }
+    outcome
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
+async fn getting_started_works_as_written() -> Outcome<()> {
+    let options = ClusterOptions { managers: 3, workers: 0, private_engines: true, ..ClusterOptions::default() };
+    let cluster = Cluster::start_daemons(options).await?;
+    cluster.run_scenario(async |cluster| follow_getting_started(cluster).await).await
+}
+
+async fn follow_getting_started(cluster: &Cluster) -> Outcome<()> {
+    let shell = |host: &str| -> Outcome<Command> {
+        let index = cluster.nodes.iter().position(|node| host.is_empty() || node.name() == host);
+        cluster.private_engines[index.ok_or_else(|| format!("unknown host {host}"))?].command(Path::new("sh"))
+    };
+    let mut reader = Reader::new(&shell)?;
+    for (node, host_engine) in cluster.nodes.iter().zip(&cluster.private_engines) {
+        for name in ["nginx:latest", "nginx:1.27", "nginx:1.28"] {
+            tag_test_image(&host_engine.api(), name).await?;
+        }
+        // Each host has its own /run, so the commands can use the default socket.
+        reader.check(&node.name(), &format!("ln -s {} /run/swarmlite.sock", node.socket().display()), "").await?;
+    }
+    let engine = cluster.private_engines[0].api().get("/version").await?;
+    let field = |name: &str| engine[name].as_str().map(String::from).ok_or_else(|| format!("no {name} in {engine}"));
+    reader.replacements = vec![
+        ("10.0.0.1".into(), cluster.nodes[0].address.clone()),
+        ("20.10.24+dfsg1".into(), field("Version")?),
+        ("amd64".into(), field("Arch")?),
+    ];
+    reader.follow(getting_started()?).await
+}
+
+/// Follows a page as a reader would.
+struct Reader<'a> {
+    /// Returns a command that starts `sh` on the host with the given name.
+    shell: &'a dyn Fn(&str) -> Outcome<Command>,
+    /// The working directory, which also has the binary under test in `bin`.
+    dir: tempfile::TempDir,
+    /// The sample values in the page's commands and output, each with its real value.
+    replacements: Vec<(String, String)>,
+    /// The `export` and `unset` commands so far. They are repeated before each command, which has its own shell.
+    variables: String,
+}
+
+// === impl Reader ===
+
+impl<'a> Reader<'a> {
+    fn new(shell: &'a dyn Fn(&str) -> Outcome<Command>) -> Outcome<Self> {
+        let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let bin = dir.path().join("bin");
+        std::fs::create_dir(&bin)
+            .and_then(|()| std::os::unix::fs::symlink(binary().canonicalize()?, bin.join("swarmlite")))
+            .map_err(|error| format!("failed to link the binary under test: {error}"))?;
+        Ok(Self { shell, dir, replacements: Vec::new(), variables: String::new() })
+    }
+
+    async fn follow(&mut self, steps: Vec<Step>) -> Outcome<()> {
+        for step in steps {
+            match step {
+                Step::Save { name, text } => {
+                    std::fs::write(self.dir.path().join(name), text).map_err(|error| error.to_string())?;
+                }
+                Step::Run { host, command, output } => self.enter(&host, &command, &output.join("\n")).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn enter(&mut self, host: &str, command: &str, documented: &str) -> Outcome<()> {
+        if let Some((_, reason)) = EXCEPTIONS.iter().find(|(start, _)| command.starts_with(*start)) {
+            log_step(&format!("not run: `{command}` {reason}"));
+            return Ok(());
+        }
+        log_step(command);
+        let (command, expected) = (self.replace_samples(command), self.replace_samples(documented));
+        // A listing shows a state that the swarm reaches asynchronously. Other commands get one attempt.
+        let is_listing = command.split(' ').any(|word| word == "ls" || word == "ps");
+        let printed = if is_listing {
+            wait::until("the listing matches the page", TIMEOUT, || self.check(host, &command, &expected)).await?
+        } else {
+            self.check(host, &command, &expected).await?
+        };
+        if command.starts_with("export ") || command.starts_with("unset ") {
+            self.variables.push_str(&format!("{command}\n"));
+        }
+        // The reader copies join tokens from the output.
+        let token = |text: &str| text.split_whitespace().find(|word| word.starts_with("SWMTKN-")).map(String::from);
+        self.replacements.extend(token(documented).zip(token(&printed)));
+        Ok(())
+    }
+
+    fn replace_samples(&self, text: &str) -> String {
+        self.replacements.iter().fold(text.to_string(), |text, (sample, real)| text.replace(sample.as_str(), real))
+    }
+
+    /// Runs a command, checks its exit code and its output, and returns the output.
+    async fn check(&self, host: &str, command: &str, expected: &str) -> Outcome<String> {
+        let (code, printed) = self.run(host, command).await?;
+        // A dry run exits with 2 if there are changes to make.
+        let expected_code = if command.contains(" --plan ") { 2 } else { 0 };
+        if code != Some(expected_code) {
+            return Err(format!("`{command}` exited with {code:?} instead of {expected_code}:\n{printed}"));
+        }
+        let is_warning =
+            |line: &str| OFFLINE_WARNINGS.iter().any(|part| line.contains(*part) && !expected.contains(*part));
+        let online: Vec<&str> = printed.lines().filter(|line| !is_warning(line)).collect();
+        page::compare(expected, &online.join("\n")).map_err(|error| format!("`{command}`: {error}"))?;
+        Ok(printed)
+    }
+
+    /// Returns a command's exit code, and its standard output and standard error combined.
+    async fn run(&self, host: &str, command: &str) -> Outcome<(Option<i32>, String)> {
+        let dir = self.dir.path().display();
+        let script = format!("exec 2>&1\ncd {dir}\n{}{command}", self.variables);
+        let path = format!("{dir}/bin:{}", std::env::var("PATH").unwrap_or_default());
+        let mut shell = tokio::process::Command::from((self.shell)(host)?);
+        shell.args(["-c", script.as_str()]).env_clear().env("PATH", path).env("HOME", self.dir.path());
+        let output =
+            tokio::time::timeout(COMMAND_TIMEOUT, shell.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        let output = output
+            .map_err(|_| format!("`{command}` took longer than {COMMAND_TIMEOUT:?}"))?
+            .map_err(|error| format!("failed to run `{command}`: {error}"))?;
+        Ok((output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned()))
+    }
+}
