@@ -46,9 +46,12 @@ fn name_of(server: &Version) -> &str {
 }
 
 fn server_text(server: &Version) -> String {
+    // The top-level version is the Docker Engine's, which Docker clients expect there.
+    let component = server.components.iter().find(|c| c.name == "Swarmlite");
+    let version = component.map_or(&server.version, |c| &c.version);
     let mut out = format!(
-        " Swarmlite:\n  Version:          {}\n  API version:      {} (minimum version {})\n  OS/Arch:          {}/{}\n",
-        server.version, server.api_version, server.min_api_version, server.os, server.arch
+        " Swarmlite:\n  Version:          {version}\n  API version:      {} (minimum version {})\n  OS/Arch:          {}/{}\n",
+        server.api_version, server.min_api_version, server.os, server.arch
     );
     for part in server.components.iter().filter(|c| c.name != "Swarmlite") {
         out.push_str(&format!(" {}:\n  Version:          {}\n", part.name, part.version));
@@ -65,5 +68,19 @@ fn go_arch(arch: &str) -> &str {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_section_shows_the_swarmlite_version() {
+        let components = json!([{"Name": "Swarmlite", "Version": "0.1.0"}, {"Name": "Engine", "Version": "28.5.2"}]);
+        let server = serde_json::from_value(json!({"Version": "28.5.2", "Components": components})).unwrap();
+        let text = server_text(&server);
+        assert!(text.starts_with(" Swarmlite:\n  Version:          0.1.0\n"), "{text}");
+        assert!(text.ends_with(" Engine:\n  Version:          28.5.2\n"), "{text}");
     }
 }
