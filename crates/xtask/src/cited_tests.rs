@@ -47,7 +47,7 @@ pub(crate) struct CitedTest {
 /// The text that precedes a scenario's title in its file.
 const TITLE_PREFIX: &str = "== ";
 
-// === impl Named ===
+// === impl CitedTest ===
 
 impl CitedTest {
     /// Parses `crate/file::test`, `crate:module::test`, `chaos::test`, `conformance::module::test` or `scenario file:

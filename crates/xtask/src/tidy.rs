@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 /// A longer source file must be split.
 const MAX_FILE_LINES: usize = 700;
 /// The directories that the rules apply to.
-const CHECKED_DIRECTORIES: &[&str] = &["crates", "fuzz", "simulation", "tests", "docs", "proto", ".ci", ".cargo"];
+const CHECKED_DIRECTORIES: &[&str] =
+    &["crates", "fuzz", "simulation", "tests", "docs", "examples", "proto", ".ci", ".cargo"];
 
 pub(crate) fn command(is_step: fn(&str) -> bool) -> Result<(), String> {
     let files = check(is_step)?;
