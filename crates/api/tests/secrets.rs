@@ -147,7 +147,7 @@ async fn stack_can_update_only_its_own_data() {
         world.post(&format!("/{kind}/create"), &of("blog", "one")).await.ok(201);
         let version = world.version_of(&format!("/{kind}/key")).await;
         let reply = update(&world, kind, "key", version, &of("shop", "two")).await.ok(400);
-        assert!(reply.message().contains("key belongs to stack blog"), "{}", reply.message());
+        assert!(reply.message().contains("key, which belongs to stack blog"), "{}", reply.message());
         update(&world, kind, "key", version, &of("blog", "two")).await.ok(200);
     }
 }

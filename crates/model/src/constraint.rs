@@ -317,6 +317,6 @@ mod tests {
         }
         let kept: Constraint = " node.labels.os ==  ubuntu 22.04 ".parse().unwrap();
         assert_eq!((kept.key(), kept.is_equal(), kept.value()), ("node.labels.os", true, "ubuntu 22.04"));
-        assert_eq!(kept.to_string(), "the original text is displayed", "it is shown as it was written");
+        assert_eq!(kept.to_string(), " node.labels.os ==  ubuntu 22.04 ", "the original text is displayed");
     }
 }

@@ -76,7 +76,7 @@ async fn foreign_certificate_is_rejected() {
     // Signed by the right root CA, but for another cluster ID. The client itself rejects the connection.
     let wrong_cluster = world.identity('w', Role::Worker, 'x', &world.root, HOUR);
     let status = call(world.channels(Some(wrong_cluster)).manager(MANAGER_ADDR).unwrap(), path).await;
-    assert!(describe(&status).contains("belongs to cluster cccc"), "{}", describe(&status));
+    assert!(describe(&status).contains("belongs to a different cluster, cccc"), "{}", describe(&status));
 }
 
 // Promise: cert-foreign, cert-removed, cert-demoted
