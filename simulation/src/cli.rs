@@ -108,7 +108,7 @@ pub fn main() -> ExitCode {
 }
 
 /// Writes the nodes' logs to standard error if `RUST_LOG` is set. Each line is prefixed with the host's name.
-#[allow(clippy::disallowed_methods)] // a separate thread, because creating this thread's first hash map here would change the run
+#[allow(clippy::disallowed_methods)] // logging is set up on a separate thread: doing it here would create a hash map, which changes the run
 fn log_to_stderr() {
     let start = || {
         let filter = tracing_subscriber::EnvFilter::from_default_env();

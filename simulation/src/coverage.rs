@@ -1,4 +1,5 @@
-//! Counts the actions of the control loops (M3). A sweep proves nothing about an action that never occurred.
+//! Counts the actions of the control loops, because a run of many seeds proves nothing about an action that never
+//! occurred (M3 in `docs/internals/specification.md`).
 
 use model::{Service, Task, TaskState, UpdateState};
 use std::collections::BTreeMap;

@@ -19,7 +19,7 @@ pub struct CommitOracle {
     witness: HistoryChecker,
     turns: AddressReuseChecker,
     volumes: VolumeChecker,
-    /// The hash of the state at each index, excluding the index itself.
+    /// The hash of the state, by log index. The hash does not cover the index.
     hashes: BTreeMap<u64, StateHash>,
 }
 

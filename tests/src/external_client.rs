@@ -36,7 +36,8 @@ pub struct RequestStats {
     pub failed_at: Vec<(Duration, Duration)>,
     /// The number of failed requests.
     pub failed: usize,
-    /// The highest latency, and the time at which that request was sent. A lost packet adds a second.
+    /// The highest latency, and the time at which that request was sent. A lost SYN adds a second, TCP's initial
+    /// retransmission timeout.
     pub slowest: (Duration, Duration),
 }
 

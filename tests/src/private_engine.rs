@@ -10,9 +10,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Each engine's containers are in a separate cgroup, which must be removed afterward.
+/// The prefix of the cgroup for an engine's containers. Each engine has a separate one, which must be removed
+/// afterward.
 const CGROUP_PREFIX: &str = "slt-engine";
-/// The directories that are private to each host, and the subdirectories that any Docker host has.
+/// The directories that each host gets its own tmpfs for. `INITIAL_DIRS` are then created in them, because any Docker
+/// host has those.
 const PRIVATE_DIRS: &str = "/run /var/lib/docker";
 const INITIAL_DIRS: &str = "/run/docker /run/netns /run/lock /var/lib/docker/volumes";
 /// The default socket path, which containers that mount the engine's socket expect.

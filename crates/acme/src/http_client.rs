@@ -79,7 +79,8 @@ impl HttpClient for AcmeHttpClient {
                 timeout(RESPONSE_TIMEOUT, pending).await.unwrap_or_else(|_| Err("the request timed out".into()));
             let mut response = response.map_err(|reason| Error::Other(format!("{url}: {reason}").into()))?;
             retry_after.record(&mut response, clock.unix_now());
-            // The library would report a parse error for a load balancer's error page, or for a directory that is an error.
+            // Report the status here. The library would report a parse error for a load balancer's error page, or for
+            // an error response to a request that is not a POST, such as fetching the directory.
             if is_busy(response.status()) && !(is_post && response.body().trim_ascii_start().starts_with(b"{")) {
                 return Err(Error::Other(format!("{url}: {}", response.status()).into()));
             }

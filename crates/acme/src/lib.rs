@@ -48,7 +48,8 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
         let existing: Vec<_> = cache.values().cloned().collect();
         let orders = OrderDriver { store, seams, existing: &existing };
         let DueWork { hosts, renewal_queries, next } = due(&state, &existing, now);
-        // Prune only when no renewal query is pending, because its response may be the reason for an order.
+        // Prune only when no renewal information query is pending, because its response may show that an order is still
+        // needed.
         if renewal_queries.is_empty()
             && let Some(change) = prune(&state, &existing, now)
         {

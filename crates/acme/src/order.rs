@@ -51,7 +51,7 @@ pub(crate) enum OrderError {
     /// The order became invalid without an error.
     #[error("the ACME server ended the order without giving a reason")]
     Invalidated,
-    /// The server wants the next poll later than an attempt may last.
+    /// The server asked to be polled again after the attempt's timeout.
     #[error("the ACME server is still processing the order")]
     Processing,
     /// An error that did not come from the ACME server.
@@ -137,7 +137,8 @@ impl OrderDriver<'_> {
     async fn record_failure(&self, host: &str, failure: &OrderError, retry_after: &RetryAfter) {
         tracing::warn!(host, "failed to obtain a certificate: {failure}");
         let error_type = if let OrderError::Rejected(problem) = failure { problem.r#type.as_deref() } else { None };
-        // Let's Encrypt also sheds load with this error type, and then with status 503.
+        // Let's Encrypt also uses this error type when it is overloaded, but with status 503. That case does not get
+        // the long backoff.
         let backoff =
             (error_type == Some(RATE_LIMITED) && !retry_after.was_unavailable()).then_some(RATE_LIMIT_BACKOFF);
         let delay =

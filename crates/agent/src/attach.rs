@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep};
 /// The label with the swarm network's ID, set on each engine network created for one. `NODE_LABEL` identifies the node
 /// that created it.
 const NETWORK_LABEL: &str = "com.swarmlite.network";
-/// On an engine network for a subnet that was added to the ingress network: the subnet's number, from 2.
+/// The label on an engine network that represents a subnet added to the ingress network. Its value is the subnet's
+/// number, starting at 2.
 const SUBNET_LABEL: &str = "com.swarmlite.subnet";
 
 /// How long to wait for a network that another node on this host is creating.
@@ -117,7 +118,7 @@ pub(crate) struct EngineNetworks {
 enum NetworkAction {
     Nothing,
     Create,
-    /// Replace this leftover of an earlier swarm network with the same name.
+    /// Replace the engine network with this ID, which is left over from an earlier swarm network with the same name.
     Replace(String),
     /// A network that this agent does not own has the name.
     NameConflict,
@@ -283,7 +284,8 @@ fn engine_network_key(network: &Network) -> (NetworkId, Option<String>) {
     (network.id.clone(), network.spec.labels.get(SUBNET_LABEL).cloned())
 }
 
-/// The name of that engine network: `ingress`, `ingress.2` and so on. No swarm network has a dot in its name.
+/// Returns the preferred name of the engine network for a result of [`narrow`]: `ingress`, `ingress.2` and so on. These
+/// cannot collide, because no swarm network has a dot in its name.
 fn engine_network_name(network: &Network) -> String {
     let number = network.spec.labels.get(SUBNET_LABEL).filter(|_| network.spec.ingress);
     number.map_or_else(|| network.spec.name.to_string(), |number| format!("{}.{number}", network.spec.name))

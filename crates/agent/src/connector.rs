@@ -73,7 +73,7 @@ pub struct SessionInfo {
     pub certificate_attested: bool,
     /// The Raft timeouts to use if this node becomes a manager; `None` if the manager did not send them.
     pub raft_ticks: Option<RaftTicks>,
-    /// The node takes part in gossip; false before the first session.
+    /// Whether the node takes part in gossip; false before the first session.
     pub gossips: bool,
     /// The node's availability; active if the manager did not send it.
     pub availability: Availability,

@@ -22,7 +22,7 @@ pub(crate) fn node_label_filter(node: &NodeId) -> String {
     format!("{NODE_LABEL}={node}")
 }
 
-/// Returns the task of the container with this name and these labels, if it belongs to this node.
+/// Returns the task ID of the container with this name and these labels, if the container belongs to this node.
 pub(crate) fn task_of(name: &str, labels: &BTreeMap<String, String>, node: &NodeId) -> Option<TaskId> {
     let label = |name: &str| labels.get(name).map(String::as_str);
     let is_ours = label(NODE_LABEL)? == node.as_str() && label(TASK_LABEL).is_some();

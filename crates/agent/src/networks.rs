@@ -156,7 +156,7 @@ fn record<T: DeserializeOwned>(
 // === impl ReceivedNetworks ===
 
 impl ReceivedNetworks {
-    /// Returns the empty state. A node without a data path never receives any other.
+    /// Returns the empty state. A node without a data path never receives network state, so its state stays empty.
     pub(crate) fn empty(data_path: Option<SocketAddr>) -> ReceivedNetworks {
         let unspecified = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
         let data_path = data_path.unwrap_or(unspecified);

@@ -361,7 +361,8 @@ impl Runner {
             Err(e) => return Err(e),
         };
         self.container = Some(created.id.clone());
-        // The engine's events are matched by the id in the status.
+        // The worker matches engine events to tasks by the container ID in the status, so update it for a recreated
+        // container.
         if container_of(&self.status).is_some_and(|id| id != created.id) {
             let container = Some(ContainerStatus { id: created.id.clone(), ..ContainerStatus::default() });
             self.set_status(directive, TaskStatus { container, ..self.status.clone() }).await;

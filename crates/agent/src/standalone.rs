@@ -139,7 +139,7 @@ impl StandaloneContainers {
     }
 
     /// Returns an address that one of this node's containers used and none uses now. The managers still reserve it for
-    /// this node, because they have not been informed.
+    /// this node, because they do not know yet that the container is gone.
     fn spare_address(&self, network: &NetworkId, is_ipv6: bool) -> Option<IpNet> {
         let desired = self.desired()?;
         let in_use = addresses_in_use(&self.driver());
@@ -450,8 +450,9 @@ fn outward(
         .collect()
 }
 
-/// Builds the report, and returns whether it is complete. It is incomplete while the container of a new address is
-/// unknown. Returns `None` if that is the case for a container that the managers already know.
+/// Builds the report, and returns it with a flag for whether it is complete. It is incomplete while the container of a
+/// new address has not been identified. Returns `None` if the unidentified address is one that the managers already
+/// know.
 fn build_report(
     desired: &DesiredNetworks,
     driver: &DriverState,

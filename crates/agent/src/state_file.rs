@@ -80,7 +80,7 @@ pub(crate) async fn write(
 ) -> std::io::Result<()> {
     let saved = SavedState { version: VERSION, position, tasks, plugins };
     let bytes = rmp_serde::to_vec_named(&saved).map_err(std::io::Error::other)?;
-    // Environment variables of containers often hold passwords.
+    // Only the owner may read the file, because environment variables of containers often hold passwords.
     disk.write_atomic(path, Bytes::from(bytes), 0o600).await
 }
 

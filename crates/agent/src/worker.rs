@@ -161,8 +161,8 @@ impl Worker {
                 let has_container = |r: &&RunnerHandle| runner::container_of(&r.status) == Some(event.id.as_str());
                 match self.runners.values().find(has_container) {
                     Some(runner_handle) => runner_handle.wakeup.notify_one(),
-                    // The agent knows its containers before they start, so this one may be a replacement for any of
-                    // them.
+                    // The agent knows its own containers before they start, so an unknown one may have replaced the
+                    // container of any task.
                     None if event.action == "start" => self.runners.values().for_each(|r| r.wakeup.notify_one()),
                     None => {}
                 }
@@ -311,7 +311,7 @@ impl Worker {
     fn resend_newer_statuses(&self, put: Vec<TaskId>) {
         for id in put {
             let (Some(runner_handle), Some(task)) = (self.runners.get(&id), self.set.task(&id)) else { continue };
-            // A manager of an earlier release drops the listeners.
+            // Also resend a status that the manager has without its listeners, which managers of earlier releases drop.
             let lacks_listeners = runner_handle.status.listeners.is_some() && task.status.listeners.is_none();
             let is_newer = (runner_handle.status.state, lacks_listeners) > (task.status.state, false);
             if is_newer && !self.handle.outbox.has(&id) {

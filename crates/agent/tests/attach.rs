@@ -160,7 +160,7 @@ async fn unremovable_network_forces_a_suffixed_name() {
     assert_eq!(fixture.engine.created(&new.name()).unwrap().networks[0].network, name);
 }
 
-/// Returns a node where task 1 runs on network 1, whose name `front` the swarm has since given to network 2.
+/// Returns a node where task 1 runs on network 1, after the swarm has reused that network's name `front` for network 2.
 async fn with_front_recreated() -> (Fixture, Task) {
     let (fixture, old) = (Fixture::started(1).await, on_networks(1, &[1]));
     set_networks(&fixture, &[(1, "front")]);

@@ -163,8 +163,7 @@ async fn task_errors_match_docker_messages() {
             "bind source path does not exist: /swarmlite/none",
         ),
         (23, TaskState::Failed, "task: non-zero exit (137): ", "dockerexec: unhealthy container"),
-        // As in Docker Swarm, only `docker inspect` shows the OOM kill, and not always: the engine may see the exit
-        // before its cause.
+        // The OOM cause is not asserted, because the engine may report the exit before it learns of the OOM kill.
         (24, TaskState::Failed, "task: non-zero exit (137)", ""),
         (25, TaskState::Complete, "", ""),
     ] {

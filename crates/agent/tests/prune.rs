@@ -1,4 +1,5 @@
-//! `docker system prune` removes a waiting task's container, networks and image. Virtual time.
+//! Tests that a task recovers when `docker system prune` removes its container, networks or image before it starts.
+//! They run in virtual time.
 
 use crate::common::{Fixture, task, task_id, with_desired};
 use engine::EngineError;

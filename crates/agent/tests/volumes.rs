@@ -1,5 +1,5 @@
-//! A container does not start while the container of a stopped or removed task still writes to its volume. The tests
-//! use virtual time.
+//! Tests that a container does not start while the container of a stopped or removed task still writes to its volume.
+//! They run in virtual time.
 
 use crate::common::{Fixture, task, task_id, with_desired};
 use engine::EngineError;

@@ -67,8 +67,8 @@ pub struct ServerVersion {
     pub build_time: String,
 }
 
-/// The API of one node, and the name of the caller to whom changes are attributed (empty for the local socket). Cloning
-/// is cheap.
+/// The API of one node. Cloning is cheap. Each handle also carries the name of the caller to which its changes are
+/// attributed (empty for the local socket).
 #[derive(Clone)]
 pub struct Api(Arc<Inner>, Arc<str>);
 

@@ -146,7 +146,7 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/swarmlite/tasks/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::task(api, r, id))),
     // Makes nodes send probes, but only to each other.
     write("POST", "/swarmlite/networks/check", Admin, |api, r, _| Box::pin(network_check::check(api, r))),
-    // Changes nothing, but is as expensive as a change.
+    // Requires an administrator although it changes nothing, because it is as expensive as a change.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
     write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),

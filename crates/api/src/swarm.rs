@@ -32,8 +32,9 @@ pub trait Swarm: Send + Sync + 'static {
     fn raft(&self) -> Option<RaftView>;
     /// Returns the cluster's CA information, or `None` outside a swarm.
     fn tls_info(&self) -> Option<TlsInfo>;
-    /// Returns the cluster object with a CA rotation started, or ended if `new_root` is the current root. The caller
-    /// proposes it, and the leader completes the rotation once every node has switched.
+    /// Returns the cluster object with a CA rotation to `new_root` started. If `new_root` is already the current root,
+    /// any rotation in progress is ended instead. The caller proposes the object, and the leader completes the rotation
+    /// once every node has switched.
     ///
     /// # Errors
     /// [`SwarmError::Invalid`] if the new root is unusable, or a required external CA does not respond.

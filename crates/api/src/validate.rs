@@ -78,7 +78,7 @@ impl DryRun {
                 self.check(kind.as_str(), object.name.clone(), |run| run.put_dependency(kind, object));
             }
         }
-        // Services would only repeat these errors as "not found".
+        // Stop here: services that refer to a rejected network, secret or config would only add "not found" errors.
         if self.has_swarm && !self.errors.is_empty() {
             return self.errors;
         }
@@ -204,7 +204,8 @@ impl DryRun {
         Ok(())
     }
 
-    /// Stores a placeholder for a network. It is named after its id, because an invalid name is reported only once, for the network.
+    /// Stores a placeholder for a network that is assumed to exist. The placeholder is named after its ID, so that an
+    /// invalid name is reported once for the network and not again for each service.
     fn assume_network(&mut self, name: &str) -> Result<(), ChangeError> {
         let id = self.next_id();
         let mut change = Transaction::new(self.now);

@@ -263,7 +263,7 @@ async fn responses_use_swarm_network_ids_consistently() {
     world.delete("/networks/open").await.ok(503);
 }
 
-// Ansible and Terraform refer to predefined networks this way.
+// Ansible and Terraform refer to predefined networks by the engine's network ID.
 #[tokio::test]
 async fn service_joins_predefined_network_by_engine_id() {
     let (world, engine) = swarm().await;

@@ -1,4 +1,5 @@
-//! Security tests of the HTTP API. The numbers in their names refer to the attack list.
+//! Security tests of the HTTP API. The numbers in their names refer to the table of attacks in
+//! `docs/internals/security.md`.
 
 use crate::log::LogCapture;
 use crate::support::{self, World, manager, minimal};

@@ -73,7 +73,7 @@ async fn handle(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incomi
         "/version" => json(
             json!({"ApiVersion": "1.44", "MinAPIVersion": "1.41", "Version": "27.0", "Components": [{"Name": "Engine", "Version": "27.0"}]}),
         ),
-        // A test selects an engine in swarm mode through this version.
+        // A test requests API version 1.42 to simulate an engine that is in swarm mode.
         "/v1.42/info" => json(json!({"Swarm": {"LocalNodeState": "active"}})),
         p if p.ends_with("/info") => {
             json(json!({"Name": "real", "NCPU": 2, "Asked": p, "Swarm": {"LocalNodeState": "inactive"}}))

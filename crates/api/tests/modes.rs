@@ -277,7 +277,7 @@ async fn boolean_parameters_parse_like_go() {
     world.get("/services/web?insertDefaults=x").await.is(400, &error("insertDefaults"));
     let has_status = async |path: &str| world.get(path).await.ok(200).json()[0].get("ServiceStatus").is_some();
     assert!(has_status("/v1.41/services?status=T").await);
-    // Older clients do not know the parameter.
+    // API versions before 1.41 ignore the `status` parameter.
     assert!(!has_status("/v1.40/services?status=x").await);
     assert!(!has_status("/services?status=0").await);
 }

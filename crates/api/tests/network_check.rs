@@ -1,4 +1,5 @@
-//! `network check` and `network why`, through HTTP.
+//! Tests of the endpoints behind `network check` and `network why`: connectivity between nodes, and the network path
+//! between services.
 
 use crate::support::{manager, node_id};
 use model::Role;

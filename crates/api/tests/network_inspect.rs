@@ -90,7 +90,7 @@ fn node(id: &str, data_path: &str) -> Node {
     node
 }
 
-/// Adds the agent service of the golden files: a running task on each node, and one that is still being prepared.
+/// Adds the agent service that [`golden`] describes: a running task on each node, and one that is still being prepared.
 async fn put_agent(world: &World) {
     let id: NetworkId = PRIVATE.parse().expect("an id");
     world.put(network()).await;

@@ -81,7 +81,7 @@ async fn network_options_without_effect_are_reported() {
         let message = world.post("/networks/create", &sent).await.ok(400).message();
         assert!(message.contains(named), "{message}");
     }
-    // Go reads keys in any case.
+    // JSON keys are case-insensitive, as in Go.
     let options = json!({"com.docker.network.bridge.name": "br0", "com.docker.network.driver.mtu": "1400"});
     let created = world.post("/networks/create", &json!({"name": "n", "driver": "overlay", "options": options})).await;
     let warning = "these options have no effect on overlay network n: com.docker.network.bridge.name";

@@ -23,7 +23,7 @@ fn network(name: &str, id: &str, subnet: &str, vni: u32) -> Network {
     network
 }
 
-/// Creates a manager that supports networks, with the networks of the golden files.
+/// Creates a manager that supports networks, with the networks that the captured Docker Swarm output refers to.
 pub(crate) async fn with_networks() -> World {
     let world = manager().await;
     let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));

@@ -240,7 +240,7 @@ async fn node_and_swarm_status_writes_cause_no_conflict() {
     assert_eq!(world.get("/swarm").await.json()["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"], 2);
 }
 
-/// The key or token that the first client received must remain valid.
+/// The second of two concurrent rotations fails, so that the key or token that the first client received remains valid.
 // Promise: api-sequence
 #[tokio::test]
 async fn concurrent_key_rotations_conflict() {

@@ -317,7 +317,7 @@ async fn service_references_round_trip() {
     world.post(&format!("/services/web/update?version={version}"), &whole["Spec"]).await.ok(200);
 }
 
-/// The second rollback would restore the bad data.
+/// Of two rollbacks based on the same version, the second must fail, because it would restore the bad data.
 // Promise: api-sequence
 #[tokio::test]
 async fn concurrent_data_rollbacks_conflict() {

@@ -1,4 +1,4 @@
-//! Logs and events.
+//! Tests of the streaming endpoints: service and task logs, and `/events`.
 
 use crate::support::{self, World, escape, id, manager, minimal, node_id};
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! Fields that Docker's Go client decodes as addresses or prefixes from version 29 on. One invalid value fails the whole response.
+//! Tests of the fields that Docker's Go client decodes strictly as addresses or prefixes, from version 29 on. One
+//! invalid value makes that client reject the whole response.
 
 use crate::networks::change;
 use crate::support::{World, manager, minimal};

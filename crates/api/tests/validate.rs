@@ -1,4 +1,4 @@
-//! `POST /swarmlite/validate`.
+//! Tests of stack validation: `POST /swarmlite/validate` and its offline variant.
 
 use crate::support::{World, manager, minimal};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! `/swarmlite/watch` and `/swarmlite/logins`.
+//! Tests of the endpoints that the dashboard uses: `/swarmlite/watch` and `/swarmlite/logins`.
 
 use crate::support::{World, manager, node_id};
 use model::{Node, NodeTls, Role, TaskState, Timestamp};

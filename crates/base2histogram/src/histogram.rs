@@ -122,7 +122,8 @@ impl Range {
     }
 }
 
-/// The leading one of the value gives the power of two, the next two bits one of its four buckets. At most 251.
+/// Returns the index of a value's bucket, which is at most 251. The highest set bit selects the power of two, and the
+/// next two bits select one of its four buckets.
 fn bucket_of(value: u64) -> usize {
     if value < PER_POWER as u64 {
         return value as usize;

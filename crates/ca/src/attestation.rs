@@ -30,11 +30,12 @@ pub(crate) struct AttestedClaims<'a> {
     pub(crate) role: Role,
     /// The certificate's public key (SubjectPublicKeyInfo), DER.
     pub(crate) public_key_der: &'a [u8],
-    /// The log index of the approving state.
+    /// The log index of the cluster state from which the certificate was issued.
     pub(crate) state_index: u64,
 }
 
-/// A certificate's unverified claim about the state that approved it. [`IssuanceClaim::verified_index`] verifies it.
+/// A certificate's unverified claim about the log index of the cluster state from which it was issued.
+/// [`IssuanceClaim::verified_index`] verifies it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuanceClaim {
     index: u64,

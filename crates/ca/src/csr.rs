@@ -15,7 +15,8 @@ pub struct Csr {
     pub(crate) public_key: SubjectPublicKeyInfo,
     /// The public key as a DER SubjectPublicKeyInfo.
     pub(crate) public_key_der: Vec<u8>,
-    /// The whole DER request, for an external CA. The signing request overrides its subject and names.
+    /// The whole CSR in DER, for forwarding to an external CA. The cfssl request that wraps it overrides its subject
+    /// and names.
     pub(crate) der: Vec<u8>,
 }
 

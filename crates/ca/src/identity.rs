@@ -121,18 +121,18 @@ impl Identity {
         Identity::new(self.cert_chain_pem.clone(), self.key_pem.clone(), roots_pem)
     }
 
-    /// Returns the root that signed the certificate. If that root is not trusted yet, a trusted root has cross-signed
-    /// it.
+    /// Returns the root that signed the certificate. This is a trusted root, or one that a trusted root has
+    /// cross-signed.
     pub fn issuer(&self) -> &RootDescription {
         &self.issuer
     }
 
-    /// Returns the log index of the state that approved the certificate, or zero if there is none.
+    /// Returns the log index of the cluster state from which the certificate was issued, or zero if it records none.
     pub fn state_index(&self) -> u64 {
         self.issuance.claimed_index()
     }
 
-    /// Returns the certificate's claim about the state that approved it, which managers verify.
+    /// Returns the certificate's claim about the cluster state from which it was issued. Managers verify this claim.
     pub fn issuance(&self) -> &IssuanceClaim {
         &self.issuance
     }
@@ -153,8 +153,8 @@ impl Identity {
         }
     }
 
-    /// Estimates the time of issue by undoing the backdating. An external CA may backdate less, so at least half of the
-    /// validity is kept.
+    /// Estimates the time of issue by undoing the backdating. An external CA may backdate less than the built-in one,
+    /// so the estimate is never later than the middle of the validity period.
     fn issued_at(&self) -> Duration {
         let lifetime = self.not_after.saturating_sub(self.not_before);
         self.not_before.saturating_add(BACKDATE.min(lifetime / 2))

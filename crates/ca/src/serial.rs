@@ -7,8 +7,8 @@ use seams::Rand;
 /// of a generated root's serial, which is also shorter.
 const INDEXED_SERIAL: u8 = 0x01;
 
-/// Generates the serial number of a node certificate: random bytes that embed the log index of the approving state. RFC
-/// 5280 allows 20 bytes.
+/// Generates the serial number of a node certificate: random bytes that embed the log index of the cluster state from
+/// which it is issued. RFC 5280 allows 20 bytes.
 pub(crate) fn indexed_serial(index: u64, rand: &dyn Rand) -> SerialNumber {
     let mut bytes = [0; 20];
     rand.fill(&mut bytes);

@@ -327,7 +327,8 @@ impl ServerCertVerifier for ManagerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // A joining node gets no tolerance, so that clock skew is reported before it becomes a member.
+        // A joining node does not accept a certificate that is not valid yet, so that clock skew is reported before it
+        // becomes a member.
         let now = if self.cluster.is_some() {
             verification_time([end_entity].into_iter().chain(intermediates), now)
         } else {

@@ -16,7 +16,7 @@ use swarmlite_ca::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// November 2023; what rcgen makes is valid from 1975 on.
+/// A time in November 2023. Certificates from rcgen are valid from 1975 by default.
 const NOW: Duration = Duration::from_secs(1_700_000_000);
 
 struct FixedClock(Duration);

@@ -199,7 +199,7 @@ async fn attack_09_self_signed_wrongly_named_and_older_handshakes_fail() {
     let forged_client = client_config(&forged, clock(), &any).unwrap();
     assert!(handshake(server_config(&manager, clock()).unwrap(), forged_client).await.is_err());
 
-    // Signed by the root but for another name: only managers have the manager name.
+    // A worker's certificate is signed by the root but lacks the server name `swarm-manager`, which only managers have.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     let der = pem::parse(&root.cert_pem).unwrap().into_contents();

@@ -26,8 +26,9 @@ pub(crate) const API_VERSION: &str = "1.52";
 const SLOW_RESPONSE_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// Timeout for opening a connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the start of a streamed response, and for the whole of any other. It exceeds the daemon's own longest
-/// waits (20 s for a join; a write without a leader), so that the daemon's more specific error arrives first.
+/// Timeout for the headers of a streamed response, or for a complete buffered response. It is longer than the daemon's
+/// own timeouts (20 s for a join, and the wait for a leader during a write), so that the daemon's more specific error
+/// arrives first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest response that the client buffers in memory.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -456,7 +457,7 @@ impl ResponseStream {
     }
 }
 
-/// Decodes a JSON response. `what` names the request in errors.
+/// Decodes a JSON response. `operation` names the request in errors.
 pub(crate) fn decode<T: DeserializeOwned>(operation: &str, bytes: &[u8]) -> Result<T, ClientError> {
     serde_json::from_slice(bytes)
         .map_err(|e| ClientError::InvalidResponse { operation: operation.to_owned(), reason: e.to_string() })

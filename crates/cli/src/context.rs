@@ -118,8 +118,9 @@ fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {
     })
 }
 
-/// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if there was any. An
-/// error's exit code takes precedence over a plan's.
+/// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if there was any. The
+/// exit code of a printed error takes precedence over that of a [`CliError::Silent`], such as the code with which
+/// `--plan` reports changes.
 macro_rules! each {
     ($ctx:expr, $names:expr, $one:expr) => {{
         let mut code = 0;

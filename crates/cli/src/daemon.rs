@@ -392,7 +392,8 @@ pub(crate) fn run_proxy(args: ProxyArgs, debug: bool) -> ExitCode {
     exit_code("proxy", serve_proxy(args, debug))
 }
 
-/// Opens the ports and serves. Privileges are per thread, so they are dropped while no other thread exists.
+/// Binds the proxy's ports, drops privileges and serves. Linux privileges are per thread, so they are dropped between
+/// two runtimes, while no other thread exists.
 fn serve_proxy(args: ProxyArgs, debug: bool) -> Result<(), Box<dyn std::error::Error>> {
     let setup_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let open = setup_runtime.block_on(open_proxy(args, debug))?;
@@ -469,7 +470,7 @@ async fn set_up(args: DaemonArgs, debug: bool) -> Result<ResolvedSettings, Setti
 }
 
 /// Raises the soft limit on open files to the hard limit. Shells and most service managers default to 1,024 for
-/// programs that use `select`, but a manager needs one descriptor per node, and the proxy two per client.
+/// compatibility with `select`, but a swarm manager needs one descriptor per node, and the proxy two per client.
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {

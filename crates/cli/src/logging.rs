@@ -7,8 +7,8 @@ use std::io::IsTerminal as _;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-/// The filter for libraries at level `info`: problems only. openraft would otherwise warn on every retry to a manager
-/// that is down, several times per second.
+/// The filter for libraries at level `info`, which shows only problems. openraft is limited to errors, because it warns
+/// on every retry to a manager that is down, several times per second.
 const LIBRARY_FILTER: &str = "openraft=error,chitchat=warn,sled=warn";
 /// The filter for libraries at level `debug`. Their messages about every frame and lock would bury ours.
 const LIBRARY_FILTER_DEBUG: &str = "openraft=info,chitchat=info,sled=info,h2=info,\

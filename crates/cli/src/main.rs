@@ -1,9 +1,9 @@
 //! The `swarmlite` binary: the daemon and its command-line client.
 //!
-//! **Owns** argument parsing, tables, templates, progress output and daemon startup.
+//! This crate contains argument parsing, tables, templates, progress output and daemon startup.
 //!
-//! **Must never** talk to a daemon through anything but the Docker Engine HTTP API, so that `docker` can do everything
-//! through the same socket that this CLI can.
+//! The client must talk to a daemon only through the Docker Engine HTTP API, so that `docker` can do everything through
+//! the same socket that this CLI can.
 #![forbid(unsafe_code)]
 
 mod app;

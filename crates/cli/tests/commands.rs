@@ -170,7 +170,7 @@ async fn ctrl_c_detaches_from_progress() {
     let mut command = daemon.command(&["service", "scale", "web=1"]);
     let child = command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn().unwrap();
     let pid = child.id().unwrap().to_string();
-    // Once it has requested the tasks, it is watching the service.
+    // Once the CLI has requested the tasks, it is watching the service and handles Ctrl-C.
     while !daemon.requests().iter().any(|(line, _)| line.contains("/tasks")) {
         tokio::task::yield_now().await;
     }

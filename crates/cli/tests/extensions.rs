@@ -220,7 +220,7 @@ async fn progress_explains_a_stall() {
     let start = "web scaled to 1\noverall progress: 0 out of 1 tasks\n1/1: pending\nwhy: 1 of 2 tasks has no node\n";
     assert!(text.starts_with(start) && text.ends_with("converged\n"), "{text}");
     assert_eq!(code, Some(0));
-    // Docker, for example, does not have this endpoint.
+    // The wait still succeeds if the daemon lacks the `why` endpoint, as Docker's does.
     let (text, code) = watched(Reply::error(404, "page not found")).await;
     assert!(!text.contains("why") && text.ends_with("converged\n"), "{text}");
     assert_eq!(code, Some(0));

@@ -1,4 +1,5 @@
-//! `stack config`, `--plan` and `stack deploy` reject the same files, and a rejected deployment leaves nothing behind.
+//! Tests that `stack config`, `--plan` and `stack deploy` reject the same files, and that a rejected deployment leaves
+//! nothing behind.
 
 use crate::support::{FakeDaemon, Reply, RunOutput, finish, with_input};
 use serde_json::json;
@@ -55,7 +56,7 @@ async fn invalid_file_fails_config_plan_and_deploy_alike() {
 async fn conflict_with_the_swarm_changes_nothing() {
     let errors = json!({"Errors": [{"Kind": "service", "Name": "shop_b", "Message": "the port is in use"}]});
     let daemon = empty_swarm().on("POST /swarmlite/validate", Reply::json(errors));
-    // The second file has more data than one request can hold.
+    // `large` has more config data than one request can hold.
     let config = format!("{{content: &data {}}}", "x".repeat(900_000));
     let large =
         format!("{FILE}configs: {{a: {config}, b: {{content: *data}}, c: {{content: *data}}, d: {{content: *data}}}}");

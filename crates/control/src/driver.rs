@@ -18,13 +18,14 @@ const SERVICES_PER_BATCH: usize = 64;
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(2) };
 /// The longest sleep. Wall-clock deadlines are then checked again, in case the clock was changed.
 const MAX_SLEEP: Duration = Duration::from_secs(30);
-/// The minimum delay before a service whose last pass did nothing is reconciled again without a change, whatever
-/// wake-up it requested.
+/// After a pass that changed nothing, the minimum delay before a service's timer fires, even if it requested an earlier
+/// wake-up. State changes are not delayed.
 const MIN_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The driver pauses after a pass that took at least this long and found nothing to do.
 const SLOW_PASS: Duration = Duration::from_millis(20);
-/// The length of that pause, as a multiple of the pass. Each task that starts triggers a pass over all tasks of its
-/// service, which would occupy a whole CPU while 100,000 tasks start.
+/// The length of the pause after a slow pass, as a multiple of the duration of that pass. Each task that starts
+/// triggers a pass over all tasks of its service, so without the pause the driver would occupy a whole CPU while
+/// 100,000 tasks start.
 const THROTTLE_FACTOR: u32 = 3;
 /// The longest pause, and therefore the longest added delay before a failed task is handled.
 const MAX_THROTTLE: Duration = Duration::from_millis(500);

@@ -79,7 +79,7 @@ pub fn reconcile_services(
     reconcile_with_bugs(snapshot, services, now, budget, InjectedBugs::default())
 }
 
-/// Like [`reconcile_services`], but with injected bugs.
+/// Like [`reconcile_services`], but with deliberate bugs enabled, so that tests can prove that they detect them.
 pub fn reconcile_with_bugs(
     snapshot: &Snapshot,
     services: impl IntoIterator<Item = ServiceId>,

@@ -1,4 +1,4 @@
-//! The warning for updates that discard data in anonymous volumes.
+//! Tests of the warning for updates that discard data in anonymous volumes.
 
 use crate::common::*;
 use model::*;

@@ -1,4 +1,5 @@
-//! Traefik labels that involve several services: `forwardauth` addresses, and guard routers.
+//! Tests of Traefik labels that involve several services: the resolution of `forwardauth` addresses, and routers that
+//! override the routes of another service.
 
 use crate::common::World;
 use model::*;
@@ -39,7 +40,7 @@ fn define(world: &mut World, name: &str, networks: &str, host: &str) -> ServiceI
     deploy(world, name, networks, |spec| _ = spec.labels.insert(ADDRESS.into(), format!("http://{host}/")))
 }
 
-/// Runs the leader task and the control loops until neither has anything to do.
+/// Runs `authenticators::connect` and the control loops until neither has anything to do.
 fn settle(world: &mut World) {
     for _ in 0..10 {
         world.settle();

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 struct TestClock {
     start: tokio::time::Instant,
-    /// The milliseconds that each clock read adds, to simulate slow work. The next field is their sum.
+    /// The milliseconds that each clock read adds, to simulate slow work. `worked_ms` is the total added so far.
     work_ms: AtomicU64,
     worked_ms: AtomicU64,
 }

@@ -1,4 +1,4 @@
-//! A node that cannot start a task does not get its replacement.
+//! Tests that when a node cannot start a task, the replacement is scheduled on another node.
 
 use crate::common::*;
 use model::*;

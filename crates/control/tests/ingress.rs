@@ -1,4 +1,4 @@
-//! Growth and removal of the ingress network.
+//! Tests of the growth and removal of the ingress network.
 
 use crate::common::{SECOND, World};
 use model::*;

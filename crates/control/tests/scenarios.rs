@@ -8,7 +8,7 @@
 use crate::script::{self, Scenario, Script};
 use std::path::PathBuf;
 
-/// A lower count means that some files were not found.
+/// The minimum number of scenarios. Running fewer means that some files were not found.
 const SCENARIOS_MIN: usize = 60;
 
 fn files() -> Vec<PathBuf> {

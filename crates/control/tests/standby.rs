@@ -1,4 +1,4 @@
-//! Updates pull the new image before they stop the old task.
+//! Tests that an update prepares a standby task, which pulls the new image, before it stops the old task.
 
 use crate::common::*;
 use model::*;
@@ -152,7 +152,8 @@ fn old_task_stays_when_the_new_one_fits_nowhere() {
 #[test]
 fn old_task_stays_when_stopping_it_would_not_end_the_wait() {
     let reserving = |gib| Arc::new(with_reservation(image("v1"), 0, gib * GIB));
-    // The other service is scaled beyond the node, is updated beyond it, or could use the old task's memory.
+    // In the three cases, the other service is scaled beyond the node's memory, reserves more than the node has, or
+    // would fit if it could use the memory of the old `db` task.
     for (new_gib, other_replicas, other_gib) in [(7, 9, 2), (7, 1, 100), (100, 1, 7)] {
         let mut world = World::with_nodes(1);
         let db = world.create_service_with("db", 1, image("v1"), |s| s.task = reserving(2));

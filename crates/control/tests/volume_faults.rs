@@ -1,4 +1,5 @@
-//! Random changes and faults against services with local volumes. `World` checks S37 on every commit.
+//! Randomized tests that apply changes and faults to services with local volumes. On every commit, `World` checks
+//! invariant S37: tasks stay with their volumes.
 use crate::common::*;
 use model::*;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tasks stay with their named local volumes. `World` also checks S37 on every commit.
+//! Tests that tasks stay with their named local volumes. `World` also checks this on every commit (invariant S37).
 use crate::common::*;
 use model::{BugSwitch, *};
 use std::sync::Arc;
@@ -507,7 +507,8 @@ fn upgrade_keeps_separate_copies_of_one_name() {
         let (service, node_id) = (world.service(&id), Some(node(&world, host)));
         let (service_id, service_name, spec) = (id.clone(), service.spec.name, service.spec.task);
         let task = Task { id: testing::id(900 + n), service_id, service_name, spec, node_id, ..testing::task() };
-        // As an earlier release left it. `World::apply` would reject a task that is created as running.
+        // Set up running tasks without volume records, as an earlier release would have left them. `World::apply` would
+        // reject a task that is created as running.
         (id, task)
     });
     let mut tx = Transaction::new(world.now);

@@ -407,7 +407,8 @@ fn budget_cases() -> impl Iterator<Item = (usize, usize, u64)> {
     (1..5).flat_map(|nodes| (1..9).flat_map(move |changes| (0..6).map(move |concurrent| (nodes, changes, concurrent))))
 }
 
-/// Regression test: the slot counted as complete, so another slot was started alongside the replacement.
+/// Regression test: when a task on a down node later reported success, its slot counted as complete, so another slot
+/// was started while its replacement was still running.
 #[test]
 fn late_success_does_not_exceed_job_concurrency() {
     let mut world = World::with_nodes(2);

@@ -28,7 +28,7 @@ pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer").map(str::trim)
 }
 
-/// `POST /enter`
+/// Handles `POST /enter`: exchanges the request's bearer token for a session.
 pub(crate) fn sign_in(headers: &HeaderMap, backend: &dyn DashboardBackend) -> Response<Body> {
     let Some(session) = bearer_token(headers).and_then(|token| backend.sign_in(token)) else {
         return error_response(

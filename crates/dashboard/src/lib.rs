@@ -37,12 +37,13 @@ const SHELL_PREFIX: &str = "/shell/";
 /// Authenticates users and connects them to the swarm's API.
 #[async_trait]
 pub trait DashboardBackend: Send + Sync + 'static {
-    /// Signs a user in with a link's token or a login. The token is empty for a user who authenticates with a client
-    /// certificate.
+    /// Signs a user in with the token from a sign-in link or with a login secret. The token is empty for a user who
+    /// authenticates with a client certificate.
     fn sign_in(&self, token: &str) -> Option<DashboardSession>;
 
     /// Connects to the swarm's API with the rights of a [`DashboardSession`]'s token. Returns `None` if the token is
-    /// invalid or has expired. The page then discards it, so return an error if its validity cannot be determined.
+    /// invalid or has expired, which makes the page discard it. If the token's validity cannot be determined, return an
+    /// error instead.
     async fn connect(&self, token: &str) -> io::Result<Option<BoxStream>>;
 }
 

@@ -29,8 +29,8 @@ const FILES: &[(&str, &str, &[u8])] = &[
     ("/events.js", "text/javascript", include_bytes!("../pages/events.js")),
 ];
 
-/// The headers of every response. Only these files may run or be displayed, so user input in names, labels and logs
-/// stays plain text.
+/// The headers of every response. The content security policy allows only the dashboard's own scripts, styles and
+/// images, so user input in names, labels and logs stays plain text.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
         CONTENT_SECURITY_POLICY,

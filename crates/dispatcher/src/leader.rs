@@ -159,8 +159,8 @@ impl LeaderReports {
             for done in waiting {
                 let _receiver_dropped = done.send(outcome.clone());
             }
-            // In a large swarm there is always another status, and a small commit costs every manager almost as much as
-            // a large one.
+            // Throttle unless the batch was full. In a large swarm statuses arrive constantly, and a small commit costs
+            // every manager almost as much as a large one.
             if reports.len() < MAX_STATUSES_PER_COMMIT {
                 let nodes = store.local().nodes().len();
                 pace::throttle(nodes).await;

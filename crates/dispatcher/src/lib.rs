@@ -93,8 +93,9 @@ pub struct DispatcherBugs {
 
 /// A session expires after this many heartbeat periods without a heartbeat (SwarmKit's grace multiplier).
 pub const GRACE_PERIODS: u32 = 3;
-/// A node is marked down after this many missed periods even if gossip still sees it. A node that a new leader has not
-/// heard from also gets this long before gossip's suspicion counts (SwarmKit doubles the grace after a leader change).
+/// A node is marked down after this many missed periods even if gossip still sees it. It is also how long a new leader
+/// waits for a node's first heartbeat before it acts on gossip's suspicion (SwarmKit doubles the grace after a leader
+/// change).
 pub const LONG_GRACE_PERIODS: u32 = 6;
 /// A manager that has not reached the leader for this many periods sends its agents to other managers. That is early
 /// enough for them to reconnect within [`LONG_GRACE_PERIODS`], and late enough for a normal election.

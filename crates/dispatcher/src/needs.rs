@@ -187,7 +187,8 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
 /// Builds a standalone container's endpoint record, or `None` if it is not on the network.
 pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let (id, attachment) = (at.id.as_str(), &at.attachment);
-    // All IDs have the same format, and a container ID is long enough to serve as one.
+    // The record requires a service ID, so a prefix of the container's ID stands in for it. That works because all
+    // swarm IDs have the same format and a container ID is longer.
     let container_id = at.container.as_ref().and_then(|container| container.id.get(..id.len())?.parse().ok());
     Some(EndpointRecord {
         network: network.id.clone(),

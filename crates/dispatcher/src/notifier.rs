@@ -82,8 +82,9 @@ impl ChangeNotifier {
                     return;
                 }
             }
-            // A commit appears in the snapshot slightly before it appears in the stream. Subscribing waits for that
-            // window to pass.
+            // A commit appears in the snapshot slightly before it appears in the change stream. Subscribing waits until
+            // the commit is published, so after the throwaway subscription below the stream has every commit up to
+            // `index`.
             let index = self.store.local().index();
             drop(self.store.changes());
             while let Some(event) = changes.try_next() {

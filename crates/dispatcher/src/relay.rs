@@ -71,8 +71,8 @@ pub trait RelayProtocol: Clone + Send + Sync + 'static {
     fn open(request: Self::Request) -> Self::Notification;
     /// Builds the notification that cancels a request, or `None` if the agent detects the cancellation without one.
     fn close(id: &str) -> Option<Self::Notification>;
-    /// Builds the `Relay` call to another manager. Several managers may claim to have the agent, and only the first is
-    /// sent the returned input message.
+    /// Builds the argument of a `Relay` call to another manager, and an optional first input message. Several managers
+    /// may claim to have the agent, and only the first to respond is sent that message.
     fn relayed(
         node: &NodeId,
         request: Self::Request,

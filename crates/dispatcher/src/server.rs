@@ -405,8 +405,8 @@ impl Shared {
         last_sent: Option<Instant>,
         sender: &Sender<AssignmentsMessage>,
     ) -> Option<Result<Instant, Status>> {
-        // Read in this order, so that each value is at most as new as the next and the position never claims more than
-        // was examined.
+        // Read the position, then the removals, then the snapshot. Each is then at least as new as the one before, so
+        // the position never claims more than was examined.
         let position = Position { term: *self.term.borrow(), index: *self.notifier.processed_index().borrow() };
         let removals = self.notifier.removals(node, assignments.since());
         let snapshot = self.store.local();

@@ -60,7 +60,7 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
         desired_role: String::new(),
         gossip_keys: keys.unwrap_or_default(),
         root_certificate_pem: cluster.map(|c| c.trusted_roots_pem()).unwrap_or_default(),
-        // An external CA chooses the validity period, so any period is accepted.
+        // An external CA chooses the validity period itself, so send 0, which makes the node accept any period.
         node_cert_expiry_s: cluster.filter(|c| !c.uses_external_ca()).map_or(0, |c| c.spec.node_cert_expiry.as_secs()),
         certificate_after: 0,
         cluster_version: cluster.map_or(0, |c| c.meta.version),

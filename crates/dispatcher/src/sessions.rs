@@ -30,7 +30,8 @@ struct Session {
     description: NodeDescription,
     /// The digest of the description.
     digest: u64,
-    /// The last heartbeat that the leader has acknowledged. The next field is whether it has the description.
+    /// The last heartbeat that the leader has acknowledged. `description_reported` is whether it also has the
+    /// description.
     reported_heartbeat: Option<Instant>,
     description_reported: bool,
     ended: CancellationToken,

@@ -82,8 +82,8 @@ fn decode(bytes: &[u8], task: &TaskId) -> Result<TaskStatus, InvalidStatus> {
     model::persisted::decode(bytes).map_err(|e| InvalidStatus::Unreadable { task: task.clone(), reason: e.to_string() })
 }
 
-/// Returns whether this is a valid container ID. Clients pass these IDs to the engine of the manager that they use,
-/// which also accepts names, so a node must not be able to name a container there.
+/// Returns whether this is a valid container ID. Clients pass reported IDs to a manager's engine, which also accepts
+/// container names. Allowing only hexadecimal IDs keeps a node from referring to a container there by name.
 fn is_engine_id(id: &str) -> bool {
     id.len() <= limits::CONTAINER_ID_BYTES_MAX && id.bytes().all(|b| b.is_ascii_hexdigit())
 }

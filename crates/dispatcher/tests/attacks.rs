@@ -1,4 +1,5 @@
-//! Tests that one node cannot act as another. They are numbered after the entries of the attack list.
+//! Tests that one node cannot act as another. The number in a test's name refers to an entry in the project's list of
+//! attacks.
 
 use crate::common::{self, CountingRng, Manager, Session, as_node, id};
 use async_trait::async_trait;

@@ -1,4 +1,4 @@
-//! Sessions of nodes that serve HTTP routes.
+//! Tests of the sessions of nodes that serve HTTP routes.
 
 use crate::common::{Manager, as_node, description};
 use model::{Cluster, limits, testing};

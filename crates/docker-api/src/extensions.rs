@@ -151,7 +151,7 @@ bodies! {
         "Unplaced" unplaced: Vec<DryRunPendingTask>;
         /// The final placement of tasks, by node.
         "Landing" landing: Vec<DryRunNode>;
-        /// `settled`, `waiting`, or a message with the time within which the swarm did not converge.
+        /// `settled`, `waiting`, or a message that the swarm did not converge within the simulated time.
         "Ends" ends: String;
         /// The assumptions and limits of the prediction, one sentence each.
         "Notes" notes: Vec<String>;

@@ -23,11 +23,11 @@ pub struct InvalidHostIp {
     reason: String,
 }
 
-/// A port as the label refers to it.
+/// The protocol and port number by which the label identifies a port.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PortKey {
     protocol: &'static str,
-    /// `number` is the target port, because the swarm chooses the published one.
+    /// Whether `number` is the target port. True if the spec leaves the published port for the swarm to choose.
     is_target: bool,
     number: u32,
 }

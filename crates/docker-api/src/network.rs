@@ -223,9 +223,9 @@ bodies! {
         "Driver" driver: String;
         /// `local`, `swarm`, or empty.
         "Scope" scope: String;
-        /// The network is the routing mesh.
+        /// Whether this is the ingress network of the routing mesh.
         "Ingress" ingress: bool;
-        /// The network is only a configuration for others.
+        /// Whether the network only holds configuration for other networks.
         "ConfigOnly" config_only: bool;
     }
 

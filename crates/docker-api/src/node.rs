@@ -1,4 +1,4 @@
-//! Nodes.
+//! Bodies of the `/nodes` endpoints.
 
 use crate::go::{GoTime, omit};
 use crate::{ObjectVersion, Resources, TlsInfo};

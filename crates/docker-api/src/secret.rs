@@ -104,7 +104,7 @@ impl serde::de::Visitor<'_> for DataVisitor {
         } else {
             text
         };
-        // The decoder's own error quotes a byte.
+        // Drop the decoder's error, because it quotes a byte of the input.
         BASE64.decode(joined).map(Data).map_err(|_| E::custom("illegal base64 data"))
     }
 }

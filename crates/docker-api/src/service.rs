@@ -1,4 +1,4 @@
-//! Services.
+//! Bodies of the `/services` endpoints.
 
 use crate::go::{GoDuration, GoTime, Ratio, omit};
 use crate::{Endpoint, EndpointSpec, NetworkAttachmentConfig, ObjectVersion, TaskSpec};

@@ -217,7 +217,8 @@ bodies! {
 // === impl SwarmUpdate ===
 
 impl SwarmUpdate {
-    /// Builds the complete spec. Omitted parts whose zero value would be meaningful keep their `current` value.
+    /// Builds the complete spec. If the update omits the labels, the CA settings or the encryption settings, they keep
+    /// their `current` value instead of being reset.
     pub fn merge_with(self, current: SwarmSpec) -> SwarmSpec {
         SwarmSpec {
             name: self.name,

@@ -34,7 +34,8 @@ bodies! {
         "Autopilot" autopilot: Vec<String>, "omit";
         /// Swarmlite extension: the size of the swarm's state, in bytes. Reported only by managers.
         "StateBytes" state_bytes: u64, "omit";
-        /// Swarmlite extension: the size limit of the state for user changes. Reported only by managers.
+        /// Swarmlite extension: the state size, in bytes, up to which user changes are accepted. Reported only by
+        /// managers.
         "StateBytesMax" state_bytes_max: u64, "omit";
     }
 
@@ -84,7 +85,7 @@ bodies! {
     pub struct Component {
         /// The component name.
         "Name" name: String;
-        /// The object version.
+        /// The component version.
         "Version" version: String;
         /// Additional details.
         "Details" details: BTreeMap<String, String>, "omit";

@@ -1,4 +1,4 @@
-//! Tasks.
+//! Bodies of the `/tasks` endpoints, and the task spec that services use as their template.
 
 use crate::go::{GoDuration, GoTime, omit};
 use crate::{ContainerSpec, NetworkAttachmentConfig, ObjectVersion, Platform, PortConfig};

@@ -5,8 +5,8 @@ use crate::EngineError;
 use async_trait::async_trait;
 use model::{Data, SECRETS_DIR};
 
-/// Identifies a set of files. Each node has its own space, because nodes may share a host, and each owner has a
-/// directory in that space.
+/// Identifies a set of files by space and owner. A space is one node's directory (several nodes may share a host), and
+/// each owner, such as a task, has a subdirectory in it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileSetId {
     space: String,
@@ -76,12 +76,12 @@ impl FileSetId {
         Ok(FileSetId { space: space.to_owned(), owner: owner.to_owned() })
     }
 
-    /// The space.
+    /// Returns the name of the node's space.
     pub fn space(&self) -> &str {
         &self.space
     }
 
-    /// The owner.
+    /// Returns the name of the file set's owner.
     pub fn owner(&self) -> &str {
         &self.owner
     }

@@ -1,5 +1,5 @@
-//! The registry credentials that `docker login` stored. The CLI sends the user's with `--with-registry-auth`, and a node falls back
-//! to its own when a registry rejects a pull.
+//! Reads the registry credentials that `docker login` stored. The CLI sends the user's credentials with
+//! `--with-registry-auth`, and a node falls back to its own when a registry rejects a pull.
 
 use seams::Disk;
 use serde::Deserialize;
@@ -17,7 +17,7 @@ const TOKEN_USER: &str = "<token>";
 /// The name under which `docker login` stores Docker Hub.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 
-/// A stored login that cannot be read. The text never contains credentials.
+/// The error for a stored login that cannot be read. Its message never contains credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct LoginError(String);

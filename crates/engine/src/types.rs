@@ -57,7 +57,7 @@ pub struct ContainerState {
     pub stop_grace: Option<Duration>,
     /// Its exposed TCP port, if it has exactly one.
     pub exposed_port: Option<u16>,
-    /// Whether its runtime may have a kernel of its own, as gVisor and Kata do. The node cannot see its sockets then.
+    /// Whether its runtime may run a separate kernel, as gVisor and Kata do. The node then cannot see its sockets.
     pub is_sandboxed: bool,
     /// Its health.
     pub health: Health,

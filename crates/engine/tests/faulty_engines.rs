@@ -196,7 +196,8 @@ async fn engine_restart_is_not_a_voluntary_exit() {
         // The engine crashed, and on restart stopped the containers that were still running.
         a if a.contains("found") => MockResponse::Json(200, "{\"Action\":\"die\"}\n{\"Action\":\"stop\"}\n"),
         a if a.starts_with("GET /v1.51/events?") => MockResponse::Json(200, ""),
-        // The event may have been evicted: a running container started before this one exited.
+        // The `die` event may have been evicted. The fallback checks whether a running container started before this
+        // one exited.
         "GET /v1.51/containers/json" => MockResponse::Json(200, r#"[{"Id":"runs"}]"#),
         "GET /v1.51/containers/runs/json" => {
             MockResponse::Json(200, r#"{"State":{"StartedAt":"2026-01-02T02:00:00Z"}}"#)

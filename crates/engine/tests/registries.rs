@@ -1,4 +1,5 @@
-//! Pulls from registries that hang or reject a login, and of images for another platform.
+//! Tests of pulls from registries that hang or reject a login, of images for another platform, and of volume queries,
+//! all against mock engines.
 
 #![allow(clippy::disallowed_methods)] // the test uses its own server and file
 
@@ -53,7 +54,7 @@ async fn engine_accepting(valid: Option<String>) -> String {
                 head.push(stream.read_u8().await.unwrap());
             }
             let head = String::from_utf8(head).unwrap();
-            // bollard sends an empty login where there is none.
+            // bollard sends an empty login for an anonymous pull.
             let login = head.lines().find_map(|line| line.strip_prefix("x-registry-auth: "));
             let login = login.filter(|login| login.len() > "e30=".len());
             let (status, body) = match head.split(' ').nth(1).unwrap() {
@@ -85,7 +86,7 @@ async fn rejected_login_falls_back_to_the_nodes_and_then_to_none() {
         (IMAGE, None, Some(own.as_str())),
         (IMAGE, Some("expired"), None),
         (IMAGE, Some("expired"), Some("another")),
-        // The node's login goes to no other registry.
+        // The node's login is never sent to another registry.
         ("elsewhere.example/web:1", Some("expired"), Some(own.as_str())),
     ] {
         let host = engine_accepting(valid.map(str::to_owned)).await;

@@ -59,10 +59,10 @@ pub struct KeyUsage {
     pub bytes: u64,
 }
 
-/// The number of datagrams that a node encrypts with one key before it requests a rotation. Random 192-bit nonces would
-/// allow far more. This is ten times what a node of a full cluster sends in a key's 12-hour lifetime, so runaway
-/// traffic (a loop or a flood of responses) gets a new key well before any limit of the cipher, and a leaked key
-/// exposes less.
+/// The number of datagrams that a node encrypts with one key before it requests a rotation. It is ten times what a node
+/// of a full cluster sends in a key's 12-hour lifetime, so only runaway traffic (a loop or a flood of responses)
+/// reaches it. Random 192-bit nonces would allow far more, but rotating early stays well clear of the cipher's limits
+/// and reduces what a leaked key exposes.
 const DATAGRAMS_MAX: u64 = 1 << 28;
 /// The same limit in bytes.
 const BYTES_MAX: u64 = 1 << 38;

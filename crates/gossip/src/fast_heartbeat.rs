@@ -17,13 +17,13 @@ use tokio::time::Instant;
 
 /// The interval between heartbeats to the same node.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The interval per listener. It lengthens the period in a large swarm, so that a node sends at most 1,000 heartbeats
-/// per second.
+/// The minimum time per recipient. The period is the larger of [`PERIOD`] and this times the number of recipients, so
+/// that a node sends at most 1,000 heartbeats per second.
 const PERIOD_PER_LISTENER: Duration = Duration::from_millis(1);
 /// The number of missed heartbeats after which a node is unresponsive.
 const MISSED_HEARTBEATS_MAX: u32 = 4;
-/// How long a node is reported as unresponsive. By then, the managers have decided its status, or it has merely stopped
-/// gossiping.
+/// How long a node is reported as unresponsive. By then, either the managers have marked it down, or it is alive and
+/// has only stopped gossiping.
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(60);
 /// The maximum number of tracked nodes, the same as chitchat's.
 const TRACKED_MAX: usize = crate::member_limit::KNOWN_MAX;

@@ -144,7 +144,7 @@ impl Gossip {
         self.shared.suspects.subscribe()
     }
 
-    /// Suppresses or resumes this node's fast heartbeats, which makes it appear unresponsive to others.
+    /// Suppresses or resumes this node's fast heartbeats. While muted, it appears unresponsive to other nodes.
     pub fn set_muted(&self, is_muted: bool) {
         self.shared.is_muted.store(is_muted, Ordering::Relaxed);
     }
@@ -264,7 +264,7 @@ impl Runner {
             cluster_id: config.cluster_id.to_string(),
             gossip_interval: timings.interval,
             listen_addr: config.listen_addr,
-            // Seeds can change at run time, which chitchat does not support.
+            // chitchat cannot change its seeds at run time, so `contact_next_seed` contacts them instead.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig::new(
                 timings.phi_threshold,

@@ -37,8 +37,8 @@ impl MemberLimit {
         MemberLimit { known: BTreeMap::new(), retention }
     }
 
-    /// Removes the nodes beyond the limit from a message, and returns it with their number. Fails if the digest is
-    /// malformed.
+    /// Removes the nodes beyond the limit from a message. Returns the filtered message and the number of removed nodes.
+    /// Fails if the digest is malformed.
     pub(crate) fn filter(&mut self, message: Vec<u8>, now: Instant) -> anyhow::Result<(Vec<u8>, u64)> {
         let Some((head, mut rest)) = message.split_first_chunk::<HEADER_BYTES>() else { return Ok((message, 0)) };
         if !matches!(head[3], SYN | SYN_ACK) {

@@ -1,4 +1,5 @@
-//! The replay window.
+//! Replay protection for gossip datagrams: rejects nonces that were already seen, and timestamps outside a window
+//! around this node's clock.
 
 use crate::frame::Nonce;
 use std::collections::BTreeSet;
@@ -14,7 +15,7 @@ const NONCES_MAX: usize = 65_536;
 #[derive(Debug, Default)]
 pub(crate) struct ReplayWindow {
     seen: BTreeSet<(u64, Nonce)>,
-    /// Older datagrams are rejected, because their entries were evicted.
+    /// Datagrams sent before this time are rejected, because their nonces may have been evicted from `seen`.
     floor_ms: u64,
 }
 
@@ -50,8 +51,8 @@ impl ReplayWindow {
         }
         if self.seen.len() > NONCES_MAX {
             if self.seen.last().is_some_and(|(at, _)| *at > newest) {
-                // This entry predates such a jump and is too far ahead to be accepted now, so it is the safest to
-                // evict.
+                // This entry was recorded before the clock jumped back. Its timestamp is too far ahead to be accepted
+                // now, so it is the safest to evict.
                 self.seen.pop_last();
             } else if let Some((evicted, _)) = self.seen.pop_first() {
                 self.floor_ms = self.floor_ms.max(evicted.saturating_add(1));

@@ -111,8 +111,9 @@ impl EncryptedSocket {
 impl Socket for EncryptedSocket {
     /// Never fails: chitchat would only log the error, and gossip tolerates lost datagrams.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        // chitchat periodically contacts dead nodes. After a restart, this node's previous generation is one, at the
-        // same address. Those datagrams would be counted as replays, which looks like an attack.
+        // chitchat periodically contacts dead nodes. After a restart, these include this node's previous generation,
+        // which has the same address. Datagrams sent there would come back and be counted as replays, which looks like
+        // an attack.
         if to == self.config.advertise_addr || !self.enabled.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -174,7 +175,8 @@ pub(crate) type DropCounter = fn(&mut GossipCounters) -> &mut u64;
 
 impl DatagramReceiver {
     pub(crate) fn new(now: Instant, timings: &GossipTimings, fast_heartbeat: Arc<FastHeartbeat>) -> DatagramReceiver {
-        // A node is declared dead by its threshold at the latest, and is deleted after the grace period.
+        // chitchat declares an unresponsive node dead after at most `max_interval` times `phi_threshold`, and deletes
+        // it after the grace period.
         let retention = timings.dead_node_grace + timings.max_interval.mul_f64(timings.phi_threshold);
         let (replay, reassembly) = (ReplayWindow::default(), Reassembly::default());
         DatagramReceiver {
@@ -223,8 +225,8 @@ impl DatagramReceiver {
         if is_heartbeat && !self.fast_heartbeat.record(&fragment, now_ms, now) {
             return Err(|c| &mut c.replayed);
         }
-        // Only after the replay check: a recorded datagram decrypts like a fresh one, from any number of spoofed
-        // addresses.
+        // Mark the source as authenticated only after the replay check. A recorded datagram decrypts like a fresh one
+        // and can be resent from any number of spoofed addresses.
         self.limiter.mark_authenticated(from, now);
         Ok(if is_heartbeat { None } else { self.reassembly.add(fragment, from, now) })
     }

@@ -56,8 +56,8 @@ fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Rol
 }
 
 /// Returns true if the holder of a manager certificate may send Raft messages. A lagging replica may know a current
-/// manager as a worker or not at all, and would never catch up if it rejected it. A replica that is recent enough does
-/// reject it.
+/// manager as a worker or not at all, and would never catch up if it rejected its messages. The role is therefore
+/// checked only once the replica has applied the state that approved the certificate.
 fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     if was_removed(state, node) {
         return false;

@@ -118,7 +118,7 @@ impl JoinCredentials {
 /// Requests a certificate from each manager in turn.
 ///
 /// A root mismatch is not final, because a lagging manager may have an older or newer root than the token. If no
-/// manager succeeds, that error is preferred over a timeout, because it is more informative.
+/// manager succeeds, a mismatch is reported in preference to a timeout, because it is more informative.
 ///
 /// # Errors
 /// Fails if no manager issues a certificate.

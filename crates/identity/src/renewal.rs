@@ -63,8 +63,9 @@ pub enum RenewalReason {
     /// The certificate is not valid yet, because the issuer's clock was ahead. Members tolerate this, but other peers
     /// may not.
     NotYetValid,
-    /// The certificate starts so far in the future that, if the current clocks are the wrong ones (as after a power
-    /// failure), a new certificate would be expired once they are corrected.
+    /// The certificate's validity starts far in the future. The current clocks may be the wrong ones (as after a power
+    /// failure), and a certificate issued now would then be expired once they are corrected. This renewal is therefore
+    /// delayed.
     FarInFuture,
 }
 
@@ -79,8 +80,8 @@ pub struct RenewalSchedule {
 
 /// The managers that a member can request a renewal from.
 pub struct RenewalClient<'a> {
-    /// The local store and signer, while this node is the leader. A leader renews without a connection, for which its
-    /// certificate may be too old.
+    /// The local store and signer, while this node is the leader. The leader renews locally, because its certificate
+    /// may be too old to open a connection.
     pub local_leader: Option<(&'a dyn StoreClient, &'a CertificateSigner)>,
     /// The channels to the other managers.
     pub channels: &'a Channels,
@@ -179,8 +180,9 @@ impl RenewalSchedule {
         at.saturating_duration_since(Instant::now())
     }
 
-    /// Handles a renewal after which the reason still applies, and returns the delay until the next check. Either the
-    /// session lags behind the manager, or the clocks differ and another certificate will be no better.
+    /// Handles a renewal that did not remove its reason, and returns the delay until the next check. Either the node's
+    /// session has not yet delivered the manager's latest state, or the clocks differ and another certificate will be
+    /// no better.
     pub fn renewal_was_ineffective(&mut self, reason: RenewalReason, identity: &Identity, now: Duration) -> Duration {
         let wait = self.failed(reason);
         let problem = match reason {

@@ -113,9 +113,9 @@ enum RotationPlan {
     RotateTo(RootCa),
 }
 
-/// Plans a request for a new root. A rotation in progress gets the new target, and nodes that already switched do so
-/// again. Requesting the current root cancels the rotation. Requesting a known root again can add its key, or hand it
-/// over to an external CA.
+/// Plans how to handle a request for a new root. If a rotation is in progress, the new root replaces its target, and
+/// nodes that already switched must switch again. Requesting the current root cancels the rotation. Requesting the
+/// current or target root again can add its key, or remove the key so that an external CA signs.
 fn plan_rotation(
     cluster: &Cluster,
     new_root: NewRoot,

@@ -357,7 +357,8 @@ fn not_committed(e: ProposeError) -> Status {
         ProposeError::NoLeader { .. } | ProposeError::NotManager | ProposeError::Deposed { .. } => {
             Status::unavailable(e.to_string())
         }
-        // The node object may or may not exist. A node that never connects is harmless, and the retry gets another ID.
+        // The node object may or may not exist. This is reached only for a request without a join secret, whose retry
+        // gets another ID. A node that never connects is harmless.
         ProposeError::Unknown { .. } => Status::unavailable(e.to_string()),
         ProposeError::TooLarge(_) => Status::internal(e.to_string()),
     }

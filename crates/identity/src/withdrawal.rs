@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use store::{ProposeError, Snapshot, StoreClient};
 use tonic::Status;
 
-/// The tokens that admitted nodes through this manager, until those nodes open a session.
+/// Records which token admitted each node through this manager, until the node opens a session.
 ///
-/// A withdrawal returns the use to the token recorded here, never to one that the request names: a caller could otherwise revive a
-/// used-up manager token with a worker's. After a restart, or on another manager, the node is removed and the use stays taken.
+/// A withdrawal refunds the use to the token recorded here, never to one that the request names. Otherwise, a caller
+/// could join with a worker token and withdraw to revive a used-up manager token. After a restart, or on another
+/// manager, the node is removed without a refund.
 #[derive(Default)]
 pub(crate) struct PendingJoins(Mutex<BTreeMap<NodeId, TokenUse>>);
 

@@ -28,7 +28,8 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     let of_tasks = snapshot.tasks().flat_map(|t| {
         // A stopping task, or one whose service is gone, does not prevent a network's removal.
         let should_run = t.is_active() && snapshot.service(&t.service_id).is_some();
-        // A task that no longer needs the ingress network outlives it until the updater replaces the task.
+        // The ingress network can be removed while a task whose service no longer needs it is still attached, until the
+        // updater replaces the task.
         let needs_ingress = || snapshot.service(&t.service_id).is_some_and(|s| s.needs_ingress());
         let is_needed = |network: &NetworkId| t.spec.swarm_networks().any(|named| named == network) || needs_ingress();
         let is_relevant =

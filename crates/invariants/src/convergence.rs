@@ -74,7 +74,8 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
     if service.progress.waits.is_some() {
         of_service.iter_mut().for_each(|u| u.explained = true);
     }
-    // An update that waits for an unschedulable task explains all of its other differences.
+    // If an update is waiting for an unschedulable task, that also explains the outdated tasks and the unfinished
+    // update.
     let updating = service.current_update().is_some_and(|u| u.state.is_in_progress());
     if updating && of_service.iter().any(|u| u.explained) {
         let follows = |u: &&mut Divergence| u.message.ends_with("is outdated") || u.message == UPDATE_IN_PROGRESS;
@@ -225,8 +226,8 @@ fn may_end(tasks: &[&Arc<Task>]) -> bool {
     })
 }
 
-/// The number of finished tasks per slot that an update in progress needs: the previous task, the first and last
-/// failure, and the latest task by time and by log index, which differ after a clock was set back.
+/// The number of finished tasks per slot that an update in progress needs: the previous task, the first failure, the
+/// last failure, the latest task by time, and the latest by log index. The last two differ after a clock was set back.
 const UPDATE_HISTORY_MAX: u64 = 5;
 
 /// S30: no slot keeps more finished tasks than the cluster's history limit, its restart policy or an update in progress

@@ -1,4 +1,5 @@
-//! S25–S27: authorization.
+//! Checks of the authorization invariants: removed and demoted nodes lose their rights (S25), a caller's claims about
+//! its identity have no effect (S26), and every RPC is in the authorization table (S27).
 
 use crate::Violation;
 use model::{Node, NodeId, Role};
@@ -15,7 +16,7 @@ pub enum AccessClass {
     Managers,
     /// For Raft traffic between managers.
     Raft,
-    /// Without a row in the table.
+    /// Not listed in the authorization table.
     Unlisted,
 }
 
@@ -84,7 +85,8 @@ fn was_removed(state: &Snapshot, id: &NodeId) -> bool {
     state.cluster().is_some_and(|c| c.removed_nodes.contains_key(id))
 }
 
-/// A demoted manager takes part in its own removal from the Raft group.
+/// Returns true for a manager, including a demoted one that is still in the Raft group, because it takes part in its
+/// own removal.
 fn acts_as_manager(node: &Node) -> bool {
     node.spec.role == Role::Manager || node.manager.is_some()
 }

@@ -13,7 +13,7 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     for service in snapshot.services_with_tasks() {
         for (slot, desired) in desired_tasks_by_slot(snapshot, service) {
             let versions: BTreeSet<u64> = desired.iter().map(|t| t.spec_version).collect();
-            // The moves of a removed service are no longer known.
+            // A removed service has no record of its moves, so assume that one was in progress.
             let is_moved = || snapshot.service(service).is_none_or(|s| is_moved(s, &desired));
             if desired.len() > 2 || desired.len() == 2 && versions.len() < 2 && !is_moved() {
                 out.push(too_many(service, &slot, &desired));

@@ -156,7 +156,8 @@ fn check_rollback(before: &Service, after: &Service, out: &mut Vec<Violation>) {
     let state = |s: &Service| s.current_update().map(|u| (u.state, u.spec_version));
     let begins = state(after).is_some_and(|(u, _)| u == UpdateState::RollbackStarted) && state(after) != state(before);
     let is_previous = before.previous_spec.as_ref().is_some_and(|p| {
-        // The bookkeeping of a user's change may differ, as may the data versions of secrets.
+        // Compare only what defines the tasks. Other fields of the spec may differ, as may the data versions of secrets
+        // and configs.
         p.mode == after.spec.mode
             && p.task.matches_ignoring_data_versions(&after.spec.task)
             && p.endpoint == after.spec.endpoint

@@ -86,7 +86,8 @@ impl VolumeChecker {
                     format!("task {id} was placed on node {node}, but its volume {volume} is on node {location}");
                 violations.push(Violation::new("S37", message));
             }
-            // A failover can take the other services of the volume along.
+            // Forget the locations on other nodes, because a failover can also move the other services that use the
+            // volume.
             history.locations.retain(|_, location| location.node == *node);
         }
         violations

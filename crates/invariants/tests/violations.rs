@@ -255,7 +255,7 @@ fn overcommitting_a_node_is_a_violation() {
         let mut third = with(task('v', TaskState::Assigned), second);
         third.slot = 3;
         assert!(fixture.put(third).is_empty());
-        // A stopping task keeps its resources, except from its own successor.
+        // A stopping task keeps its resources. Only its successor in the same slot may reuse them.
         let mut fixture = Fixture::new();
         let stopping = |t: &mut Task| (configure(t), t.desired = TaskState::Shutdown).0;
         fixture.put(with(task('t', TaskState::Assigned), configure));
@@ -311,7 +311,7 @@ fn task_on_an_unsuitable_node_is_a_violation() {
     let mut fixture = Fixture::new();
     assert!(fixture.put(replica('a', 1)).is_empty() && fixture.put(replica('b', 2)).is_empty());
     assert_eq!(fixture.put(replica('c', 3)), ["S18"]);
-    // The node changes under the task.
+    // The node's labels change after the task was placed.
     let labeled = |disk: &str| {
         let mut node = node('n');
         node.spec.labels.insert("disk".into(), disk.into());

@@ -63,7 +63,7 @@ pub struct ClusterSecurity {
     pub unlock_key: Option<UnlockKey>,
     /// When the primary gossip key became primary. `Timestamp(0)` stands for the cluster's creation time.
     pub gossip_key_since: Timestamp,
-    /// The state of gossip key rotation that the key order does not show.
+    /// The progress of gossip key rotation, beyond what the order of [`Cluster::gossip_keys`] shows.
     pub gossip_rotation: GossipRotation,
     /// The key for attestations in certificates. `None` as long as only managers can sign certificates.
     #[serde(rename = "grants")]
@@ -317,7 +317,8 @@ pub struct ClusterSpec {
     pub raft: crate::RaftSettings,
     /// External CAs that sign node certificates instead of the managers, in the order in which they are tried.
     pub external_cas: Vec<ExternalCa>,
-    /// The behavior of tasks that lose the node of their volume, unless a label selects one. Set when the swarm is created.
+    /// The default for what happens to a task when the node that holds its volume is lost. A label overrides it. Set
+    /// when the swarm is created.
     #[serde(default = "crate::OnNodeLoss::legacy", skip_serializing_if = "crate::OnNodeLoss::is_legacy")]
     pub initial_on_node_loss: crate::OnNodeLoss,
 }

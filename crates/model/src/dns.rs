@@ -19,14 +19,14 @@ pub trait NameTable {
     /// The network's name, which a client may append to any other name.
     fn network_name(&self) -> &str;
 
-    /// Returns the targets that have a lowercase name, each with its stack. The name has no `tasks.` prefix.
+    /// Returns the targets called `name`, each with its stack. `name` is lowercase and has no `tasks.` prefix.
     fn lookup(&self, kind: NameKind, name: &str) -> Vec<(Option<&str>, Self::Target)>;
 }
 
 /// The result of [`resolve_name`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolution<T> {
-    /// The position of the network that has the name.
+    /// The index of the matching network in the `networks` argument.
     pub network: usize,
     /// The kind of name that matched.
     pub kind: NameKind,

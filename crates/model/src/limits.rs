@@ -75,7 +75,7 @@ pub const MEMORY_BYTES_MIN: i64 = 4 << 20;
 pub const STATUS_TEXT_BYTES_MAX: usize = 1024;
 /// The maximum number of anonymous volumes in a task status. Further ones are omitted.
 pub const STATUS_ANONYMOUS_VOLUMES_MAX: usize = 8;
-/// Non-local volumes that a task's status lists; further ones are treated as local.
+/// The maximum number of non-local volumes in a task status. Further ones are treated as local.
 pub const STATUS_NON_LOCAL_VOLUMES_MAX: usize = 32;
 /// The maximum length of a container ID. Docker's IDs have 64 characters.
 pub const CONTAINER_ID_BYTES_MAX: usize = 128;
@@ -159,9 +159,10 @@ pub const DATA_VERSIONS_MAX: usize = 16;
 pub const TARGET_PATH_BYTES_MAX: usize = 1024;
 /// The maximum length of a path component (Linux `NAME_MAX`).
 pub const FILE_NAME_BYTES_MAX: usize = 255;
-/// Records of volumes that no service or task uses. The leader deletes the oldest ones beyond this number.
+/// The maximum number of records of volumes that no service or task uses. The leader deletes the oldest ones first.
 pub const UNUSED_VOLUMES_MAX: usize = 10_000;
-/// Copies in a volume's record, and services of one copy, beyond which the leader deletes entries without an existing service.
+/// The number of copies in a volume's record, and of services per copy, above which the leader deletes the entries
+/// whose services no longer exist.
 pub const VOLUME_HISTORY_MAX: usize = 16;
 
 const _: () =

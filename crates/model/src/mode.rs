@@ -55,7 +55,8 @@ pub struct ServiceProgress {
     pub rebalance: Option<Rebalance>,
     /// Nodes that became schedulable up to this time no longer trigger a rebalance.
     pub joins_considered: Timestamp,
-    /// The address of a `forwardauth` middleware resolves to the service, so the proxies must reach its tasks.
+    /// Whether the address of a `forwardauth` middleware resolves to this service, in which case the proxies must be
+    /// able to reach its tasks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_authenticator: bool,
     /// The latest change, if it is waiting for the service's dependencies.

@@ -175,7 +175,7 @@ pub struct ServiceRecord {
     /// Whether the service has HTTP routes. Set only for the ingress network.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_routes: bool,
-    /// The stack that it belongs to. Containers prefer the names of their own stack.
+    /// The service's stack. When resolving a name, containers prefer targets in their own stack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
 }
@@ -212,7 +212,7 @@ pub struct EndpointRecord {
     /// Whether the container has not started yet, because the image is being pulled or a restart delay is pending.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_yet_to_start: bool,
-    /// The container was started, is not healthy yet, and is not about to stop.
+    /// Whether the container has started but is not healthy yet, and is not about to stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_starting: bool,
     /// The position of the network in the task's spec, which is the order in which names are looked up.

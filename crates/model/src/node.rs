@@ -152,7 +152,8 @@ pub struct NodeStatus {
     pub since: Timestamp,
     /// When the node last became schedulable, by becoming ready or active. Zero if not recorded.
     pub takes_tasks_since: Timestamp,
-    /// The lost manager that autopilot promoted this node to replace. Cleared once that node is no longer a manager.
+    /// The lost manager that autopilot promoted this node to replace. Cleared once the lost node is no longer a
+    /// manager.
     pub stands_in_for: Option<NodeId>,
 }
 

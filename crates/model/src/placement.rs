@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Placement {
     /// The platforms that the image supports. Empty allows all.
     pub platforms: Vec<Platform>,
-    /// Constraints that a node must all satisfy.
+    /// The constraints, all of which a node must satisfy.
     pub constraints: Vec<Constraint>,
     /// Spread preferences, outermost first.
     pub preferences: Vec<Preference>,

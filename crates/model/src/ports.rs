@@ -4,8 +4,8 @@ use crate::{PortConfig, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl ServiceSpec {
-    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. A port without a published number gets an
-    /// entry whose number the spec does not name elsewhere.
+    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. A port without a published
+    /// number never matches an entry whose number another port of the spec requests explicitly.
     pub fn match_mesh_ports<'a>(
         &'a self,
         allocated: &'a [PortConfig],

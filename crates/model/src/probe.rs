@@ -26,7 +26,7 @@ pub struct ProbeRequest {
 pub struct ProbePeer {
     /// The node ID.
     pub node: NodeId,
-    /// The gossip address. The probing node assumes that the peer uses the same port as itself.
+    /// The peer's gossip address. The probing node assumes that all nodes use the same gossip port.
     pub addr: Option<IpAddr>,
     /// The control address, if the node is a manager.
     pub control: Option<SocketAddr>,

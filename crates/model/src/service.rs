@@ -286,8 +286,8 @@ pub struct PortConfig {
     pub published_port: u16,
     /// The publish mode.
     pub mode: PublishMode,
-    /// The node addresses that the port is bound to, sorted; empty for all. `0.0.0.0` and `::` match every address of
-    /// their family. Parsed from labels.
+    /// The node addresses that the port is bound to, sorted. Empty means all addresses. `0.0.0.0` and `::` match every
+    /// address of their family. Parsed from labels.
     pub host_ips: Vec<IpAddr>,
 }
 

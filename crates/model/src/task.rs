@@ -256,7 +256,8 @@ impl TaskStatus {
 // === impl Task ===
 
 impl Task {
-    /// `service.slot.id`, the name Docker Swarm gives the task and its container; `service.node.id` when it has slot 0.
+    /// Returns the name that Docker Swarm gives the task and its container: `service.slot.id`, or `service.node.id` for
+    /// a task with slot 0 and a node.
     pub fn name(&self) -> String {
         match self.for_node.as_ref().or(self.node_id.as_ref()).filter(|_| self.slot == 0) {
             Some(node) => format!("{}.{node}.{}", self.service_name, self.id),

@@ -18,7 +18,8 @@ pub struct Template(Vec<TemplateNode>);
 enum TemplateNode {
     Text(String),
     Output(Expr),
-    /// Renders the first branch whose condition is true, or else the `else` branch.
+    /// A conditional: its `if` and `else if` branches, then its `else` branch. The first branch whose condition is true
+    /// is rendered.
     If(Vec<(Expr, Vec<TemplateNode>)>, Vec<TemplateNode>),
 }
 

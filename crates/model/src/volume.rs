@@ -125,7 +125,7 @@ impl LocalMount {
 }
 
 impl Mode {
-    /// Returns true for at most one replica, and for a replicated job with at most one completion.
+    /// Returns true for a replicated service with at most one replica, or a replicated job with at most one completion.
     pub fn has_single_slot(&self) -> bool {
         matches!(self, Mode::Replicated { replicas: 0 | 1 } | Mode::ReplicatedJob { total_completions: 0 | 1, .. })
     }
@@ -147,9 +147,10 @@ impl OnNodeLoss {
         OnNodeLoss::from_labels(Some(service), cluster).unwrap_or(initial)
     }
 
-    /// The behavior that a label of the service or of the swarm selects.
+    /// Returns the behavior that a label selects. The service's label takes precedence over the swarm's.
     ///
-    /// The labels are the stored form: an older manager that rewrites an object keeps its labels but drops fields it does not know.
+    /// The setting is stored only in labels, because an older manager that rewrites an object keeps its labels but
+    /// drops unknown fields.
     pub fn from_labels(service: Option<&ServiceSpec>, cluster: Option<&Cluster>) -> Option<OnNodeLoss> {
         let of_service = service.and_then(|s| s.labels.get(Self::LABEL));
         let text = of_service.or_else(|| cluster?.spec.labels.get(Self::POLICY_LABEL))?;

@@ -44,7 +44,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for the steps on one network.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Containers whose rules are updated concurrently. Each update runs an `nft` process.
+/// The maximum number of containers whose rules are updated concurrently. Each update runs an `nft` process.
 const MAX_CONCURRENT_RULE_UPDATES: usize = 8;
 /// How long an endpoint may stay without a container after its creation or after the container left.
 const DETACHED_ENDPOINT_TIMEOUT: Duration = Duration::from_secs(50);
@@ -425,9 +425,9 @@ impl DataPath {
         Ok(())
     }
 
-    /// Converges the kernel to the desired state, and then attaches the joining container, if any. With a join, only
-    /// that result counts, because unrelated failures must not affect the container. After any failure, the observed
-    /// state is discarded.
+    /// Converges the kernel to the desired state, and then attaches the joining container, if any. In that case, it
+    /// fails only if the attachment fails, because unrelated errors must not affect the container. After any failure,
+    /// the observed state is discarded.
     async fn converge(self: &Arc<Self>, networks: &mut KernelState, joins: Option<&Join>) -> Result<(), FabricError> {
         let Some(mut known) = networks.observed.take() else { return Ok(()) };
         let (state, desired) = (Arc::clone(&self.state.borrow()), self.desired.borrow().clone());

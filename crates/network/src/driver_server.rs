@@ -17,9 +17,10 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 
-/// The longest request lists a container's host-mode ports, at about 130 bytes each.
+/// The maximum size of a request body. The largest request lists a container's host-mode ports, at about 130 bytes
+/// each.
 const MAX_BODY_BYTES: usize = 16 << 20;
-/// The engine opens only a few connections. Further ones wait.
+/// The maximum number of open connections; further ones wait. The engine needs only a few.
 const MAX_CONNECTIONS: usize = 64;
 /// The timeout for reading a request body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -22,7 +22,8 @@ pub(crate) fn open(path: &Path) -> io::Result<Option<Arc<OwnedFd>>> {
         Err(Errno::NOENT) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    // A plain file is left by a crash, exists briefly before the mount, or is seen from another mount namespace.
+    // The path may be a plain file: after a crash, just before the namespace is mounted on it, or when seen from
+    // another mount namespace.
     let is_namespace = u64::try_from(rustix::fs::fstatfs(&file)?.f_type).is_ok_and(|kind| kind == NSFS_MAGIC);
     Ok(is_namespace.then(|| Arc::new(file)))
 }

@@ -35,7 +35,7 @@ use tap::Tap;
 /// header.
 pub(crate) const OVERHEAD: u32 = 8 + ENCRYPTION_OVERHEAD as u32 + SEGMENT_HEADER_BYTES as u32 + 14;
 
-/// Removed tunnels whose replay state is kept.
+/// The maximum number of removed tunnels whose replay state is kept.
 const MAX_REMOVED: usize = 256;
 
 /// This node's encrypted tunnels.

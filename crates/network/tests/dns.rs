@@ -16,7 +16,8 @@ use swarmlite_network::testing::{address, id, no_networks, put_container, put_ne
 /// The default client of these tests: `web.1` on `front`.
 const CLIENT: &str = "10.1.0.11";
 
-/// Gives each response another seed for shuffling. Each test has its own thread, and so the same seeds in every run.
+/// A deterministic RNG that gives each response a different shuffle seed. The counter is per thread, so each test sees
+/// the same seeds in every run.
 struct CountingRng;
 
 impl Rand for CountingRng {

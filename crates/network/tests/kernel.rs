@@ -11,7 +11,7 @@ use swarmlite_network::{Fabric, Mac, Uplink, VethName};
 
 /// Runs a test in an empty network namespace, with a fabric that has a unique name prefix.
 fn in_new_namespace(name: &str, test: impl AsyncFnOnce(&LinuxFabric)) {
-    #[allow(deprecated)] // the replacement is unsafe because of file descriptor tables
+    #[allow(deprecated)] // Deprecated only because unsharing file descriptor tables is unsafe.
     let unshared = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
     unshared.expect("this test makes network namespaces, which needs root");
     let name = format!("slwt{}{name}", std::process::id());
@@ -118,7 +118,7 @@ fn kernel_reports_uplink_mtu() {
             assert_eq!(fabric.uplink(ip(data_path), peer.map(ip)).await, Ok(uplink), "{data_path} to {peer:?}");
         }
 
-        // A NAT router has the address, or the host had it earlier.
+        // The address is on no usable interface, as behind NAT or after an address change, so the routes decide.
         lab::ip("route add default via 198.51.100.3");
         let uplink = Uplink { local: ip("198.51.100.1"), mtu: 1400 };
         for peer in [None, Some("192.0.2.2"), Some("203.0.113.2")] {

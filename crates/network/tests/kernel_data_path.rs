@@ -68,7 +68,7 @@ fn resolve(lab: &NetnsLab, from: &str, name: &'static str) -> Result<Option<IpAd
 #[test]
 #[ignore = "requires root"]
 fn kernel_new_container_reaches_service_by_name() {
-    #[allow(deprecated)] // the replacement is unsafe because of file descriptor tables
+    #[allow(deprecated)] // Deprecated only because unsharing file descriptor tables is unsafe.
     let unshared = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
     unshared.expect("this test makes network namespaces, which needs root");
     for command in [

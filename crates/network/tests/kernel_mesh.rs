@@ -21,7 +21,7 @@ use swarmlite_network::testing::{
 };
 
 const CLIENT: &str = "10.1.0.29";
-/// The last one has no container.
+/// The nodes' addresses. The last node has no container.
 const NODES: [&str; 3] = ["10.1.0.21", "10.1.0.22", "10.1.0.23"];
 /// The same subnet as the nodes' own network, as Docker's default for the ingress network often is.
 const SUBNET: &str = "10.1.0.0/24";
@@ -450,7 +450,8 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
     }
 }
 
-/// The race cannot be triggered reliably, so the test flushes the first chains instead.
+/// A connection that starts during a rule update may miss the first NAT chains, and relies on their `_again` copies.
+/// That race cannot be triggered reliably, so the test flushes the first chains instead.
 #[test]
 #[ignore = "requires root"]
 fn kernel_connection_survives_rule_update() {

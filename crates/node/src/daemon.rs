@@ -225,7 +225,7 @@ struct TcpEngine(String);
 
 #[async_trait]
 impl EngineDial for TcpEngine {
-    #[allow(clippy::disallowed_methods)] // the engine may be behind a host name, which seams::Net does not resolve
+    #[allow(clippy::disallowed_methods)] // daemon only; the engine's address may be a host name
     async fn connect(&self) -> io::Result<BoxStream> {
         Ok(Box::new(tokio::net::TcpStream::connect(&self.0).await?))
     }

@@ -303,8 +303,8 @@ impl Node {
         }
         let _changing = self.begin_change()?;
         let new_cluster = join::plan_init(&self.inner.config, &self.inner.context, options).await?;
-        // Checks the control port first, as Docker does. A process that has it often has the gossip port too, and this
-        // error is more informative.
+        // Checks the control port first, as Docker does. A process that occupies it often occupies the gossip port too,
+        // and the error for the control port is more informative.
         let addr = new_cluster.membership.listen_addr;
         drop(self.inner.context.env.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
         let layout = &self.inner.layout;

@@ -140,7 +140,7 @@ fn config(dir: &Path, ip: &str, access: ApiAccess) -> DaemonConfig {
     }
 }
 
-/// Runs a daemon, starts `test` once it is ready, and stops the daemon afterward.
+/// Runs a daemon, runs `driver` once the daemon is ready, and stops the daemon afterward.
 async fn with_daemon(config: DaemonConfig, driver: impl Future<Output = ()>) {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready_tx, ready) = oneshot::channel();

@@ -423,7 +423,8 @@ async fn promotion_retries_until_the_port_is_free() {
         tokio::net::TcpListener::bind((hosts[1].ip.as_str(), 2377)).await.expect("a worker leaves the port alone");
     set_role(&hosts[0], &hosts[1].id(), Role::Manager).await;
     until("it to have the certificate", async || (hosts[1].identity().role == Role::Manager).then_some(())).await;
-    // One task does both, so the next renewal proves that the start was attempted.
+    // The same task starts the manager and renews the certificate, so the next renewal proves that the start was
+    // attempted.
     let before = hosts[1].identity().cert_chain_pem.clone();
     change(&hosts[0], |cluster| {
         let mut cluster = cluster.clone();
@@ -443,7 +444,8 @@ async fn promotion_retries_until_the_port_is_free() {
     }
 }
 
-/// Sessions with a demoted manager can no longer reach the leader through it.
+/// A demoted manager can no longer forward its agents' reports to the leader, yet none of their nodes may be marked
+/// down.
 // Promise: manager-demoted
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demotion_marks_no_node_down() {
@@ -502,7 +504,8 @@ async fn attack_08_removed_certificate_is_denied() {
         hosts[0].store().propose(tx).await.ok()
     })
     .await;
-    // The removal is not even recorded: the state is newer than the certificates and does not contain their node.
+    // The test does not add the node to the list of removed nodes. It is enough that the state is newer than the
+    // certificates and does not contain their node.
     for (what, identity) in [("worker", worker), ("manager", manager)] {
         let channels = channels(&hosts[0], identity);
         let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);

@@ -257,7 +257,7 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
         (state.nodes().len() == 1 && left == Some(1)).then_some(())
     })
     .await;
-    // The same error as a user sees it. A second CA then takes over.
+    // A real join reports the same error to the user. A second CA then takes over.
     ca.set_behavior(CaBehavior::Rejects);
     let joiner = Host::start_with(new_net(), 1, &clock).await;
     let error = joiner.join(&hosts[0], &token).await.expect_err("no certificate");

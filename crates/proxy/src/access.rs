@@ -18,7 +18,8 @@ use std::sync::Arc;
 // === impl Forwarder ===
 
 impl Forwarder {
-    /// Returns the response for a request that must not reach the middlewares of its route.
+    /// Runs the checks that precede a route's middlewares. Returns a response if the route is blocked or the client
+    /// must switch to HTTPS.
     pub(crate) fn check_access(
         &self,
         snapshot: &RoutingSnapshot,
@@ -47,7 +48,7 @@ impl Forwarder {
         let middlewares = &route.middlewares;
         let by_default =
             (!middlewares.requires_https() && has_tls()).then(|| middlewares.to_https.unwrap_or(Redirect::Temporary));
-        // Port 80 must not lead around a restriction on port 443, however the task reads the path.
+        // A request on port 80 must not bypass a restriction on port 443, under any interpretation of its path.
         let is_stricter = |path: &str| snapshot.is_stricter_with_tls(route, &RouteRequest { path, ..*route_request });
         let is_bypass = || is_stricter(route_request.path) || !target.is_unambiguous(is_stricter);
         let kind = by_default.or_else(|| is_bypass().then_some(Redirect::Temporary))?;

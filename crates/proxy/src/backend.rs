@@ -41,7 +41,7 @@ const MAX_IDLE_CONNECTIONS: usize = 1024;
 const STICKY_ID_BYTES: usize = 8;
 /// The maximum size of a response head.
 const MAX_HEAD_BYTES: usize = 256 << 10;
-/// Header lines of one HTTP/1 request or response.
+/// The maximum number of header lines in one HTTP/1 request or response.
 pub(crate) const MAX_HEADERS: usize = 1024;
 
 /// One port of a task, with its connections and load.
@@ -261,7 +261,7 @@ impl Backend {
             let lease = Http2Lease::exclusive(sender);
             let stream_limit = Arc::clone(&lease.stream_limit);
             connections.spawn("HTTP/2 backend connection", async move {
-                // Each request polls the connection, so the limit follows the task's settings.
+                // Every request wakes this future, so `stream_limit` stays in sync with the backend's HTTP/2 settings.
                 let serving = poll_fn(|cx| {
                     stream_limit.store(connection.current_max_send_streams(), Ordering::Relaxed);
                     Pin::new(&mut connection).poll(cx)
@@ -274,9 +274,10 @@ impl Backend {
         }
         let mut builder = http1::Builder::new();
         builder.max_buf_size(MAX_HEAD_BYTES).max_headers(MAX_HEADERS);
-        // Names without an original case, as from an HTTP/2 client, get the one that is usual in HTTP/1.
+        // Header names whose original case is unknown, such as those from an HTTP/2 client, are sent in title case.
         builder.preserve_header_case(true).title_case_headers(true);
-        // Browsers accept all of this. The client never sees it, because the proxy re-encodes each response.
+        // Tolerate the malformed headers that browsers accept. Clients never see them, because the proxy re-encodes
+        // each response.
         builder.allow_spaces_after_header_name_in_responses(true);
         builder.allow_obsolete_multiline_headers_in_responses(true).ignore_invalid_headers_in_responses(true);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;

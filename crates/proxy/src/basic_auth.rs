@@ -16,9 +16,10 @@ use tokio::time::timeout;
 
 /// The maximum number of cached credentials. The cache is cleared when it is full.
 const MAX_CACHED: usize = 10_000;
-/// Concurrent password checks. Each occupies a CPU core, and a brute-force attack must not occupy them all.
+/// The maximum number of concurrent password checks. Each occupies a CPU core, and a brute-force attack must not occupy
+/// them all.
 const MAX_CONCURRENT_CHECKS: usize = 1;
-/// Running and queued checks for one client.
+/// The maximum number of running and queued checks for one client.
 const MAX_CHECKS_PER_CLIENT: usize = 8;
 /// How long a request waits for its check before it gets a 429 response.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -156,7 +157,7 @@ impl Drop for CheckGuard<'_> {
     }
 }
 
-/// A name and a password.
+/// Extracts the user name and password from a `Basic` authorization header.
 fn credentials(authorization: &HeaderValue) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, text) = authorization.to_str().ok()?.split_once(' ')?;
     let text = BASE64_STANDARD.decode(text.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;

@@ -45,7 +45,7 @@ impl Certificates {
         self.latest_expiring(host).map(|certificate| &certificate.key)
     }
 
-    /// Returns true if the host's certificate has not expired and is not a trial certificate.
+    /// Returns true if the host has a certificate that has not expired and is not from an ACME staging server.
     pub(crate) fn is_trusted(&self, host: &str, now: Duration) -> bool {
         self.latest_expiring(host).is_some_and(|certificate| !certificate.is_staging && certificate.validity.1 > now)
     }

@@ -33,9 +33,9 @@ pub(crate) struct ClientStream<S> {
     stream: S,
     control: Arc<StreamControl>,
     scanner: RequestScanner,
-    /// Received, and not scanned yet.
+    /// Bytes received from the client that the scanner has not seen yet.
     unscanned: Bytes,
-    /// Scanned, and not returned yet.
+    /// Scanned bytes that hyper has not read yet.
     scanned: Bytes,
     /// The rest of the interim responses that are being written.
     interim: Bytes,

@@ -53,7 +53,7 @@ pub(crate) struct Client {
     pub(crate) with_tls: bool,
     /// Whether a trusted proxy forwarded the request.
     pub(crate) is_behind_proxy: bool,
-    /// That proxy terminated TLS, and connected to the port without TLS.
+    /// Whether a trusted proxy terminated TLS and forwarded the request over plain HTTP.
     pub(crate) is_offloaded: bool,
 }
 

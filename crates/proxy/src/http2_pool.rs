@@ -15,7 +15,8 @@ use std::time::Duration;
 use tokio::runtime::{self, Handle};
 use tokio::time::sleep;
 
-/// Concurrent requests on one connection. Many servers allow no more, and would make the next request wait.
+/// The maximum number of concurrent requests on one connection. Many servers allow no more, and would make the next
+/// request wait.
 pub(crate) const MAX_STREAMS: u32 = 100;
 /// Unread bytes of one body that the proxy buffers, in either direction.
 pub(crate) const STREAM_WINDOW: u32 = 1 << 20;

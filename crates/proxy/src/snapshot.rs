@@ -22,7 +22,8 @@ pub(crate) struct RoutingSnapshot {
     services: Vec<RoutedService>,
     /// All backends. They are carried over to the next snapshot with their connections.
     backends: BTreeMap<BackendKey, Arc<Backend>>,
-    /// Backends of earlier snapshots that get no new requests but still have some in flight. They may return.
+    /// Backends of earlier snapshots that get no new requests but still have some in flight. They are reused if their
+    /// task reappears.
     draining: BTreeMap<BackendKey, Weak<Backend>>,
     /// The service name and backends of each auth service.
     auth_services: BTreeMap<AuthService, (String, Vec<Arc<Backend>>)>,
@@ -256,7 +257,8 @@ impl RoutingSnapshot {
     pub(crate) fn find_for(&self, client: Client, route_request: &RouteRequest<'_>) -> Option<RouteMatch<'_>> {
         let found = self.find(client.with_tls, route_request);
         let plain = client.is_behind_proxy.then(|| self.find(false, route_request)).flatten();
-        // Traefik applies the routers of the port that the request arrives at, so their restrictions still hold.
+        // If TLS was offloaded, the request arrived on port 80. Traefik would apply that port's routers, so their
+        // restrictions still hold.
         let restricts =
             |plain: &Route, secure: &Route| plain.is_stricter_than(secure) && !plain.middlewares.requires_https();
         match (found, plain) {

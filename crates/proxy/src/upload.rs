@@ -99,7 +99,8 @@ impl Drop for Upload {
 
 /// Drains the body of a request that is not forwarded, because the client may already be sending it.
 pub(crate) fn discard(request: Request<Incoming>, tasks: &Tasks) {
-    // A client that sent `Expect` waits for 100 Continue and sends no body.
+    // A client that sent `Expect` withholds the body until it receives 100 Continue, which reading the body would
+    // trigger.
     if !request.headers().contains_key(EXPECT) {
         read_to_end(request.into_body(), tasks);
     }

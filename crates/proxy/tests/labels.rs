@@ -242,7 +242,8 @@ async fn cors_allows_only_listed_origins() {
     }
 }
 
-/// Configures one service with these labels, each without the prefix `traefik.http.`, and a login for ann.
+/// Starts a proxy with one service that has these labels, each given without the prefix `traefik.http.`. Also defines
+/// `login`, a basic auth middleware for the user `ann`.
 async fn with_routers(labels: &[(&str, &str)], config: Config) -> TestProxy {
     let world = TestProxy::new().await;
     let tasks = vec![TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true }];

@@ -54,7 +54,7 @@ pub(crate) struct AdaptiveClock {
     max_step: Duration,
     /// The configured leader lease.
     lease: Duration,
-    /// A gap between heartbeats that is well within the configured election timeout.
+    /// The longest gap between heartbeats that causes no slowdown. It is well within the configured election timeout.
     punctual: Duration,
     /// The slowdown factor: how many times slower than the running time the adaptive time passes.
     factor: f64,
@@ -83,7 +83,7 @@ impl AdaptiveInstant {
 impl AdaptiveClock {
     /// Creates a clock that starts now.
     pub(crate) fn new(config: &RaftConfig) -> AdaptiveClock {
-        // Starts above any duration that is subtracted from an instant.
+        // Starts at one day, so that subtracting a timeout from an instant cannot underflow.
         let now = Duration::from_secs(86_400);
         AdaptiveClock {
             // openraft reads the clock on every tick, five times per heartbeat.
@@ -156,8 +156,8 @@ impl AdaptiveClock {
         }
     }
 
-    /// Performs the periodic update. Returns true if this member is the leader and must trigger extra heartbeats,
-    /// because openraft's follow the slowed clock and the followers' clocks may be faster.
+    /// Performs the periodic update. Returns true if this member is the leader and must trigger extra heartbeats:
+    /// openraft's own heartbeats follow the slowed clock, and the followers' clocks may be faster.
     pub(crate) fn update(&mut self, clock: Duration, status: MemberStatus) -> bool {
         self.advance(clock);
         self.enter_term(status.term);

@@ -107,8 +107,8 @@ impl RaftConfig {
             max_payload_entries: 1024,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             replication_lag_threshold: self.snapshot_every.saturating_add(self.keep_behind_snapshot),
-            // Disables openraft's automatic purging (see `purge_due`), whose policy does not expect manual purges
-            // beyond its own.
+            // Disables openraft's automatic purging, which does not expect a manual purge to go further than its own
+            // policy would. `purge_due` replaces it.
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
             // A removed leader hands over as soon as its removal has reached the followers.

@@ -1,5 +1,5 @@
-//! A log wrapper that encrypts entries and records before they reach the disk. The underlying store, with its rows,
-//! checksums and fence, simply holds ciphertext.
+//! A log wrapper that encrypts entries and metadata records before they reach the disk. The underlying store works
+//! unchanged and simply holds ciphertext.
 
 use crate::error::OpenLogError;
 use crate::log::{LogStore, MetaKey, SyncCallback};

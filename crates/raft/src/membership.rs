@@ -219,8 +219,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         if !self.view().voters.contains(&self.raft_id()) {
             return Err(MembershipError::InProgress);
         }
-        // An earlier leader failed in the middle of a change. That change is completed first, or this one might begin
-        // by excluding its own leader.
+        // A joint configuration means that an earlier leader failed in the middle of a change. That change is completed
+        // first; otherwise the first step of this one might exclude the leader that makes it.
         if self.is_joint() {
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
             let _rechecked_by_caller = RT::timeout(limit, self.inner.change_membership(nothing, false)).await;

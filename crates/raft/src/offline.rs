@@ -31,11 +31,11 @@ const TERMS_AHEAD: u64 = 1 << 20;
 /// never consider the new group older, however long the old one kept running after this disk was written. At 1,000
 /// writes per second, this lasts two years.
 const INDEXES_AHEAD: u64 = 1 << 36;
-/// Terms per millisecond since 1970. A group created later starts ahead of any earlier one, even from an older copy,
-/// because no group holds a thousand elections per second.
+/// A new group's term is at least this many per millisecond since 1970. A group created later therefore starts ahead of
+/// any earlier one, even from an older copy of the disk, because no group holds a thousand elections per second.
 const TERMS_PER_MS: u64 = 1;
-/// The same for log indexes: no group writes a million entries per second. Clients see indexes as JSON numbers, which
-/// are exact up to 2^53, enough until the year 2248.
+/// Like [`TERMS_PER_MS`], for log indexes: no group writes a million entries per second. Clients see indexes as JSON
+/// numbers, which are exact up to 2^53, enough until the year 2248.
 const INDEXES_PER_MS: u64 = 1 << 10;
 /// The maximum number of entries per read. The log reader also limits the bytes.
 const READ_BATCH_ENTRIES: u64 = 4096;

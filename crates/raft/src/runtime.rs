@@ -107,7 +107,7 @@ impl ClockHandle {
 // === impl AdaptiveInstant ===
 
 impl Instant for AdaptiveInstant {
-    /// Time stands still in a task without a clock.
+    /// Returns the time on the current task's clock, or always zero in a task without one.
     fn now() -> AdaptiveInstant {
         CLOCK.try_with(|clock| clock.now()).unwrap_or_default()
     }

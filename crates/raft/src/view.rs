@@ -42,8 +42,8 @@ pub struct Follower {
 /// The followers that are behind: for each, its last matched entry and the time it reached that entry.
 pub(crate) type StallTracker<RT> = Mutex<BTreeMap<u64, (Option<LogId<RT>>, AdaptiveInstant)>>;
 
-/// A follower is unhealthy once it has made no progress for this multiple of the response timeout. The largest entry
-/// takes several seconds on a slow link.
+/// A follower is unhealthy once it has made no progress for this multiple of the response timeout. The margin is needed
+/// because the largest entry takes several seconds on a slow link.
 const STALL_TIMEOUT_FACTOR: u32 = 5;
 
 /// A snapshot of what a member knows about its group.

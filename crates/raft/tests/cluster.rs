@@ -313,7 +313,8 @@ async fn proposal_outcomes_are_reported_accurately() {
 }
 
 // Promise: raft-patience
-/// With slow members, giving up and retrying would take longer, because each request needs newer responses.
+/// A read keeps waiting for slow members. Giving up and retrying would take longer, because each new request needs
+/// newer responses.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_waits_for_a_slow_majority() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;

@@ -4,7 +4,7 @@
 //!
 //! Requires root and loop devices. `POWER_CUTS` sets the number of cuts for the mixed workload (default 3). From 10
 //! upward, the other workloads also get more.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // real files and processes are the point
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // the test needs real files and processes
 
 use bytes::Bytes;
 use std::io::Write as _;
@@ -20,7 +20,8 @@ const WORK: &str = "POWER_CUT_WORK";
 const NOTES: &str = "POWER_CUT_NOTES";
 /// The timeout for anything that should happen quickly.
 const LIMIT: Duration = Duration::from_secs(60);
-/// How long the writer runs between successive cuts after one event. The first cuts are close together.
+/// The times, in milliseconds, that the writer runs between successive cuts after one event. The first cuts are close
+/// together.
 const STEPS_MS: [u64; 12] = [0, 2, 3, 5, 5, 10, 15, 20, 40, 60, 90, 150];
 
 /// The writer's workload.

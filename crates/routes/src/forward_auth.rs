@@ -3,8 +3,9 @@
 use crate::values::{is_forwardable_header, parse_bool, split_list};
 use crate::{Labels, Protocol};
 
-/// The prefix of the labels in which a manager passes the resolved addresses of a service's `forwardauth` middlewares to the proxies.
-/// The host follows the prefix. The value is a service name, or empty if the host does not resolve.
+/// The prefix of the internal labels that tell the proxies which service a `forwardauth` host resolves to. The manager
+/// sets one label per host, with the host after the prefix. The value is a service name, or empty if the host does not
+/// resolve.
 pub const AUTHENTICATOR_PREFIX: &str = "swarmlite.route.authenticator.";
 
 /// The settings of a `forwardauth` middleware.
@@ -103,7 +104,7 @@ fn parse_address(text: &str) -> Result<(AuthService, String), String> {
 // === impl AuthService ===
 
 impl AuthService {
-    /// Reads the manager's result from the labels of the service that defines the middleware.
+    /// Sets `resolution` from the [`AUTHENTICATOR_PREFIX`] label of the service that defines the middleware.
     pub(crate) fn resolve(&mut self, labels: &Labels) {
         self.resolution = match labels.get(&format!("{AUTHENTICATOR_PREFIX}{}", self.host)) {
             None => Resolution::Unavailable,

@@ -53,7 +53,7 @@ pub(crate) struct MiddlewareScope<'a> {
 pub(crate) struct Middleware {
     /// The kind, such as `basicauth` or `headers`.
     kind: String,
-    /// Its action, where a single option defines that.
+    /// The middleware's step, for kinds that a single option defines, such as `basicauth.users`.
     step: Option<MiddlewareStep>,
     to_https: Option<Redirect>,
     auth: Option<ForwardAuth>,
@@ -181,7 +181,7 @@ impl<'a> MiddlewareScope<'a> {
 // === impl Middleware ===
 
 impl Middleware {
-    /// The steps that its options define together.
+    /// Builds the middleware's steps from all of its options.
     pub(crate) fn steps(&self) -> Result<Vec<MiddlewareStep>, String> {
         let mut steps: Vec<MiddlewareStep> = self.step.iter().cloned().collect();
         steps.extend(self.to_https.map(MiddlewareStep::RedirectToHttps));

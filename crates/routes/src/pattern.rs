@@ -16,7 +16,7 @@ pub struct Pattern {
 impl Pattern {
     /// Compiles a value of `HostRegexp`. Returns `None` if it is invalid.
     pub(crate) fn host(text: &str) -> Option<Pattern> {
-        // `{2}` and `\p{L}` are parts of a regular expression.
+        // A brace starts a template variable, except in the regex constructs `{2}` and `\p{L}`.
         let starts_variable = |rest: &str| rest.starts_with(|character: char| !character.is_ascii_digit());
         let is_template = text.split('{').skip(1).any(starts_variable) && !text.contains("\\p");
         let regex = if is_template { format!("^{}$", expand(text, "[^.]+")?) } else { text.to_owned() };
@@ -38,7 +38,8 @@ impl Pattern {
         Some(Pattern { is_for_host, regex })
     }
 
-    /// Returns `None` for a path with escapes, which Traefik's versions decode differently.
+    /// Matches the request's host or path. Returns `None` (unknown) if it contains percent-escapes, because Traefik
+    /// versions decode them differently.
     pub(crate) fn matches(&self, request: &RouteRequest<'_>) -> Option<bool> {
         let text = if self.is_for_host { request.host.strip_suffix('.').unwrap_or(request.host) } else { request.path };
         (!text.contains('%')).then(|| self.regex.is_match(text.as_bytes()))

@@ -157,7 +157,7 @@ impl Rule {
         }
     }
 
-    /// The paths and methods in the rule, from which sample requests are built.
+    /// Collects the paths and methods in the rule, from which sample requests are built.
     pub(crate) fn samples<'a>(&'a self, paths: &mut Vec<&'a str>, methods: &mut Vec<&'a str>) {
         match self {
             Rule::Path(path) | Rule::PathPrefix(path) => paths.push(path),
@@ -226,8 +226,9 @@ impl Rule {
         if rules.is_empty() { Err(RuleError::Values(known, example)) } else { Ok(Rule::Any(rules).simplified()) }
     }
 
-    /// Returns a rule that matches at least the requests that Traefik matches, for a text that [`Rule::parse`] rejects. If Traefik
-    /// rejects the text too, the rule covers the hosts in it, and is `None` without any.
+    /// Builds a fallback rule for a text that [`Rule::parse`] rejects. It matches at least the requests that Traefik
+    /// would match. If Traefik rejects the text too, the rule covers the host names found in the text; returns `None`
+    /// if there are none.
     pub(crate) fn conservative(text: &str) -> Option<Rule> {
         let unsupported_rule = Rule::Unsupported(text.to_owned());
         let has_only_hosts =
@@ -251,19 +252,20 @@ impl Rule {
     }
 }
 
-/// The words of a text that look like host names.
+/// Returns a host rule for each word in `text` that looks like a host name.
 fn hosts_in(text: &str) -> Vec<Rule> {
     let words = text.split(|character: char| !character.is_ascii_alphanumeric() && !"-._*".contains(character));
     words.filter(|word| word.contains('.')).filter_map(|word| word.parse().ok()).map(Rule::Host).collect()
 }
 
-/// A condition that closes its route. Its patterns limit which requests the route blocks.
+/// Builds the rule for an unsupported matcher, which closes its route. If the values compile, the route blocks only the
+/// requests that match them.
 fn unsupported(name: &str, values: &[String], compile: fn(&str) -> Option<Pattern>) -> Rule {
     let patterns: Option<Vec<Rule>> = values.iter().map(|value| compile(value).map(Rule::Pattern)).collect();
     Rule::All(patterns.map(Rule::Any).into_iter().chain([Rule::Unsupported(name.to_owned())]).collect()).simplified()
 }
 
-/// A list of hosts that closes its route, which then blocks only those hosts.
+/// Builds the rule for an unsupported host matcher. It closes its route, which then blocks only the listed hosts.
 fn unsupported_hosts(name: &str, values: &[String]) -> Rule {
     let hosts = |value: &String| match value.parse() {
         Ok(host) => vec![Rule::Host(host)],
@@ -295,7 +297,7 @@ fn host_patterns(values: &[String]) -> Option<Vec<Rule>> {
     // In the templates of Traefik 1 and 2, text outside braces is literal.
     let has_braces = values.iter().any(|value| value.starts_with('{'));
     let literal = |value: &String| value.parse().ok().filter(|host: &Host| has_braces && !host.is_wildcard());
-    // The wildcard selects the certificate, and the pattern decides: `[a-z]+` matches no digits.
+    // Keep both: the wildcard selects the certificate, and the pattern may be narrower (`[a-z]+` matches no digits).
     let exact =
         |value: &String| Some(Rule::All(vec![Rule::Host(wildcard(value)?), Rule::Pattern(Pattern::host(value)?)]));
     let hosts = values.iter().map(|value| exact(value).or_else(|| literal(value).map(Rule::Host)));
@@ -312,7 +314,8 @@ fn matches_any_label(pattern: &str) -> bool {
         })
 }
 
-/// `{sub:[a-z]+}.example.org`, or `^[a-z]+\.example\.org$` in version 3, is `*.example.org`.
+/// Converts a pattern to a wildcard host: `{sub:[a-z]+}.example.org`, or `^[a-z]+\.example\.org$` in Traefik 3, becomes
+/// `*.example.org`.
 fn wildcard(pattern: &str) -> Option<Host> {
     let rest = match pattern.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
         Some((part, rest)) => {

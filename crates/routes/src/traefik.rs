@@ -93,7 +93,8 @@ pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &
     }
 }
 
-/// Describes an error for which Traefik ignores all labels of the service. The misspelled router may be the one that guards the others.
+/// Returns an error message if this router option makes Traefik ignore all labels of the service. Such an error closes
+/// all of the service's routers, because the misspelled one may be the one that restricts access.
 fn invalid_for_traefik(option: &str, value: &str) -> Option<String> {
     if option == "priority" && value.parse::<i64>().is_err() {
         return Some(format!("`{value}` is not a valid priority: use an integer"));
@@ -187,7 +188,8 @@ impl HttpLabels<'_> {
         }
         route.is_open = errors.is_empty();
         if router.entry_points.is_none() {
-            // Traefik's own settings may enable TLS for all routers, so a guard without `tls` applies on port 443 too.
+            // Traefik's static configuration may enable TLS for all routers, so a router that restricts access applies
+            // on port 443 even without `tls`, unless a TLS router has the same rule and priority.
             let is_twin = |other: &Router<'_>| {
                 other.tls == Some(true)
                     && other.priority == router.priority
@@ -249,7 +251,7 @@ impl<'a> Router<'a> {
             "middlewares" => self.middlewares = Some((label, value)),
             "rulesyntax" => {}
             _ if option.starts_with("observability.") => {}
-            // The whole service reports it.
+            // `read` reports this error for all routers of the service.
             _ if invalid_for_traefik(option, value).is_some() => {}
             _ => fail("this label is not supported".to_owned()),
         }

@@ -90,8 +90,8 @@ pub trait Admission: Send + Sync + 'static {
         self.current_role(node, issued) == Some(Role::Manager)
     }
 
-    /// Returns whether a manager has this address. This grants no access; it only lets the connection's handshake
-    /// bypass those of workers.
+    /// Returns whether a manager has this address. This grants no access; it only keeps the connection's handshake from
+    /// queuing behind those of workers.
     fn has_manager_at(&self, _address: std::net::IpAddr) -> bool {
         false
     }

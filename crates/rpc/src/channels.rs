@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// The maximum number of cached channels. A cluster has at most a dozen managers; the cache is cleared when it is full.
 const MAX_CACHED_CHANNELS: usize = 128;
-/// A root certificate is about 600 bytes.
+/// The size limit for a root certificate response. A root certificate is about 600 bytes.
 const MAX_ROOT_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// Creates and caches channels to managers. Clones are cheap and share the cache.

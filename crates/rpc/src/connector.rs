@@ -94,7 +94,7 @@ pub(crate) struct EstablishedStream {
 /// The handshake timeout as a multiple of the connect timeout. A host that accepted the connection is up but may be
 /// short of CPU, and TLS plus the first bytes need two rounds of work at each end.
 const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
-/// An HTTP/2 SETTINGS frame is a few dozen bytes.
+/// The buffer size for the server's first bytes, an HTTP/2 SETTINGS frame of a few dozen bytes.
 const FIRST_BYTES_MAX: usize = 1024;
 
 // === impl EstablishedStream ===

@@ -25,7 +25,7 @@ impl fmt::Debug for AssignmentsMessage {
     }
 }
 
-// Types nested in a message without a derived `Debug` get none either.
+// prost derives no `Debug` for the types nested in a message whose own `Debug` is skipped.
 impl fmt::Debug for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str_name())

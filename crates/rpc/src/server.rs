@@ -218,7 +218,8 @@ impl Server {
         let server = Arc::clone(self);
         // Boxed, because this task would otherwise reserve memory for the future that it hands over.
         let served = Box::pin(async move { server.serve_http2(tls, connection, slot).await });
-        // The certificate decides, because a manager that is new or behind NAT may connect from any address.
+        // The certificate, not the address, selects the runtime, because a manager that is new or behind NAT may
+        // connect from any address.
         match is_manager {
             true => served.await,
             false => runtime.run(served).await,

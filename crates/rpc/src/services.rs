@@ -15,9 +15,11 @@ use crate::proto::raft::raft_server::{Raft, RaftServer};
 use model::limits::{RPC_MESSAGE_BYTES_MAX, SESSION_MESSAGE_BYTES_MAX};
 use tonic::transport::Channel;
 
-/// Any client may call this service. A token and a certificate signing request total about 1 KiB.
+/// The request size limit of the CA service, which is small because any client may call it. A token and a certificate
+/// signing request total about 1 KiB.
 const CA_REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// The largest message is the engine's description of a container, whose size the agent limits.
+/// The size limit for messages to the exec service. The largest is the engine's description of a container, whose size
+/// the agent limits.
 const EXEC_MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 macro_rules! clients {

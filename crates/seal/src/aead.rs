@@ -115,7 +115,7 @@ pub struct KeyId(pub u32);
 // === impl KeyId ===
 
 impl KeyId {
-    /// The ID for a key that is not a data key.
+    /// The ID in ciphertexts made with a standalone [`crate::Key`] instead of a data key.
     pub(crate) const NONE: KeyId = KeyId(0);
 }
 

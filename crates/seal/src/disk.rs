@@ -25,7 +25,8 @@ pub struct EncryptedDisk {
     /// The files that stay unencrypted, relative to the root.
     plaintext_files: &'static [&'static str],
     keyring: Arc<Keyring>,
-    /// Writers hold it shared. Re-encryption holds it exclusively, so that it cannot overwrite a concurrent write.
+    /// Writers take this lock in shared mode. Re-encryption takes it exclusively, so that it cannot overwrite a
+    /// concurrent write.
     write_lock: RwLock<()>,
 }
 

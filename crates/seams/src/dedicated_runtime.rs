@@ -61,7 +61,8 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        // A task must not wait for the threads to exit, and this may run on one of them.
+        // Does not wait for the threads to exit: a task must not block, and this code may be running on one of those
+        // threads.
         self.runtime.take().flatten().into_iter().for_each(Runtime::shutdown_background);
     }
 }

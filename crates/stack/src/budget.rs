@@ -1,5 +1,7 @@
 //! Limits the total size of a stack across all its files, so that a mistake in one file cannot exhaust the host's
 //! memory.
+//!
+//! Sizes are measured as *weight*: an estimate of a value's memory use in bytes.
 
 use crate::tree::{Node, Value};
 use std::collections::BTreeMap;

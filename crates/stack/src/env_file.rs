@@ -113,7 +113,7 @@ impl<'a> EnvFileParser<'a> {
         }
         let line = &self.rest[..self.rest.find('\n').unwrap_or(self.rest.len())];
         self.rest = &self.rest[line.len()..];
-        // A `#` starts a comment only after whitespace, even if it is the first character.
+        // A `#` starts a comment only after whitespace, so `A=#c` has the value `#c`, and `A= #c` is empty.
         let comment = line.match_indices('#').find(|&(at, _)| line[..at].ends_with([' ', '\t']));
         let value = comment.map_or(line, |(at, _)| &line[..at]);
         interpolate(value.trim(), lookup)
@@ -153,7 +153,7 @@ fn unescape(c: char, value: &mut String) {
         'r' => value.push('\r'),
         't' => value.push('\t'),
         '\\' => value.push('\\'),
-        // Doubled, because interpolation runs afterward.
+        // Write `$$`, which the later interpolation turns into a literal `$`.
         '$' => value.push_str("$$"),
         other => value.extend(['\\', other]),
     }

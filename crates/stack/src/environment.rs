@@ -18,7 +18,7 @@ struct EnvFileEntry<'a> {
     item: &'a Node,
 }
 
-/// The variables available to values in environment files, in addition to the command's own.
+/// The variables that an environment file can refer to, in addition to those from the user's environment and `.env`.
 struct EnvFileScope {
     /// The service's `environment`, which overrides any file.
     own: BTreeMap<String, String>,

@@ -42,8 +42,8 @@ impl<'a, 'b> Includer<'a, 'b> {
         Includer { loader, ancestors: vec![clean(file)], files: 0 }
     }
 
-    /// Merges a document over the files that it includes. `project` is its base directory, relative to the first
-    /// file's.
+    /// Loads the files that `document` includes, and merges `document` on top of them. `project` is the document's base
+    /// directory, relative to the directory of the first Compose file.
     pub(crate) fn resolve(&mut self, document: &mut Document, project: &str) {
         let Some(include) = document.tree.take("include") else { return };
         for item in include.items() {

@@ -8,7 +8,7 @@
 //!
 //! Docker accepts this, but YAML 1.2, and therefore our parser, requires the last line to be indented further.
 
-/// An indentation that is deeper than anything a file may contain.
+/// The most spaces that are added to a line. It is deeper than any valid file is indented.
 const MAX_INDENT: usize = 256;
 
 /// The size limit for the re-indented text.

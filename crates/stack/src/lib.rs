@@ -1,9 +1,10 @@
 //! Parses Compose files and converts them to a stack's API objects.
 //!
-//! **Owns** loading (YAML, variable interpolation, merging of several files) and conversion to API requests. The
-//! reference behavior is that of `docker stack config` and `docker stack deploy`.
+//! This crate covers loading (YAML, variable interpolation, merging of several files) and conversion to API requests.
+//! The reference behavior is that of `docker stack config` and `docker stack deploy`.
 //!
-//! **Must never** call the API, access files or the environment directly, or know the model.
+//! It must not call the API or depend on the swarm's internal data model, and it accesses files and environment
+//! variables only through [`FileSource`].
 
 #![forbid(unsafe_code)]
 

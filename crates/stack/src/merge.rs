@@ -19,7 +19,8 @@ const SOURCES: &[&str] = &["content", "environment", "file"];
 pub(crate) fn merge(base: Node, over: Node, key_path: &KeyPath<'_>) -> Node {
     let Node { value, location } = over;
     match (base.value, value) {
-        // In `environment`, null is a value: it selects the user's environment.
+        // A null normally keeps the earlier value. In `environment` it overrides it, and means "take the value from the
+        // user's environment".
         (base_value, Value::Null) if !key_path.matches("services.*.environment.*") => {
             Node { value: base_value, location: base.location }
         }
@@ -149,7 +150,8 @@ fn fingerprint(node: &Node) -> String {
     text
 }
 
-/// Delimits texts by their length. Quoting them would double the escapes at each level of nesting.
+/// Appends the fingerprint of `node` to `out`. Strings are length-prefixed, because quoting them would double the
+/// escapes at each level of nesting.
 fn write_fingerprint(node: &Node, out: &mut String) {
     let write_text = |text: &str, out: &mut String| out.extend([&text.len().to_string(), ":", text]);
     match &node.value {

@@ -1,4 +1,5 @@
-//! Compose's conventions outside the files: default file names, `.env`, and the `COMPOSE_*` variables.
+//! Docker Compose conventions that apply outside a Compose file: default file names, `.env`, and the `COMPOSE_*`
+//! variables.
 
 use crate::document::Source;
 use crate::environment;
@@ -10,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The files that are looked for when none is named, in order of preference.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
-/// The files that `docker compose` merges into the default file. They usually hold development settings, so they are only reported.
+/// The override files that `docker compose` merges into the default file. They usually hold development settings, so
+/// the loader does not merge them and only adds a note.
 const OVERRIDE_FILES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 

@@ -8,7 +8,7 @@ pub(crate) fn diagnose(text: &str, line: usize, parser: &str) -> (usize, String)
     if let Some(at) = text.lines().position(|line| line.starts_with("<<<<<<< ")) {
         return (at + 1, "unresolved git merge conflict; keep one of the two versions".to_string());
     }
-    // The parser reports the value before the tab, which can be several lines earlier.
+    // For a tab error, the parser reports the line of the preceding value, so search forward for the line with the tab.
     let mut after = text.lines().enumerate().skip(line.saturating_sub(1));
     match after
         .find(|(_, line)| TAB_ERRORS.iter().any(|words| parser.contains(words)) && indentation(line).contains('\t'))

@@ -55,7 +55,7 @@ fn write(node: &Node, depth: usize, in_list: bool, text: &mut String) {
                 Value::Bool(flag) => flag.to_string(),
                 Value::Int(number) => number.to_string(),
                 Value::Float(number) => format!("{number:?}"),
-                // The output is interpolated again when it is loaded.
+                // Escape `$`, because the output is interpolated again when it is loaded.
                 Value::Text(text) => quote_if_needed(&text.replace('$', "$$")),
                 Value::List(_) => "[]".to_owned(),
                 Value::Map(_) => "{}".to_owned(),

@@ -33,11 +33,12 @@ pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<
         Ok(result) => return result,
         Err(error) => error,
     };
-    // Retry with re-indented text, which is worth doing only after a failure.
+    // Docker accepts under-indented continuation lines that the parser rejects, so retry with re-indented text.
     *budget = before;
     let error = match reindent(text).map(|text| build(file, &text, budget)) {
         Some(Ok(result)) => return result,
-        // An unterminated quote ends at the next quote, so the second error would point at a valid line.
+        // Prefer the retry's error, unless it is about quotes: after re-indenting, an unterminated quote runs to the
+        // next quote, so that error would point at a valid line.
         Some(Err(second)) if !is_about_quotes(&second) => second,
         _ => error,
     };
@@ -45,7 +46,8 @@ pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<
     Err(Diagnostic { location: Some(Location { file: file.clone(), line }), key: String::new(), text })
 }
 
-/// Builds a tree from parser events. The outer error is the parser's.
+/// Builds a tree from parser events. The outer error is a YAML syntax error, and the inner one is from building the
+/// tree, such as a duplicate key or an exceeded limit.
 fn build(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<Result<Document, Diagnostic>, ScanError> {
     let mut builder =
         TreeBuilder { file: file.clone(), open: Vec::new(), anchors: BTreeMap::new(), budget, root: None };
@@ -266,7 +268,7 @@ impl TreeBuilder<'_> {
         if self.open.len() + built.depth > MAX_DEPTH {
             return Err(self.error(built.node.location, &too_deep()));
         }
-        // Each reset has its own copy of the keys that lead to it.
+        // Each `!reset` or `!override` tag stores a copy of its key path, so charge the budget for those copies.
         let key_bytes = match self.open.last().map(|open| &open.content) {
             Some(Content::Map { key: Some((Key::Named(key), _)), .. }) => key.len(),
             _ => 0,

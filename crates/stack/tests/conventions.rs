@@ -1,4 +1,4 @@
-//! Compose's variables, default files and keys are honored or reported.
+//! Tests that Compose's `COMPOSE_*` variables, default file names and keys either take effect or produce a note.
 
 use crate::support::{Project, read_file};
 use docker_api::{ContainerSpec, ServiceSpec};

@@ -1,4 +1,4 @@
-//! Small files cannot expand without bound, and large ones take linear time.
+//! Tests that small files cannot expand without bound, and that large ones load in linear time.
 //!
 //! No test measures time. The inputs are sized so that a quadratic algorithm would run for many minutes.
 

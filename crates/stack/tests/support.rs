@@ -1,4 +1,4 @@
-//! An in-memory project directory.
+//! Test helpers that load and convert a Compose project held in memory.
 
 use std::collections::BTreeMap;
 use swarmlite_stack::{Diagnostic, FileSource, LoadOptions, ProjectDirectory, Stack, convert, load_with};

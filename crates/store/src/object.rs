@@ -78,8 +78,8 @@ impl Object {
         }
     }
 
-    /// Returns the value of [`Meta::stated`] for this object when it replaces `before`: the version at which the
-    /// user-specified part last changed.
+    /// Returns the value of [`Meta::user_change_index`] for this object when it replaces `before`: the version at which
+    /// the user-specified part last changed, or 0 if this write changes it.
     pub(crate) fn user_version_after(&self, before: &Object) -> u64 {
         if self.has_same_user_state(before) { before.meta().last_user_change() } else { 0 }
     }
@@ -91,8 +91,8 @@ impl Object {
         match (self, before) {
             (Object::Cluster(a), Object::Cluster(b)) => a.spec == b.spec && has_same_keys(a, b),
             (Object::Node(a), Object::Node(b)) => a.spec == b.spec,
-            // An update that changes nothing still counts, because it reruns a job. So does a rollback that changes
-            // only data, because a second rollback would undo it.
+            // A spec update counts as a user change even if the spec is equal, because it reruns a job. So does a
+            // rollback of secret or config data alone, because a second rollback would undo it.
             (Object::Service(a), Object::Service(b)) if a.spec_version != b.spec_version => {
                 let is_rollback = a.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted);
                 !is_rollback && a.spec != b.spec && a.spec.matches_ignoring_data_versions(&b.spec)
@@ -106,9 +106,9 @@ impl Object {
     }
 
     /// Returns the objects that this object references. A service references everything that its spec names. A task
-    /// references its data and networks while it runs or may still run. A standalone container's attachment references
-    /// its network and node. Services and assigned tasks, including stopped ones, also reference their local volumes,
-    /// whether or not these have a record.
+    /// references its secret and config data and its networks while it runs or may still run. A standalone container's
+    /// attachment references its network and node. Services and assigned tasks, including stopped ones, also reference
+    /// their local volumes, even those that have no [`Volume`] object.
     pub(crate) fn references(&self) -> Vec<ObjectId> {
         match self {
             Object::Service(o) => {

@@ -32,11 +32,11 @@ pub struct Snapshot {
     global_services: Map<ServiceId, ()>,
     /// The services with a task that is being moved to another node.
     moving_services: Map<ServiceId, ()>,
-    /// Waiting services by the name of their dependency, which may not exist yet.
+    /// The services that wait for another service, keyed by the name of that service, which may not exist yet.
     waiting: Index<ServiceName>,
     /// The members of the Raft group, whose addresses are sent to every node.
     managers: Map<NodeId, ()>,
-    /// The nodes that accept tasks, ordered by the time at which they started to.
+    /// The nodes that accept tasks, ordered by the time at which they became schedulable.
     schedulable_nodes: Map<(Timestamp, NodeId), ()>,
     /// The versions of secret and config data that are no longer current.
     outdated_payloads: Map<PayloadId, ()>,
@@ -74,7 +74,7 @@ impl Snapshot {
         self.index
     }
 
-    /// Returns the size of the state in a snapshot file, accurate to a few percent.
+    /// Returns the estimated size of the state in a snapshot file, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -429,8 +429,8 @@ impl Snapshot {
 // === Node resource usage ===
 
 impl Snapshot {
-    /// Updates node usage for a task that changes from `old` to `new`. Neither may be in the indexes. The cost is
-    /// proportional to the number of tasks in the slot.
+    /// Updates node usage for a task that changes from `old` to `new`. The task must not be in the indexes during the
+    /// call. The cost is proportional to the number of tasks in the slot.
     fn update_usage(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let slot_of = |t: &Task| (t.service_id.clone(), t.slot_key());
         if let (Some(old), Some(new)) = (old, new)
@@ -450,8 +450,8 @@ impl Snapshot {
         self.recompute_slot_usage(b, None, Some(b));
     }
 
-    /// Recomputes the usage of the slot of `like` on its node: subtracts the other tasks there plus `old`, and adds
-    /// them plus `new`.
+    /// Recomputes the node usage of the slot that `like` is in: subtracts the slot's usage with `old`, then adds its
+    /// usage with `new`. Both include the slot's other tasks on that node.
     fn recompute_slot_usage(&mut self, like: &Task, old: Option<&Task>, new: Option<&Task>) {
         let Some(node) = &like.node_id else { return };
         let others: Vec<Arc<Task>> = self.slot_siblings(like, node).cloned().collect();

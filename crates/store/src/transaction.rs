@@ -126,7 +126,7 @@ pub enum Conflict {
     Full {
         /// The current size in bytes.
         holds: u64,
-        /// The bytes that the transaction would add, including the tasks that it causes.
+        /// The bytes that the transaction would add, including the tasks that will be created as a result.
         brings: u64,
         /// The size limit in bytes.
         max: u64,

@@ -26,7 +26,8 @@ pub(crate) struct TestExecutable {
 // === impl TestExecutable ===
 
 impl TestExecutable {
-    /// The name of the file, which is unique. A package's library and binary can have the same target name.
+    /// Returns the executable's file name. It is unique, unlike the target name, which a package's library and binary
+    /// can share.
     pub(crate) fn file_name(&self) -> String {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }

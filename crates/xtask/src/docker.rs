@@ -27,7 +27,8 @@ const NEWER: EngineConfig = EngineConfig {
     bridge: "slxtask1",
     bridge_address: "172.31.214.1/24",
 };
-/// An engine usually starts within a second, but takes longer on a slow disk.
+/// The time limit for starting or stopping an engine. It usually starts within a second, but takes longer on a slow
+/// disk.
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running Docker Engine.

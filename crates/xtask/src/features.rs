@@ -21,7 +21,7 @@ pub(crate) fn violations() -> Vec<String> {
     check().unwrap_or_else(|error| vec![error])
 }
 
-/// Lists packages, each with a tab and its enabled features.
+/// Runs `cargo tree` and returns one line per package: its name and version, a tab, and its enabled features.
 fn tree(selection: &[&str]) -> Result<String, String> {
     run::output(run::cargo(&["tree", "--prefix", "none", "--format", "{p}\t{f}"]).args(selection))
 }

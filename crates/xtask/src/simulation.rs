@@ -10,12 +10,14 @@ pub(crate) const SIMULATOR: &str = "swarmlite-sim";
 /// The name of the fuzzer's binary.
 pub(crate) const FUZZER: &str = "swarmlite-fuzz";
 
-/// How many seeds each layer runs. `cargo xtask sim` accepts any range.
+/// The number of seeds per simulation layer. Layer 2 simulates Raft, the store and the control loops, and layer 3
+/// simulates complete nodes. `cargo xtask sim` accepts any range.
 const LAYER_2_SEEDS: u64 = 200;
 const LAYER_3_SEEDS: u64 = 12;
 /// How many inputs each fuzz target gets. A count, unlike a duration, tests the same inputs on every host.
 const FUZZ_ITERATIONS: &str = "10000";
-/// A small fleet. The step checks that it recovers, not how fast.
+/// The simulator's arguments for a small fleet. The step checks that the fleet recovers from the loss of a zone, not
+/// how fast.
 const FLEET: [&str; 11] =
     ["fleet", "--nodes", "50", "--zones", "5", "--tasks", "500", "--most-tasks", "0", "--managers", "1"];
 

@@ -17,7 +17,7 @@ pub(crate) struct Step {
     pub(crate) run: fn(Context) -> StepResult,
 }
 
-/// The two lanes run concurrently. Each runs its steps one at a time, in order.
+/// A queue of steps. The two lanes run concurrently, and each runs its steps one at a time, in order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
     /// For steps that depend on real time, such as a failover that must finish within seconds. They mostly wait.

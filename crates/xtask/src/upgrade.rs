@@ -4,9 +4,9 @@ use crate::{artifacts, docker, end_to_end, run};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// The first release. It has no networks, published ports on all nodes or routes.
+/// The commit of the first release, which has no swarm networks, routing mesh or HTTP routes.
 const FIRST_RELEASE: &str = "a7a6904";
-/// All releases. Every later commit must open their data and run their scripts.
+/// The commits of all releases. Every later commit must be able to read their data and run scripts written for them.
 const RELEASES: [&str; 2] = [FIRST_RELEASE, "377fb0c"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! Certificate requests and certificates.
+//! Fuzzes the parsers for certificate signing requests and certificates.
 
 use super::{InputRunner, Target, ensure};
 use rustls_pki_types::CertificateDer;
@@ -25,8 +25,8 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// Returns PEM files and their DER contents, which the target wraps in PEM. They are checked in and not generated, so
-/// that inputs are reproducible.
+/// Returns three PEM files and their DER contents. The target also wraps each input in PEM, so DER inputs reach the PEM
+/// parsers too. The files are checked in rather than generated, so that inputs are reproducible.
 fn corpus() -> Vec<Vec<u8>> {
     let files = [
         include_bytes!("../../corpus/request.pem").to_vec(),

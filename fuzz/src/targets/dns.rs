@@ -1,4 +1,4 @@
-//! Messages to the DNS server of a swarm network.
+//! Fuzzes the DNS server of a swarm network with mutated queries.
 
 use super::http::contains;
 use super::sealed::FixedRand;
@@ -13,7 +13,7 @@ const RESPONSE: u8 = 0x80;
 const MAX_UDP_BYTES: usize = 1232;
 /// The length and data of the A record for `web`, which is on the client's network.
 const WEB_RECORD: [u8; 6] = [0, 4, 10, 1, 0, 2];
-/// The same for `vault`, which is on another network.
+/// The length and data of the A record for `vault`, which is on another network.
 const VAULT_RECORD: [u8; 6] = [0, 4, 10, 3, 77, 2];
 /// An EDNS OPT record with a cookie.
 const OPT_RECORD: &[u8] = b"\0\0\x29\x10\0\0\0\0\0\0\x0c\0\x0a\0\x08abcdefgh";

@@ -1,4 +1,4 @@
-//! Docker's framing of log and attach streams.
+//! Fuzzes the decoder for Docker's framing of log and attach streams.
 
 use super::{InputRunner, Target, ensure};
 use docker_api::stdcopy::{Decoder, Stream, encode};

@@ -1,4 +1,4 @@
-//! Gossip datagrams.
+//! Fuzzes the gossip receiver with raw datagrams and with correctly encrypted message fragments.
 
 use super::{InputRunner, Target, ensure};
 use ::gossip::fuzzing::{FuzzReceiver, ReceiveOutcome};
@@ -56,8 +56,8 @@ fn new_receiver() -> FuzzReceiver {
     FuzzReceiver::new(config, Instant::now())
 }
 
-/// The first byte selects the mode. For 0, the rest is a raw datagram. Otherwise it is a message fragment, which the
-/// target encrypts correctly.
+/// Returns the valid inputs. The first byte of an input selects the mode. For 0, the rest is a raw datagram. Otherwise
+/// it is a message fragment, which the target encrypts correctly.
 fn corpus() -> Vec<Vec<u8>> {
     let whole =
         new_receiver().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("the payload fits in one datagram");

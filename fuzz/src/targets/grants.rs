@@ -1,4 +1,4 @@
-//! The target paths, names and file modes of secrets and configs.
+//! Fuzzes the validation of the target paths, names and file modes of secrets and configs.
 
 use super::{InputRunner, Target, ensure, texts};
 use model::{DependencyName, FileMode, TargetPath};

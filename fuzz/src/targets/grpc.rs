@@ -1,4 +1,4 @@
-//! Messages between nodes, sent to the real services: gRPC framing, protobuf, and the embedded MessagePack.
+//! Fuzzes the real node-to-node services: gRPC framing, protobuf, and the embedded MessagePack.
 
 use super::{InputRunner, Target, ensure};
 use crate::targets::grpc::manager::{Manager, description, id, task};
@@ -17,9 +17,9 @@ use tower::ServiceExt as _;
 #[path = "../../../crates/dispatcher/tests/common/mod.rs"]
 mod manager;
 
-/// In virtual time. A stream stays open for as long as its client does.
+/// The timeout for one call, in virtual time. It is needed because a stream stays open for as long as its client does.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// In virtual time, so it expires as soon as all tasks are idle.
+/// The timeout for the next frame of a response. It is in virtual time, so it expires as soon as all tasks are idle.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The dispatcher calls that an input's first byte selects. Most other values select a message for a round-trip check.
@@ -28,9 +28,9 @@ const CALLS: [&str; 3] = [
     "/swarmlite.dispatcher.v1.Dispatcher/Assignments",
     "/swarmlite.dispatcher.v1.Dispatcher/UpdateTaskStatus",
 ];
-/// The first byte of a report to the leader.
+/// The first input byte that selects a report to the leader.
 const REPORT: u8 = 3;
-/// The first byte of a call whose body already includes the gRPC frame header.
+/// The first input byte that selects a call whose body already includes the gRPC frame header.
 const RAW: u8 = 4;
 
 pub(super) const TARGET: Target = Target {

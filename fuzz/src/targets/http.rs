@@ -1,4 +1,4 @@
-//! Raw bytes on an API connection: request lines, headers, bodies, queries and filters.
+//! Fuzzes an API connection with raw bytes: request lines, headers, bodies, queries and filters.
 
 use super::{InputRunner, Target, ensure, texts};
 use crate::targets::json::support::{World, manager};
@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Runtime;
 
-/// In virtual time. The API's own timeouts are much shorter, so this only ends infinite streams.
+/// The timeout for one exchange, in virtual time. The API's own timeouts are much shorter, so this only ends infinite
+/// streams.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A secret of the test cluster (see `crates/api/tests/support`).
 const SECRET: &[u8] = b"SECRET-KEY";

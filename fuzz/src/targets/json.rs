@@ -1,4 +1,4 @@
-//! JSON bodies in valid HTTP requests: the specs of services, nodes, the swarm, secrets and configs.
+//! Fuzzes JSON bodies in otherwise valid API requests: the specs of services, nodes, the swarm, secrets and configs.
 
 use super::http::{contains, exchange, start_manager};
 use super::{InputRunner, Target, ensure};
@@ -95,7 +95,8 @@ fn start() -> InputRunner {
     })
 }
 
-/// Returns whether the marker occurs only as secret data. A response may legitimately echo names and labels.
+/// Returns whether `MARKER` occurs in the request body only as secret data. A response may legitimately echo names and
+/// labels.
 fn is_secret(body: &[u8]) -> bool {
     let once = body.windows(MARKER.len()).filter(|w| *w == MARKER).count() == 1;
     let data =

@@ -1,4 +1,4 @@
-//! Parsers of names, IDs, durations, times and filters.
+//! Fuzzes the parsers of names, IDs, durations, times and filters.
 
 use super::{InputRunner, Target, ensure, texts};
 use docker_api::{Filters, GoDuration, GoTime};

@@ -1,4 +1,4 @@
-//! Raw bytes on a client connection of the HTTP proxy. The network and the backends are in memory.
+//! Fuzzes a client connection of the HTTP proxy with raw bytes. The network and the backends are in memory.
 
 use super::http::{exchange, paused_runtime};
 use super::sealed::FixedRand;

@@ -1,4 +1,4 @@
-//! Routing rules, and the service labels that define routes.
+//! Fuzzes the parsers of routing rules and of the service labels that define routes.
 
 use super::{InputRunner, Target, ensure, texts};
 use ::routes::{Labels, Route, RouteRequest, RouteTable, Rule};
@@ -62,7 +62,7 @@ pub(super) const RULES: Target = Target {
     start: start_rules,
 };
 
-/// Each line of an input is one label, as `KEY=VALUE`.
+/// The target for route labels. Each line of an input is one label, as `KEY=VALUE`.
 pub(super) const LABELS: Target = Target {
     name: "route-labels",
     about: "the labels of routes: swarmlite.route, Traefik's routers, services and middlewares",
@@ -96,7 +96,8 @@ fn start_rules() -> InputRunner {
                 });
             }
         };
-        // The negation may exceed the limits, and the result of an unsupported matcher is unknown.
+        // Skip the negation check if the negated rule exceeds the parser's limits, or has an unsupported matcher, whose
+        // result is unknown.
         let negated = Rule::parse(&format!("!({text})")).ok().filter(|rule| rule.unsupported_matcher().is_none());
         for request in &REQUESTS {
             let matches = rule.matches(request);

@@ -1,4 +1,4 @@
-//! On-disk encryption: ciphertexts, key files and the text form of keys.
+//! Fuzzes on-disk encryption: ciphertexts, key files and the text form of keys.
 
 use super::{InputRunner, Target, ensure};
 use crate::rng::FuzzRng;
@@ -82,7 +82,8 @@ fn unlock_key() -> Key {
     Key::parse(KeyFormat::Unlock, UNLOCK_KEY_TEXT).expect("valid unlock key")
 }
 
-/// The first byte selects the kind of input: a ciphertext, a key file, or a key in text form.
+/// Returns the valid inputs. The first byte of an input selects its kind: a ciphertext, a key file, or a key in text
+/// form.
 fn corpus() -> Vec<Vec<u8>> {
     let tagged = |kind: u8, bytes: &[u8]| [&[kind][..], bytes].concat();
     let (_, ciphertext) = keyring().seal(CONTEXT, PLAINTEXT);

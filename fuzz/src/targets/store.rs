@@ -1,4 +1,4 @@
-//! The contents of Raft log entries and snapshots.
+//! Fuzzes the decoding of Raft log entries, snapshots and persisted objects.
 
 use super::{InputRunner, Target, ensure};
 use ::store::{Conflict, Store, Transaction};
@@ -37,7 +37,7 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// The first byte selects the type to decode.
+/// Returns the valid inputs. The first byte of an input selects the type to decode.
 fn corpus() -> Vec<Vec<u8>> {
     let tagged = |mode: u8, bytes: &[u8]| [&[mode][..], bytes].concat();
     let status = rmp_serde::to_vec_named(&TaskStatus::default()).expect("a status is serializable");

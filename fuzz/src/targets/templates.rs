@@ -1,4 +1,4 @@
-//! User-written templates in secrets, configs and containers.
+//! Fuzzes the parser and renderer of user-written templates in secrets, configs and containers.
 
 use super::{InputRunner, Target, ensure, texts};
 use model::{Template, limits::SEPARATOR_BYTES_MAX};
@@ -55,8 +55,9 @@ fn start() -> InputRunner {
         });
         let Ok(rendered) = rendered;
         ensure(values <= template.values().count(), || "a value was requested more than once".into())?;
-        // The output cannot grow except by separators, which are bounded: a string is shorter than its action, trimming
-        // only removes text, and any action that prints `true` or `false` is longer than that word.
+        // With empty values, only separators can make the output longer than the input, and their total size is
+        // limited. Nothing else grows: a string literal is shorter than its action, trimming only removes text, and any
+        // action that prints `true` or `false` is longer than that word.
         ensure(rendered.len() <= input.len() + SEPARATOR_BYTES_MAX, || {
             format!("{} bytes became {}", input.len(), rendered.len())
         })?;

@@ -1,4 +1,4 @@
-//! Join tokens.
+//! Fuzzes the parsing and verification of join tokens.
 
 use super::{InputRunner, Target, ensure, texts};
 use model::JoinTokens;

@@ -1,4 +1,4 @@
-//! The frames of encrypted tunnels: segmentation on the sender, and reassembly after decryption on the receiver.
+//! Fuzzes the frames of encrypted tunnels: segmentation on the sender, and reassembly after decryption on the receiver.
 
 use super::{InputRunner, Target, ensure};
 use network::testing::{reassemble_frames, split_frame};
@@ -35,8 +35,8 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// The first byte selects the mode. For 0, the rest is a frame from the kernel. Otherwise it is a sequence of segments
-/// from a peer, each preceded by its length.
+/// Returns the valid inputs. The first byte of an input selects the mode. For 0, the rest is a frame from the kernel.
+/// Otherwise it is a sequence of segments from a peer, each preceded by its length.
 fn corpus() -> Vec<Vec<u8>> {
     let mut inputs = Vec::new();
     for frame in [UNSEGMENTED, TCP_V4, TCP_V6, UDP].map(sample_frame) {
@@ -85,14 +85,16 @@ fn start() -> InputRunner {
         }
         let size = |parts: &[Vec<u8>]| parts.iter().map(Vec::len).sum::<usize>();
         ensure(size(&frames) <= size(&segments), || "the frames are larger than their segments".into())?;
-        // A tunnel checks the source address of each segment, so reassembly must not produce another one.
+        // A tunnel checks the source MAC address of each segment, so a reassembled frame must have the addresses of one
+        // of its segments.
         let is_checked =
             |frame: &Vec<u8>| segments.iter().any(|segment| segment.get(MAC_ADDRESSES) == Some(&frame[MAC_ADDRESSES]));
         ensure(frames.iter().all(is_checked), || format!("a frame has MAC addresses that no segment has: {frames:?}"))
     })
 }
 
-/// Returns true for an unsegmented frame, and for a TCP frame with complete headers. UDP datagrams arrive separately.
+/// Returns whether the frame must be reassembled in one piece. This holds for an unsegmented frame and for a TCP frame
+/// with complete headers, but not for UDP, whose segments arrive as separate datagrams.
 fn is_reassembled_whole(frame: &[u8]) -> bool {
     let Some(&[_, offload, _, _, _, _, first, second, _, _]) = frame.first_chunk::<HEADER_BYTES>() else {
         return false;

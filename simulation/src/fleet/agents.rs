@@ -54,7 +54,7 @@ struct Zone {
     node_count: usize,
 }
 
-/// A link that connects to the managers in turn.
+/// A connector that uses one manager at a time, and switches to the next one after a failure.
 struct ManagerLink {
     channels: Channels,
     addrs: Vec<String>,

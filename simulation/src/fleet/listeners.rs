@@ -25,7 +25,8 @@ impl ReceivedBytes {
     }
 }
 
-/// Subscribes with the session of an agent that does not use networks itself.
+/// Subscribes to network updates and counts their bytes. Reuses the session of an agent that does not use networks
+/// itself.
 pub(super) async fn count_network_updates(
     mut session: watch::Receiver<SessionInfo>,
     link: Arc<dyn ManagerConnector>,

@@ -176,7 +176,8 @@ async fn handle_request(
     let store = || node.store().map_err(|e| e.to_string());
     match request {
         FleetRequest::Init { heartbeat_s } => {
-            // Managers are drained, because they are being measured. A /12 subnet has addresses for a million tasks.
+            // Drain the managers, so that running tasks does not distort their measurements. A /12 subnet has addresses
+            // for a million tasks.
             let mut options =
                 InitOptions { availability: Availability::Drain, subnet_size: 12, ..InitOptions::default() };
             if let Some(seconds) = heartbeat_s {
@@ -277,8 +278,8 @@ fn now() -> model::Timestamp {
     model::Timestamp::from_unix(seams::real::env().clock.unix_now())
 }
 
-/// Creates or scales the services and waits until their tasks run. `create` is `None` to scale, or else specifies
-/// whether to publish a port.
+/// Creates or scales the services and waits until their tasks run. With `create` set to `Some(published)`, creates
+/// them, with a published port if `published` is true. With `None`, scales the existing ones.
 #[allow(clippy::disallowed_methods)] // measures real time
 async fn create_or_scale_services(
     store: &dyn StoreClient,

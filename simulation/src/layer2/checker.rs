@@ -1,4 +1,4 @@
-//! Checks the safety invariants at every step of a run.
+//! Checks the safety invariants at every step of a run. IDs such as S3 refer to `docs/internals/specification.md`.
 
 use super::worker::HEARTBEAT;
 use crate::coverage::Coverage;
@@ -16,8 +16,8 @@ use tokio::time::Instant;
 /// After this long without a heartbeat, the mass-failure guard must treat a node as unresponsive, regardless of the
 /// leader's earlier information.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
-/// After this long, a node may be marked down even while the guard is active. This is less than the dispatcher's limit,
-/// because a leader may have seen fewer heartbeats than the checker.
+/// A node that has sent no heartbeat for this long may be marked down even while the mass-failure guard is active. This
+/// is less than the dispatcher's limit, because a leader may have seen fewer heartbeats than the checker.
 const GUARD_MIN_DURATION: Duration = Duration::from_secs(25);
 
 /// Observes all managers and workers, and keeps the history needed to check the invariants.
@@ -108,7 +108,7 @@ impl Checker {
         }
     }
 
-    /// Records that a leader proposed one of its own decisions.
+    /// Records that the leader of `term` proposed a command from its control loops or failure detection (a "decision").
     pub(super) fn observe_decision(&mut self, term: u64, command: &[u8]) {
         let newest = self.decision_terms.entry(hash(command)).or_default();
         *newest = term.max(*newest);
@@ -243,7 +243,8 @@ impl Checker {
     }
 }
 
-// The threshold is rounded up so that a heartbeat's network delay does not matter.
+// `UNRESPONSIVE_AFTER` must be at least 4.75 heartbeat periods. It is rounded up so that a heartbeat's network delay
+// does not matter.
 const _: () = assert!(UNRESPONSIVE_AFTER.as_millis() >= HEARTBEAT.as_millis() * 19 / 4);
 
 fn hash(command: &[u8]) -> u64 {

@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 pub(super) const FOREVER: Duration = Duration::from_secs(86_400);
 /// The timeout for a new leader's first confirmation by a majority, as in the node crate.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same delay as in the node crate.
+/// The delay before a new leader tries again to catch up with the log, as in the node crate.
 const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(250);
 const FAILURE_DETECTION_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of attempts to commit task statuses, as in the dispatcher crate.

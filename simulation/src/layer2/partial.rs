@@ -16,7 +16,8 @@ const RECOVERY_MAX: Duration = Duration::from_secs(20);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The shape of a partial partition. Each contains a majority whose members all reach each other, and the old leader is not part of it.
+/// The shape of a partial partition. Each contains a majority whose members all reach each other, and the old leader is
+/// not part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topology {
     /// The leader reaches one member of the majority. The remaining managers are isolated.
@@ -57,7 +58,7 @@ impl Topology {
         *rand.pick(&TOPOLOGIES).expect("the list is not empty")
     }
 
-    /// Assigns the roles at random.
+    /// Computes the partition for a cluster with this leader. The other managers take random positions in the topology.
     pub(super) fn apply(self, managers: usize, leader: Addr, rand: &SeededRand) -> Partition {
         let mut order: Vec<Addr> = (0..managers).filter(|m| *m != leader).collect();
         order.sort_by_cached_key(|_| rand.between(0, 1 << 30));
@@ -82,8 +83,8 @@ impl Topology {
     }
 }
 
-/// Partitions a healthy cluster, and requires a write through the connected majority. Meanwhile a client keeps using the old leader, whose
-/// reads cause heartbeats and whose last write stays unreplicated.
+/// Partitions a healthy cluster, and checks that a write through the connected majority succeeds. Meanwhile, a client
+/// keeps using the old leader. Its reads make that leader send heartbeats, and its last write stays unreplicated.
 // Promise: L13
 pub(super) async fn majority_recovers(
     world: &Arc<World>,

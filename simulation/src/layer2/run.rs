@@ -1,4 +1,5 @@
-//! Runs one seed through all its phases and returns the result.
+//! Runs one seed through its phases (bootstrap, faults, recovery, final writes) and returns the result. IDs such as L1
+//! refer to `docs/internals/specification.md`.
 
 use super::faults::{FaultKind, RELIABLE_NETWORK, Scenario, inject_faults, restore_membership};
 use super::manager::Manager;
@@ -294,7 +295,7 @@ fn first_unmet_condition(world: &World) -> Option<(&'static str, String)> {
     if let Some(what) = find_orphan(world, &state) {
         return Some(("S29", what));
     }
-    // S4, L2.
+    // Every manager must have the same state as the leader (S4, L2).
     let states = world.managers.iter().map(|m| m.process().map(|l| l.store.snapshot()));
     for (manager, other) in world.managers.iter().zip(states) {
         let same = other.is_some_and(|o| o.index() == state.index() && Store::encode(&o) == Store::encode(&state));

@@ -259,7 +259,7 @@ impl World {
         self.checker.lock().observe_restore(actor, index);
     }
 
-    /// Records that a leader proposed one of its own decisions.
+    /// Records that the leader of `term` proposed a command from its control loops or failure detection.
     pub(super) fn observe_decision(&self, term: u64, command: &[u8]) {
         trace::set_now(self.elapsed());
         self.checker.lock().observe_decision(term, command);

@@ -1,5 +1,5 @@
 //! Checks the state that agents hold: the assignment position on disk (S28), and secret data in memory and in files
-//! (S22).
+//! (S22). The IDs refer to `docs/internals/specification.md`.
 
 use super::host::{DATA_DIR, SimHost};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use store::{Object, Snapshot};
 
-/// The file with the data keys, which is not encrypted with them.
+/// The file that holds the data keys. Unlike the other files, it is not encrypted with those keys.
 const DATA_KEYS_FILE: &str = "data-keys";
 const ASSIGNMENTS_FILE: &str = "agent/assignments";
 

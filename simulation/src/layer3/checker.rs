@@ -1,4 +1,5 @@
-//! Inspects every host after every step, and reports safety violations and unmet liveness conditions.
+//! Inspects every host after every step, and reports safety violations and unmet liveness conditions. IDs such as S28
+//! refer to `docs/internals/specification.md`.
 
 use super::agent_state::{self, Position, SecretChecker};
 use super::host::{DATA_DIR, FOREIGN_CONTAINER, SimHost};
@@ -49,7 +50,7 @@ struct ObservedManager {
 pub(super) struct ActiveFaults<'a> {
     /// The hosts whose daemon is not running.
     pub down: &'a BTreeSet<usize>,
-    /// The hosts isolated by a big cut, which is then the only partition.
+    /// The hosts isolated by an active `FaultKind::BigCut`. No other partition exists at the same time.
     pub big_cut: Option<&'a BTreeSet<usize>>,
 }
 

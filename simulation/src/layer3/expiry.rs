@@ -21,8 +21,8 @@ const HOSTS: usize = 5;
 const MANAGERS: usize = 3;
 /// The shortest certificate validity that is allowed.
 const EXPIRY: Duration = Duration::from_secs(3600);
-/// The size of each jump of all clocks. It is less than the final fifth of the validity period, at which the last node
-/// renews.
+/// The size of each jump of all clocks. Every node starts to renew before the final fifth of the validity period, so a
+/// jump must be shorter than that fifth.
 const CLOCK_JUMP: Duration = Duration::from_secs(600);
 /// The time between jumps. Nodes check their certificates at least once a minute.
 const JUMP_INTERVAL: Duration = Duration::from_secs(75);
@@ -108,7 +108,7 @@ async fn user(ips: Vec<IpAddr>, stage: Arc<Mutex<Stage>>) -> turmoil::Result {
     while *stage.lock() < Stage::Healed {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    // Leave time for the expired node to be admitted by mistake.
+    // Wait long enough that a manager that wrongly accepts the expired node would have done so.
     tokio::time::sleep(Duration::from_secs(60)).await;
     let states = node_states(&ips).await?;
     event!("user", "{states:?}");

@@ -314,7 +314,7 @@ impl FaultInjector {
     }
 
     fn cut(&mut self, sim: &mut Sim<'_>, now: Duration, kind: FaultKind) -> bool {
-        // A big cut never overlaps another partition, so that its expected effects are unambiguous.
+        // A `BigCut` never overlaps another partition, so that its expected effects are unambiguous.
         if self.held || self.big_cut.is_some() {
             return false;
         }

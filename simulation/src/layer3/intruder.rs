@@ -114,12 +114,13 @@ impl Intruder {
             .collect();
         let Some((path, access)) = self.rand.pick(&rows).copied() else { return };
         let probe_call = Probe { path, access, stolen, addr: format!("{}:2377", host.ip) };
-        // The manager must enforce any state that it applied before the call.
+        // The call is checked against the state that the manager had applied before it arrived.
         let state = || host.node().and_then(|n| n.watch_manager()).map(|m| m.store.local());
         let Some(before) = state() else { return };
         let Some(without_claims) = probe_call.call(false).await else { return };
         let claimed = probe_call.call(true).await;
-        // A node that was promoted during the call is admitted legitimately, so report only what violates both states.
+        // A node that was promoted during the call is admitted legitimately, so report a violation only if it holds in
+        // the states both before and after the call.
         let Some(after) = state() else { return };
         let mut violations = Vec::new();
         for admitted in [Some(without_claims), claimed].into_iter().flatten() {

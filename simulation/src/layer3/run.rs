@@ -71,7 +71,7 @@ pub enum Bug {
     IgnoreParallelism,
     /// The restart supervisor leaves tasks on drained nodes.
     KeepDrained,
-    /// A former leader forwards its decisions to the new leader.
+    /// A former leader forwards the transactions of its control loops to the new leader.
     PlansTravel,
     /// An address is reused as soon as it is free.
     ReuseAddresses,
@@ -380,7 +380,8 @@ impl SimRun {
         let kinds = options.bug.map_or(&[][..], Bug::exposing_faults);
         let mut injector = FaultInjector::new(seed, hosts.clone(), scenario.managers, kinds);
         if scenario.plan.removed.is_some() || scenario.plan.demoted.is_some() {
-            // A big cut counts hosts, which is valid only if no node is removed or demoted.
+            // `BigCut` derives majorities from the number of hosts, which is valid only if no node is removed or
+            // demoted.
             injector.disable(FaultKind::BigCut);
         }
         event!(

@@ -1,4 +1,4 @@
-//! Tests that run a few seeds. Use `swarmlite-sim --layer 2` for full sweeps.
+//! Layer 2 tests that run a few seeds and the scripted scenarios. Use `swarmlite-sim --layer 2` to run many seeds.
 
 use std::time::Duration;
 use swarmlite_simulation::layer2::cpu_starvation::{self, StallSchedule};
@@ -77,7 +77,8 @@ fn leader_survives_a_short_stall_of_all_followers() {
     }
 }
 
-/// The leader's log is the longest and its vote is needed, so no election can succeed before it has sent that log.
+/// The old leader has the longest log and its vote is needed for a majority. No election can succeed until it has
+/// replicated that log to the returning follower.
 #[test]
 fn paused_leader_recovers_when_one_follower_returns() {
     for outage in 4..12 {

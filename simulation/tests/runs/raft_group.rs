@@ -229,7 +229,8 @@ fn leader_is_stable_with_intercontinental_latency() {
         world.members.lock().clear();
         stable
     };
-    // A round trip takes 0.28 s, but the default timeout is 0.15 s. Members adapt to this even without configuration.
+    // A round trip takes 0.28 s, but the default timeout is 0.15 s. The adaptive timeouts keep the leader mostly stable
+    // with the default configuration, and longer configured timeouts keep it fully stable.
     for seed in 0..3 {
         let adaptive = stable_samples(RaftConfig::default(), seed);
         assert!(adaptive >= 95, "{adaptive}");

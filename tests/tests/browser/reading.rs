@@ -5,7 +5,7 @@ use crate::manager::{MockManager, MockResponse, id};
 use serde_json::{Value, json};
 use swarmlite_tests::Outcome;
 
-/// Returns two events of the same commit.
+/// Returns two events with the same timestamp, as if from one commit.
 fn events() -> MockResponse {
     let event = |name: &str| {
         let actor = json!({"ID": name, "Attributes": {"name": name, "by": "ann"}});

@@ -1,4 +1,4 @@
-//! Requests to a published port during planned operations and some failures.
+//! Tests that a published port keeps serving requests during planned operations, and recovers quickly from failures.
 
 use serde_json::json;
 use std::path::Path;

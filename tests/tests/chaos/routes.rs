@@ -1,4 +1,4 @@
-//! Requests to a service's route during planned operations on the nodes that run the proxy.
+//! Tests that a service's route loses no requests during planned operations on the nodes that run the proxy.
 
 use super::networks::{MARGIN, TIMEOUT, check_no_failures, wait_tasks};
 use serde_json::json;

@@ -86,7 +86,8 @@ fn differences(found: &Value, shown: &[(&str, Value)]) -> Result<(), String> {
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n")) }
 }
 
-/// The scenario for `with_both!`.
+/// Creates and updates a service with every container field, and checks the resulting containers. Runs once for each
+/// CLI.
 pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let (one, engine) = (&cluster.nodes[0], cluster.engine.clone().ok_or("no engine")?);
     // The tests for both CLIs share the engine and run concurrently, so they need different names.

@@ -10,7 +10,7 @@ use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
 /// Secret data that must never appear in any output, log or file of a node.
 const MARKER: &str = "hunter2-of-the-conformance-test";
-/// `hunter2-of-the-conformance-test` and `number 2 of the conformance test` in base64.
+/// `MARKER` in base64. `SECOND` and `SECOND_BASE64` are the secret's updated data.
 const MARKER_BASE64: &str = "aHVudGVyMi1vZi10aGUtY29uZm9ybWFuY2UtdGVzdA==";
 const SECOND: &str = "number 2 of the conformance test";
 const SECOND_BASE64: &str = "bnVtYmVyIDIgb2YgdGhlIGNvbmZvcm1hbmNlIHRlc3Q=";
@@ -40,7 +40,7 @@ async fn run_with(cli: Cli, options: ClusterOptions) -> Outcome<()> {
 }
 
 async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
-    // Use the last manager, which is not the first if there are several.
+    // Use the last manager, so that with several managers the requests do not go to the one that initialized the swarm.
     let manager = &cluster.managers()[cluster.managers().len() - 1];
     create_objects(cli, manager).await?;
     check_list_and_inspect(cli, manager).await?;

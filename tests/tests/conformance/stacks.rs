@@ -57,7 +57,8 @@ async fn compare_file(node: &Node, file: &Path) -> Outcome<bool> {
     }
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     if text.contains("depends_on") || text.contains("\"127.0.0.1:") {
-        // `docker` drops dependencies, and the host address of a published port.
+        // `docker` drops dependencies and the host address of a published port, so deploy again with `swarmlite` to add
+        // them before comparing.
         swarmlite.ok(node, &["stack", "deploy", "-c", &path, "same"]).await?;
     }
     let plan = swarmlite.run(node, &["stack", "deploy", "--plan", "-c", &path, "same"]).await?;

@@ -1,4 +1,4 @@
-//! Starting a task's container, and creating it again if `docker system prune` removed something that it needs.
+//! Starts a task's container, and recreates it if `docker system prune` removed something that it needs.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -6,14 +6,14 @@ use engine::EngineError;
 use model::Task;
 use std::sync::Arc;
 
-/// How often a task's container is recreated because an engine object is missing. One prune can cause two failures,
-/// because it removes containers, networks and images in turn.
+/// Maximum number of times that a task's container is recreated because an engine object is missing. One prune can
+/// cause two failures, because it removes containers, networks and images in turn.
 const MAX_RECREATIONS: u32 = 3;
 
 /// The state of a runner's attempts to start its container.
 #[derive(Debug, Default)]
 pub(crate) struct StartAttempts {
-    /// The container is known never to have been started.
+    /// Whether the container is known never to have been started.
     pub(super) is_unstarted: bool,
     recreations: u32,
 }
@@ -21,7 +21,7 @@ pub(crate) struct StartAttempts {
 // === impl StartAttempts ===
 
 impl StartAttempts {
-    /// Counts one more attempt after a "not found" error; false when none is left.
+    /// Records a recreation after a "not found" error. Returns `false` if `MAX_RECREATIONS` has been reached.
     pub(super) fn may_recreate(&mut self, task: &Task, error: &str) -> bool {
         if self.recreations >= MAX_RECREATIONS {
             return false;
@@ -61,7 +61,7 @@ impl Runner {
             return Ok(());
         }
         let (permit, context) = (self.acquire_permit().await, Arc::clone(&self.context));
-        // The task may have been stopped meanwhile, and its successor may already have the volumes.
+        // The task may have been stopped meanwhile, and its successor may already be using the volumes.
         if !self.directives.borrow().goal.is_live() {
             return Ok(());
         }

@@ -64,8 +64,9 @@ impl Runner {
         Ok(spec.mounts.iter().filter(is_written).map(|m| m.source.clone()).collect())
     }
 
-    /// Finds a container that has to stop before the task may use the volume. There is none while another task of the same service
-    /// runs on the volume: that service shares it by design (start-first, or several replicas).
+    /// Finds a container that has to stop before the task may use the volume. Returns `None` while another task of the
+    /// same service is running with the volume, because that service shares it by design (start-first updates, or
+    /// several replicas).
     fn stopping_writer<'a>(&self, task: &Task, writers: &'a [ContainerSummary]) -> Option<&'a ContainerSummary> {
         let mut found = None;
         for writer in writers.iter().filter(|w| w.phase != ContainerPhase::Exited) {
@@ -75,7 +76,8 @@ impl Runner {
             match self.worker.task(&id) {
                 Some(owner) if owner.is_active() && is_running && owner.service_id == task.service_id => return None,
                 Some(owner) if owner.is_active() => {}
-                // The engine may be in the middle of starting it.
+                // The writer's task is stopped or removed. If it was `Starting`, the engine may still be starting its
+                // container.
                 owner if is_running || owner.as_ref().is_some_and(|t| t.status.state == TaskState::Starting) => {
                     found = Some(writer)
                 }

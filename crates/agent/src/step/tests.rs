@@ -341,7 +341,8 @@ fn any_goal() -> impl Strategy<Value = TaskGoal> {
 }
 
 proptest! {
-    /// S13, S14, S16: every transition is one that the agent may make, and none leaves a terminal state.
+    /// Every transition is one that the agent may make, and none leaves a terminal state (invariants S13, S14 and S16
+    /// in `docs/internals/specification.md`).
     #[test]
     fn every_transition_is_allowed_for_the_agent(
         goal in any_goal(), state in 2usize..14, observed in any_observed(), was: (bool, bool), attempts in 1u32..50,
@@ -395,8 +396,8 @@ proptest! {
                 NextStep::Do(Action::Wait) => {
                     let is_running = matches!(&observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
                     let reported_running = status.state == TaskState::Starting || status.state == TaskState::Running;
-                    // A desired state never returns to `Ready`, so the agent cannot have started a container that runs
-                    // in that case.
+                    // A desired state never returns to `Ready`, so a container that runs with that goal was not started
+                    // by the agent.
                     prop_assert!(is_running == reported_running || is_running && goal == TaskGoal::Ready);
                     prop_assert!(status.state >= TaskState::Ready);
                     prop_assert!(!is_running || goal.is_live());

@@ -159,7 +159,7 @@ async fn serve(mut stream: TcpStream, content: Arc<Content>) {
         let text = String::from_utf8_lossy(&std::mem::take(&mut head)).into_owned();
         let mut parts = text.split(' ');
         let (method, path) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-        // u:hunter2
+        // The value is the base64 of `u:hunter2`, in lowercase.
         let is_authenticated = text.to_ascii_lowercase().contains("authorization: basic dtpodw50zxiy");
         content.saw_credentials.fetch_or(is_authenticated, Ordering::SeqCst);
         let found = content.find(path);

@@ -18,7 +18,8 @@ const CFSSL: &str = "cfssl";
 /// The shortest validity of a node's certificate (SwarmKit ca/certificates.go).
 const CERT_EXPIRY_MIN: Duration = Duration::from_secs(3600);
 
-/// The lower limit, so that a typo cannot make every node send thousands of heartbeats per second.
+/// The shortest accepted heartbeat period, so that a typo cannot make every node send thousands of heartbeats per
+/// second.
 const HEARTBEAT_PERIOD_MIN: Duration = Duration::from_millis(100);
 
 /// Converts the cluster, omitting its join tokens.
@@ -31,8 +32,8 @@ pub(crate) fn cluster_info(c: &Cluster, tls: &TlsInfo) -> ClusterInfo {
         spec: SwarmSpec { ca_config: ca_config(c), ..spec_out(&c.spec) },
         tls_info: tls.clone(),
         root_rotation_in_progress: c.security.root_rotation.is_some(),
-        // Format the pools as the allocator parses them. Earlier releases also stored `/08` and `/+8`, which make a
-        // client reject the whole response.
+        // Return each pool in canonical form, as the allocator parses it. Earlier releases also stored prefix lengths
+        // such as `/08` and `/+8`, which make a client reject the whole response.
         default_addr_pool: c
             .default_addr_pool
             .iter()
@@ -142,7 +143,8 @@ fn spec_out(s: &ClusterSpec) -> SwarmSpec {
     }
 }
 
-/// Applies a client's spec to the current one. As in SwarmKit, omitted or zero fields keep their value.
+/// Applies a client's spec to the current one. As in SwarmKit, omitted or zero numbers and durations keep their value.
+/// The labels, the external CAs and the autolock setting are always replaced.
 pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<ClusterSpec, Failure> {
     if !matches!(sent.name.as_str(), "" | "default") {
         return Err(Failure::bad_request("swarm spec must be named \"default\""));

@@ -186,7 +186,7 @@ fn dependency(text: &str) -> Option<(ServiceName, DependencyCondition)> {
     Some((name.parse().ok()?, until))
 }
 
-/// Parses a list such as `app.example.org,app.example.org/api=8080`.
+/// Parses the `swarmlite.route` label, a list such as `app.example.org,app.example.org/api=8080`.
 fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<NativeRoute>, Failure> {
     let Some(text) = labels.get(ROUTE_LABEL) else { return Ok(Vec::new()) };
     if mode.is_job() {

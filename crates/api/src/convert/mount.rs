@@ -10,7 +10,7 @@ const PROPAGATION_DEFAULT: &str = "rprivate";
 /// Validates and converts a client's mount.
 pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
     let kind = match m.kind.to_ascii_lowercase().as_str() {
-        // SwarmKit's zero value.
+        // An empty type means a bind mount, which is SwarmKit's zero value.
         "" | "bind" => MountKind::Bind,
         "volume" => MountKind::Volume,
         "tmpfs" => MountKind::Tmpfs,
@@ -45,8 +45,8 @@ pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
     })
 }
 
-/// Normalizes bind options. An omitted propagation is displayed as its default when other options are set, and must
-/// compare equal when a client sends it back.
+/// Normalizes bind options. If other options are set, the API returns an omitted propagation as `rprivate`. That
+/// default is cleared here, so that a spec that a client sends back equals the stored one.
 fn normalize_bind_options(bind: docker_api::BindOptions) -> docker_api::BindOptions {
     let without_propagation = docker_api::BindOptions { propagation: String::new(), ..bind.clone() };
     let has_other_options = without_propagation != docker_api::BindOptions::default();

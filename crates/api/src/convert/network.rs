@@ -213,7 +213,8 @@ fn network_target(state: &Snapshot, target: &str) -> Result<NetworkTarget, Chang
     }
     match lookup::network(state, target) {
         Ok(network) => Ok(NetworkTarget::Swarm(network.id.clone())),
-        // Another manager may have just created the network, so this must be retried with the current state.
+        // Another manager may have just created the network. Returning a `Rejection` makes the caller retry with the
+        // current state.
         Err(failure) if failure.status == 404 => {
             Err(Rejection::NotFound { kind: Kind::Network, names: vec![target.to_owned()] }.into())
         }

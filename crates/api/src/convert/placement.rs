@@ -75,8 +75,8 @@ fn limits_in(l: docker_api::Limit) -> Result<Limits, Failure> {
     Ok(Limits { nano_cpus: l.nano_cpus, memory_bytes: l.memory_bytes, pids: l.pids })
 }
 
-/// Converts generic resource requests. A task requests an amount of a kind and cannot choose specific ones. SwarmKit
-/// also accepts named requests, but never finds a node for them.
+/// Splits generic resource requests into counted and named ones. A task can only request an amount of a kind, not
+/// specific resources. Named requests are accepted, as in SwarmKit, which never finds a node for them.
 fn generic_in(
     requested: Vec<docker_api::GenericResource>,
 ) -> Result<(Vec<GenericRequest>, Vec<GenericResource>), Failure> {

@@ -1,8 +1,8 @@
 //! Conversion of plugin tasks between Docker's JSON and the model.
 //!
 //! Docker accepts plugin services only on daemons with `experimental` enabled. The error messages are Docker's (moby
-//! `daemon/cluster/convert`). Unlike Docker, specs that a node would reject and settings that do not apply to plugins
-//! are rejected immediately.
+//! `daemon/cluster/convert`). Unlike Docker, this module immediately rejects specs that a node would reject, and
+//! settings that do not apply to plugins.
 
 use docker_api::{Failure, Filters, NetworkAttachmentConfig, is_reference};
 use model::{HostAccess, PluginPrivilege, PluginSpec, RegistryAuth, TaskSpec};

@@ -10,7 +10,7 @@ use model::{
 /// Docker's name for the templating driver based on Go's text/template.
 const GOLANG: &str = "golang";
 
-/// Converts a secret or config. `data` is included in the result, so it must be visible to the client.
+/// Converts a secret or config. `data` is included in the result, so pass only data that the client may see.
 pub(crate) fn dependency(object: &Dependency, data: Option<&Data>) -> SecretOrConfig {
     let driver = |t| match t {
         Templating::Golang => Driver { name: GOLANG.into(), ..Driver::default() },
@@ -104,7 +104,7 @@ fn file_target(kind: &str, name: &str, file: docker_api::FileTarget) -> Result<F
         )));
     }
     let number = |field: &str, text: &str| match text {
-        // Docker's clients always send 0.
+        // An empty UID or GID means 0, the default that Docker's clients send.
         "" => Ok(0),
         _ => text.parse().map_err(|_| {
             let (name, text): (String, String) = (name.chars().take(128).collect(), text.chars().take(64).collect());

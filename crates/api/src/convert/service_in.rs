@@ -73,7 +73,8 @@ pub(crate) fn service_spec(
         route_limits: extensions.route_limits,
     };
     let is_host_or_none = |r: &NetworkRequest| !r.network.has_own_interface();
-    // Traefik cannot reach a service on these networks either.
+    // Ignore Traefik labels on the network `host` or `none` instead of rejecting them: Traefik itself could not reach
+    // such a service either.
     spec.has_traefik_routes &= !spec.task.networks.iter().any(is_host_or_none);
     if spec.task.networks.iter().any(is_host_or_none) && spec.mesh_ports().next().is_some() {
         return Err(Failure::invalid(
@@ -101,7 +102,7 @@ fn task_spec(task: docker_api::TaskSpec, auth: Option<RegistryAuth>) -> Result<T
     Ok(TaskSpec { runtime, resources, restart, placement, log_driver, networks: Vec::new(), force_update })
 }
 
-/// Converts the task's runtime. Exactly the matching spec must be present.
+/// Converts the task's runtime. Only the spec that matches `runtime_name` may be present, and it is required.
 fn runtime(
     runtime_name: &str,
     container_spec: Option<docker_api::ContainerSpec>,
@@ -126,7 +127,8 @@ pub(super) fn log_driver(d: docker_api::Driver) -> LogDriver {
 }
 
 fn restart_policy(p: docker_api::RestartPolicy) -> Result<RestartPolicy, Failure> {
-    // An omitted field is displayed as its default, and must compare equal when a client sends it back.
+    // The API returns omitted fields as their defaults (`any`, 0 attempts). Store those defaults as `None`, so that a
+    // spec that a client sends back equals the stored one.
     let condition = match p.condition.as_str() {
         "" | "any" => None,
         "none" => Some(RestartCondition::None),
@@ -209,7 +211,8 @@ fn update_config(c: docker_api::UpdateConfig) -> Result<UpdateConfig, Failure> {
 
 /// Sets the ports' host addresses from the label, which stays as it was sent.
 fn apply_host_ip_label(spec: &mut docker_api::ServiceSpec) -> Result<(), Failure> {
-    // Other clients would drop the field with their next update, and so open the port.
+    // Clients that do not know `HostIPs` would drop it in their next update, which would open the port on all
+    // addresses.
     if spec.endpoint_spec.iter().flat_map(|e| &e.ports).any(|port| !port.host_ips.is_empty()) {
         return Err(Failure::invalid(format_args!(
             "EndpointSpec: HostIPs is read-only: set the service label {} instead",

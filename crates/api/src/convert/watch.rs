@@ -87,7 +87,7 @@ fn node(state: &Snapshot, n: &model::Node) -> NodeSummary {
         free_nano_cpus: free.nano_cpus,
         free_memory_bytes: free.memory_bytes,
         certificate_ends: millis(valid.1),
-        // Nodes renew their certificates after at most 80% of the validity period.
+        // Nodes renew their certificates after at most 80% of the validity period, so a renewal is overdue at 90%.
         certificate_is_old: millis(valid.0.plus(valid.1.since(valid.0) / 10 * 9)),
     }
 }

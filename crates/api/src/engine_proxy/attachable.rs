@@ -145,8 +145,8 @@ impl Api {
         engine_networks.into_iter().filter_map(|mut n| Some((n.id, n.labels.remove(SWARM_NETWORK_LABEL)?))).collect()
     }
 
-    /// Returns whether all engine networks that match this name or ID are backing networks. They outlive their swarm
-    /// networks briefly.
+    /// Returns whether this name or ID matches at least one engine network, and only backing networks. A backing
+    /// network briefly outlives its swarm network.
     pub(crate) async fn is_backing_network_only(&self, target: &str) -> bool {
         let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
         let mut matching = engine_networks.iter().filter(|n| n.name == target || n.id.starts_with(target)).peekable();
@@ -256,7 +256,7 @@ fn replace_network_ids(container: &mut Value, ids: &BTreeMap<String, String>) {
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let bytes = request.bytes().await?;
     request.body = full(bytes.clone());
-    // The engine reports invalid JSON.
+    // Forward invalid JSON unchanged, so that the engine reports the error.
     if let Ok(mut sent) = serde_json::from_slice::<Value>(&bytes)
         && rewrite_network_references(api, &mut sent).await?
     {
@@ -300,7 +300,7 @@ async fn rewrite_network_references(api: &Api, sent: &mut Value) -> Result<bool,
 fn drop_operational_data(settings: &mut Value, network: &Network) {
     drop_generated_mac(settings, network);
     if let Some(settings) = settings.as_object_mut() {
-        // The engine knows the network by another id.
+        // This is the swarm network's ID, and the engine knows only the backing network's ID.
         settings.remove("NetworkID");
     }
 }
@@ -329,7 +329,7 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
     let backing_id = api.wait_until_attachable(&network).await?;
     let bytes = request.bytes().await?;
     let Ok(mut sent) = serde_json::from_slice::<Value>(&bytes) else {
-        // The engine reports invalid JSON.
+        // Forward invalid JSON unchanged, so that the engine reports the error.
         (request.path.rest, request.body) = (format!("/networks/{backing_id}/connect"), full(bytes));
         return api.proxy(&mut request).await;
     };
@@ -345,8 +345,9 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
     let Some(mut previous) = settings_of_stopped(api, &sent["Container"], &network).await else {
         return post("connect", &sent).await;
     };
-    // On a swarm network Docker replaces the settings of a stopped container. The engine treats a Swarmlite network as
-    // a local network, where it would keep the old settings and report success.
+    // When a stopped container is connected to a swarm network again, Docker replaces its endpoint settings. The engine
+    // treats a backing network as local, so it would keep the old settings and report success. Therefore disconnect
+    // first, and restore the old settings if the connect fails.
     let disconnected = post("disconnect", &json!({ "Container": sent["Container"] })).await?;
     if !disconnected.status().is_success() {
         return Ok(disconnected);

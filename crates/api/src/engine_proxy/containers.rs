@@ -20,7 +20,7 @@ pub(crate) async fn list(api: &Api, request: Request) -> Result<Reply, Failure> 
 }
 
 async fn list_from_engine(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    // The engine reports malformed filters.
+    // Forward malformed filters unchanged, so that the engine reports the error.
     let Ok(mut filters) = request.query.filters() else { return api.proxy(&mut request).await };
     if filters.has(NETWORK_FILTER) {
         translate_network_filter(api, &mut filters).await;

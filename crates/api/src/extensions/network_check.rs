@@ -13,7 +13,7 @@ use seams::RandExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The maximum number of concurrent checks per manager. Each makes every node send to every other.
+/// The maximum number of concurrent checks per manager. Each check makes every node send probes to every other node.
 pub(crate) const MAX_CONCURRENT_CHECKS: usize = 1;
 /// How long to wait for a node's report. Its probes take three seconds, and its session may have to be located first.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(12);

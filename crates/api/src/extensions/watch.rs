@@ -95,11 +95,11 @@ fn record_event(changed: &mut ChangeSet, event: &Event) -> Option<()> {
     match event {
         Event::Commit(commit) => {
             for delta in &commit.deltas {
-                // A task's reservations affect its node's free resources.
+                // A task's reservations affect its node's free resources, so mark the node as changed too.
                 for object in [&delta.before, &delta.after].into_iter().flatten() {
                     if let Object::Task(task) = object {
                         changed.nodes.extend(task.node_id.clone());
-                        // A job's progress is derived from its tasks.
+                        // A job's progress and a service's route faults are derived from its tasks.
                         changed.services.extend(task.job_iteration.map(|_| task.service_id.clone()));
                         changed.services.extend(task.status.listeners.as_ref().map(|_| task.service_id.clone()));
                     }

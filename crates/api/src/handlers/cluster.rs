@@ -96,7 +96,7 @@ fn subnet_size(bits: u32) -> Result<u32, Failure> {
 }
 
 fn addr_pools(pools: Vec<String>) -> Result<Vec<String>, Failure> {
-    // Clients decode the pools strictly: without signs or leading zeros.
+    // Require the canonical form, because clients reject a pool with a sign or leading zeros.
     let is_cidr = |p: &str| p.parse::<ipnet::Ipv4Net>().is_ok_and(|pool| pool.to_string() == p);
     match pools.iter().find(|p| !is_cidr(p)) {
         Some(bad) => Err(Failure::bad_request(format_args!(

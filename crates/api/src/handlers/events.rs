@@ -1,5 +1,5 @@
 //! `/events`: merges the swarm's events with those of the local engine. Past events are replayed in chronological
-//! order, as far back as this manager's history and the engine's reach.
+//! order, as far back as this manager and the engine have retained them.
 
 mod engine;
 mod history;

@@ -139,7 +139,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
             None => Err(Failure::not_found("network", target)),
         }
     };
-    // As in Docker, another scope hides a swarm network's name but not its id.
+    // As in Docker, a request for another scope finds a swarm network by its ID, but not by its name.
     let is_in_scope = |n: &docker_api::Network| matches!(scope.as_str(), "" | "swarm") || n.id.starts_with(target);
     match from_swarm.and_then(|n| if is_in_scope(&n) { Ok(n) } else { Err(Failure::not_found("network", target)) }) {
         Ok(found) => Ok(json(&found)),
@@ -201,7 +201,7 @@ pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Res
 /// `POST /networks/prune`: removes unused networks of the swarm and the local engine.
 pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let mut filters = request.query.filters()?;
-    // Validate first: with a mistyped filter ignored, every unused network would be removed.
+    // Validate first: if a mistyped filter were ignored, every unused network would be removed.
     filters.allow_only(&PRUNE_FILTERS)?;
     let until = until(&filters, api.now())?;
     let mut removed = BTreeSet::new();

@@ -22,7 +22,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let filters = request.query.filters()?;
     filters.allow_only(&["name", "id", "label", "mode", "runtime"])?;
     let snapshot = api.read(request).await?;
-    // Older clients do not know the parameter.
+    // Ignore the `status` parameter in API versions that predate it.
     let knows_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
     let status = knows_status && request.query.parsed_bool("status")?.unwrap_or(false);
     if filters.is_empty() && !status {
@@ -163,7 +163,7 @@ pub(crate) fn registry_auth(request: &Request) -> Result<Option<RegistryAuth>, F
     if encoded.is_empty() {
         return Ok(None);
     }
-    // Clients differ in padding.
+    // Some clients pad the base64 text and others do not.
     let unpadded = encoded.trim_end_matches('=');
     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD
         .decode(unpadded)

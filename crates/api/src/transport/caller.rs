@@ -7,9 +7,10 @@ use std::time::Duration;
 pub struct Caller {
     /// The client's access level.
     pub access: AccessLevel,
-    /// The name used in logs: the certificate's common name, or empty on the local socket.
+    /// The name shown in logs and events: the certificate's common name or the login's name. Empty on the local socket.
     pub name: String,
-    /// The expiry time of the client's certificate, since the Unix epoch. `None` for a client without a certificate.
+    /// The expiry time of the client's certificate or dashboard login, since the Unix epoch. `None` on the local
+    /// socket.
     pub expires_at: Option<Duration>,
 }
 

@@ -62,7 +62,7 @@ fn admit(
 ) -> Result<(&'static ApiRoute, Path, Option<OwnedSemaphorePermit>), Failure> {
     let path = Path::parse(parts.uri.path())?;
     let route = access::authorize(caller, &parts.method, &path, api.deps().env.clock.unix_now())?;
-    // An upgraded connection can change anything, regardless of its method.
+    // Log upgrades like writes, because an upgraded connection can change anything, regardless of its method.
     if caller.expires_at.is_some() && (route.upgrades || !matches!(parts.method, Method::GET | Method::HEAD)) {
         tracing::info!(caller = caller.name, method = %parts.method, path = path.rest, "write request on the API's TCP port");
     }

@@ -41,7 +41,7 @@ struct ExchangeState {
     rejection: Option<Failure>,
     /// Whether the response is an open-ended stream.
     streaming: bool,
-    /// Wakes the reader when the turn changes.
+    /// The waker of the stream's reader, which is woken when `turn` changes.
     reader: Option<Waker>,
 }
 
@@ -56,7 +56,7 @@ enum Turn {
     Tunnel,
 }
 
-/// Passes the turn back to the client when the response body is dropped.
+/// Sets the turn back to [`Turn::Client`] when the response body is dropped, so that the next request can be read.
 struct ResponseGuard(Exchange);
 
 /// A client connection, adapted for hyper.

@@ -33,11 +33,11 @@ pub(crate) const CONNECTIONS_MAX: usize = 1024;
 pub(crate) const STREAMS_MAX: usize = 512;
 /// The maximum number of concurrent connections on a port with an [`Authenticator`]. Further connections are closed.
 const AUTHENTICATED_MAX: usize = 512;
-/// The limit of [`AUTHENTICATED_MAX`] for a single source.
+/// The maximum number of authenticated connections from a single source address.
 const AUTHENTICATED_PER_SOURCE_MAX: usize = 128;
 /// The maximum number of concurrent TLS handshakes.
 const HANDSHAKES_MAX: usize = 64;
-/// The limit of [`HANDSHAKES_MAX`] for a single source.
+/// The maximum number of concurrent TLS handshakes from a single source address.
 const HANDSHAKES_PER_SOURCE_MAX: usize = 16;
 /// The timeout for authenticating a connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -161,7 +161,8 @@ impl Api {
         })
     }
 
-    /// `crowded` returns whether idle connections must be closed to free capacity.
+    /// Serves HTTP/1.1 on one connection until it ends. `crowded` returns whether idle connections must be closed to
+    /// free capacity.
     async fn run_connection(
         &self,
         stream: BoxStream,

@@ -1,5 +1,5 @@
 //! Test fixtures: an API with a local store instead of Raft, and a scriptable fake swarm.
-#![allow(dead_code, missing_docs, unreachable_pub)] // each test binary uses only part of this module
+#![allow(dead_code, missing_docs, unreachable_pub)] // shared test fixtures, not a public API
 
 pub mod docker;
 

@@ -70,7 +70,7 @@ pub(crate) async fn run(ctx: &Context, args: InfoArgs) -> Result<(), CliError> {
     write_info(&mut out, &info).map_err(|e| CliError::text(format!("failed to format the system information: {e}")))?;
     ctx.out(&out)?;
     let warnings = info.warnings.unwrap_or_default();
-    // The daemon lists the swarm's warnings in both fields.
+    // The daemon lists the swarm's warnings in both `Warnings` and `Swarm.Warnings`, so skip duplicates.
     let more = info.swarm.warnings.iter().filter(|w| !warnings.contains(w));
     for warning in warnings.iter().chain(more) {
         ctx.note(warning);

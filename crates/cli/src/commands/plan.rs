@@ -61,7 +61,7 @@ pub(crate) async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) 
 /// Merges the plan of another change into `merged`. Each plan covers only its own change, so the final placement is
 /// omitted, and so are notes that not all plans share.
 pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
-    // Before the first merge, it contains only objects.
+    // `ends` is empty until the first merge. At that point `merged` has only `objects`, and no notes to intersect with.
     if merged.ends.is_empty() {
         merged.notes = other.notes;
     } else {
@@ -188,7 +188,7 @@ fn services_table(services: &[DryRunService]) -> Option<String> {
             (before, after) if before == after => after.to_string(),
             (before, after) => format!("{before} -> {after}"),
         };
-        // A dip counts only below the task count that is desired both before and after the change.
+        // A dip is a period with fewer running tasks than are desired both before and after the change.
         let dip = if s.dip_ms == 0 { "none".to_owned() } else { format!("for {}", millis(s.dip_ms)) };
         format!("{}\t{desired}\t{}\t{dip}\n", s.service, s.least_running)
     });

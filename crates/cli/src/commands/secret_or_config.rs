@@ -17,8 +17,8 @@ use std::fmt::{self, Write as _};
 use std::path::Path;
 use tokio::io::AsyncReadExt as _;
 
-/// The read limit. It exceeds the daemon's limits for secrets and configs, so that the daemon reports oversized
-/// content.
+/// The most content that the CLI reads. It is higher than the daemon's limits for secrets and configs, so that
+/// oversized content normally gets the daemon's error message.
 const MAX_CONTENT_BYTES: u64 = 2 << 20;
 
 /// The differences between secrets and configs.

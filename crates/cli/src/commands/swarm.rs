@@ -231,8 +231,8 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Adds a hint about `--advertise-addr` if the daemon cannot determine its address. As in Docker, only the client knows
-/// the flag.
+/// Adds a hint about `--advertise-addr` if the daemon cannot determine its address. As in Docker, the client adds the
+/// hint, because the daemon knows nothing about CLI flags.
 fn with_address_hint(error: ClientError) -> CliError {
     let text = error.to_string();
     let matches = ["could not choose an IP address to advertise", "could not find the system's IP address"]
@@ -243,7 +243,8 @@ fn with_address_hint(error: ClientError) -> CliError {
     }
 }
 
-/// Adds the next step to the error of a failed join. The message for a wrong token matches Docker's, which has none.
+/// Adds a hint to the error of a failed join. The daemon's message for a wrong token is copied from Docker and does not
+/// say what to do next.
 fn with_join_hint(error: ClientError) -> CliError {
     let text = error.to_string();
     if !text.contains(&ca::TokenRejection::Unknown.to_string()) {

@@ -139,7 +139,7 @@ fn progress(desired: &TlsInfo, rotating: bool, nodes: &[Node]) -> RotationProgre
     let has_root = |node: &Node| node.description.tls_info.trust_root == desired.trust_root;
     let certificates = nodes.iter().filter(|n| has_certificate(n)).count();
     let moved = certificates == nodes.len() && !rotating;
-    // Until then, nodes correctly trust both roots, so none is counted.
+    // Until the old root CA is removed, nodes are expected to trust both roots, so none counts as rotated.
     let roots = if moved { nodes.iter().filter(|n| has_root(n)).count() } else { 0 };
     let pending = nodes.iter().filter(|n| !has_certificate(n) || (moved && !has_root(n)));
     RotationProgress {

@@ -76,13 +76,13 @@ pub(crate) fn summary(why: &Diagnosis) -> Option<String> {
     Some(exclusions(why).map_or_else(|| line.to_owned(), |excluded| format!("{line}; {excluded}")))
 }
 
-/// Returns the line that lists a global service's excluded nodes, if all nodes are excluded and none is merely down.
-/// Returns `None` while an update is waiting, because the outcome is not known yet.
+/// Returns the line that lists a global service's excluded nodes, if every node is excluded for a lasting reason.
+/// Returns `None` if a node is only down or an update is waiting, because the service may still get tasks.
 pub(crate) fn permanent_exclusions(why: &Diagnosis) -> Option<&str> {
     exclusions(why).filter(|line| !line.contains(NODE_DOWN_MARKER))
 }
 
-/// Like [`permanent_exclusions`], but also if some nodes are only down.
+/// Like [`permanent_exclusions`], but returns the line even if some nodes are only down.
 fn exclusions(why: &Diagnosis) -> Option<&str> {
     let first = why.lines.first()?;
     let has_no_nodes =

@@ -100,7 +100,7 @@ pub(super) async fn clean_up_containers(
         }
         .map_err(failed)?;
     }
-    // Secrets and configs are in memory, so losing the host would clear them too.
+    // Secrets and configs are stored in memory, so a real host failure would clear them too.
     engine.files().clear(&node.node_id).await.map_err(failed)?;
     Ok(found.len())
 }

@@ -41,7 +41,7 @@ pub(super) fn spawn(cluster: &Cluster, node: &DevNode) -> Result<(Child, Process
         // All nodes share the engine's single network driver.
         .arg("--network-dir")
         .arg(node.network_dir())
-        // The service manager's variables are meant for another process.
+        // The daemon must not notify the systemd unit, if any, that runs this command.
         .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
         .stdout(log)

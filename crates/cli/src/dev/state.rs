@@ -175,7 +175,7 @@ impl DevNode {
         self.dir.join("daemon.log")
     }
 
-    /// Its control address.
+    /// The address of its control port, which other nodes use to join it.
     pub(super) fn remote(&self) -> String {
         format!("{}:{}", self.address, super::up::CONTROL_PORT)
     }

@@ -1,4 +1,4 @@
-//! JSON as Go prints it.
+//! Formats JSON, indented or compact, exactly as the Docker CLI's Go encoder does.
 
 use serde_json::Value;
 

@@ -6,7 +6,8 @@ pub(crate) const MIN_WIDTH: usize = 10;
 /// Docker's space between columns.
 pub(crate) const PADDING: usize = 3;
 
-/// Replaces tabs by spaces so that columns line up. A column is a run of adjacent lines that have such a cell.
+/// Replaces tabs with spaces so that columns line up. As in `tabwriter`, a column spans only consecutive lines that
+/// have a tab-terminated cell at that position.
 pub(crate) fn align(text: &str, min_width: usize, padding: usize) -> String {
     let lines: Vec<Vec<&str>> = text.split('\n').map(|line| line.split('\t').collect()).collect();
     let mut widths: Vec<Vec<usize>> = lines.iter().map(|cells| vec![0; cells.len()]).collect();

@@ -45,8 +45,8 @@ impl GoTemplate {
         Ok(GoTemplate(template))
     }
 
-    /// Renders the template. A missing field is an error at the top level, where Docker has a struct, and `<no value>`
-    /// below it.
+    /// Renders the template. As in Docker, a missing top-level field is an error, and a missing nested field prints
+    /// `<no value>`.
     pub(crate) fn render(&self, data: &Json) -> Result<String, TemplateError> {
         let top = match data {
             Json::Object(fields) => Value::Object(fields.iter().map(|(k, v)| (k.clone(), to_value(v))).collect()),
@@ -56,8 +56,10 @@ impl GoTemplate {
     }
 }
 
-/// Rewrites Go features that the template engine lacks. The method call `{{.Label "name"}}` becomes `{{label .
-/// "name"}}`, and in `printf` the byte slice `.Spec.Data` becomes `(data .)`.
+/// Rewrites Go features that the template engine lacks.
+///
+/// The method call `{{.Label "name"}}` becomes `{{label . "name"}}`, and in `printf` the byte slice `.Spec.Data`
+/// becomes `(data .)`.
 fn rewrite_calls(text: &str) -> String {
     let actions = text.split("{{").enumerate().map(|(n, chunk)| {
         let end = if n == 0 { 0 } else { chunk.find("}}").unwrap_or(chunk.len()) };
@@ -229,8 +231,8 @@ fn data(args: &[Value]) -> FuncResult {
     Ok(Value::from(text))
 }
 
-/// Like Go's `index`, returns an empty string for a missing key in a string map such as labels. An empty map may itself
-/// be missing.
+/// Like Go's `index`, returns an empty string for a missing key in a string map such as labels. A missing map is
+/// treated as empty, because the daemon omits empty maps.
 fn index(args: &[Value]) -> FuncResult {
     let is_text = |value: &Value| matches!(value, Value::String(_));
     match args {

@@ -63,12 +63,12 @@ pub(crate) fn route(text: &str) -> Result<String, String> {
     text.parse::<NativeRoute>().map(|route| route.to_string()).map_err(|error| error.to_string())
 }
 
-/// `vip` or `dnsrr`.
+/// Parses an endpoint mode: `vip` or `dnsrr`.
 pub(crate) fn endpoint_mode(text: &str) -> Result<String, String> {
     one_of(&["vip", "dnsrr"])(&text.to_ascii_lowercase())
 }
 
-/// A boolean, as Go's `strconv.ParseBool` reads it.
+/// Parses a boolean like Go's `strconv.ParseBool`.
 pub(crate) fn go_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -96,7 +96,7 @@ pub(crate) fn int(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| format!("strconv.ParseInt: parsing {text:?}: invalid syntax"))
 }
 
-/// A number from 0 to 1.
+/// Parses a ratio from 0 to 1.
 pub(crate) fn ratio(text: &str) -> Result<f32, String> {
     match text.parse::<f32>() {
         Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(ratio),
@@ -105,7 +105,7 @@ pub(crate) fn ratio(text: &str) -> Result<f32, String> {
     }
 }
 
-/// A duration that is not negative.
+/// Parses a Go duration, which must not be negative.
 pub(crate) fn duration(text: &str) -> Result<GoDuration, String> {
     match text.parse::<GoDuration>() {
         Ok(duration) if duration.0 >= 0 => Ok(duration),
@@ -213,12 +213,12 @@ pub(crate) fn host(text: &str) -> Result<String, String> {
     Ok(format!("{address} {name}"))
 }
 
-/// An IP address.
+/// Parses and normalizes an IP address.
 pub(crate) fn ip(text: &str) -> Result<String, String> {
     text.trim().parse::<std::net::IpAddr>().map(|ip| ip.to_string()).map_err(|_| format!("{text} is not an ip address"))
 }
 
-/// `name=soft[:hard]`.
+/// Parses a ulimit: `name=soft[:hard]`.
 pub(crate) fn ulimit(text: &str) -> Result<Ulimit, String> {
     const NAMES: [&str; 15] = [
         "core",
@@ -262,7 +262,7 @@ pub(crate) fn capability(text: &str) -> Result<String, String> {
     }
 }
 
-/// `spread=node.labels.zone`.
+/// Parses a placement preference, such as `spread=node.labels.zone`.
 pub(crate) fn preference(text: &str) -> Result<PlacementPreference, String> {
     match text.split_once('=') {
         None | Some(("", _)) => Err("placement preference must be of the format \"<strategy>=<arg>\"".to_owned()),
@@ -282,7 +282,7 @@ pub(crate) fn normalize_constraint(text: &str) -> String {
     )
 }
 
-/// `active`, `pause` or `drain`.
+/// Parses a node availability: `active`, `pause` or `drain`.
 pub(crate) fn availability(text: &str) -> Result<String, String> {
     match text.to_ascii_lowercase().as_str() {
         known @ ("active" | "pause" | "drain") => Ok(known.to_owned()),

@@ -36,7 +36,7 @@ impl PortSelector {
     /// Removes the matching ports from `published`, and returns whether there were any. A single number means a target
     /// port, as in Docker, or a published port if no target port matches.
     pub(crate) fn remove_from(&self, published: &mut Vec<PortConfig>) -> bool {
-        // Positions by target and by published port.
+        // Maps each target and published port number to its indexes in `published`.
         let mut positions: BTreeMap<u32, BTreeSet<usize>> = BTreeMap::new();
         for (at, port) in published.iter().enumerate() {
             for number in [port.target_port, port.published_port] {
@@ -82,7 +82,7 @@ impl PortSelector {
 
     /// Returns whether `port` has one of the selected numbers, regardless of protocol and mode.
     pub(crate) fn shares_number(&self, port: &PortConfig) -> bool {
-        // The named ports are one range on each side.
+        // The selector's target ports form one contiguous range, and so do its published ports.
         let (Some(first), Some(last)) = (self.ports.first(), self.ports.last()) else { return false };
         let ranges = [first.target_port..=last.target_port, first.published_port..=last.published_port];
         [port.target_port, port.published_port].iter().any(|n| *n != 0 && ranges.iter().any(|range| range.contains(n)))

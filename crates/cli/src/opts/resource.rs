@@ -112,7 +112,7 @@ pub(crate) fn device(text: &str) -> Result<String, String> {
     if good && !text.contains(',') { Ok(text.to_owned()) } else { Err(bad()) }
 }
 
-/// `all`, a number, or `device=ID,ID`.
+/// Validates a GPU request: `all`, a number, or `device=ID,ID`.
 pub(crate) fn gpus(text: &str) -> Result<(), String> {
     let ids = |ids: &str| ids.split(',').all(|id| !id.trim().is_empty());
     let good = text == "all"

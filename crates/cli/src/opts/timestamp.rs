@@ -14,8 +14,8 @@ pub(crate) fn timestamp(flag: &str, text: &str, now: Duration) -> Result<String,
     })
 }
 
-/// Returns the host's current UTC offset. As in Docker, it is also applied to dates with different daylight saving
-/// time.
+/// Returns the host's current UTC offset. As in Docker, this offset is used for every date, even one on the other side
+/// of a daylight saving change.
 fn local_offset(now: Duration) -> Offset {
     let now = DateTime::from_timestamp(i64::try_from(now.as_secs()).unwrap_or_default(), 0).unwrap_or_default();
     Offset::from_seconds(now.with_timezone(&Local).offset().local_minus_utc()).unwrap_or(Offset::UTC)

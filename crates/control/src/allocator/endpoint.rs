@@ -31,8 +31,8 @@ pub(crate) struct Allocations {
 #[derive(Default)]
 struct NetworkAllocations {
     addresses: BTreeSet<IpAddr>,
-    /// For the ingress network, the nodes' addresses. Its subnet may overlap theirs, and a node treats packets to its
-    /// own address as local.
+    /// The nodes' own addresses, set only for the ingress network. They are never allocated: the ingress subnet may
+    /// contain them, and a node treats packets to its own address as local.
     nodes: BTreeSet<IpAddr>,
     /// The last allocated IPv4 and IPv6 address.
     newest: [Option<IpAddr>; 2],

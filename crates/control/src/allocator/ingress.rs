@@ -10,7 +10,7 @@ use store::{ObjectId, Snapshot, Transaction};
 
 /// The prefix length of the largest subnet that is added.
 const WIDEST_PREFIX: u8 = 16;
-/// The maximum number of subnets. A node may need an engine network for each.
+/// The maximum number of ingress subnets. A node may need a separate Docker Engine network for each.
 const SUBNETS_MAX: usize = 16;
 
 /// Adds a subnet to the ingress network if more than half of its addresses are in use and one of `services` is on it.
@@ -37,7 +37,8 @@ pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) 
     Some(transaction)
 }
 
-/// An agent of an earlier release cannot start tasks in an added subnet. A node that is down may never return, so it is ignored.
+/// Returns true if the node runs an earlier release, whose agent cannot start tasks in an added subnet. A node that is
+/// down is ignored, because it may never return.
 fn blocks_growth(node: &Node) -> bool {
     let is_old = node.description.as_ref().is_some_and(|d| d.reads_format < FORMAT_WITH_INGRESS_GROWTH);
     is_old && node.status.state != NodeState::Down
@@ -59,11 +60,11 @@ fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::Range
     })
 }
 
-/// Returns true if a service or task still has an address on the ingress network that it no longer needs.
+/// Returns true if `user`, a service or task, has an address on the ingress network that it no longer needs.
 ///
-/// Removing the last published port does not restart a service's tasks. They do not block the removal of the network,
-/// because the updater then replaces them. It does not do so for a job, a paused update, or an update that waits for
-/// other services.
+/// Removing a service's last published port does not restart its tasks, so they keep their addresses. Such tasks do not
+/// block the removal of the network, because the updater replaces them afterward. The updater does not do so for a job,
+/// a paused update, or an update that waits for other services, so this returns false for those.
 pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectId) -> bool {
     let service = match user {
         ObjectId::Service(id) => snapshot.service(id),

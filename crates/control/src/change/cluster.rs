@@ -144,7 +144,7 @@ fn apply_settings(
     let expiry = settings.spec.node_cert_expiry;
     cluster.spec = ClusterSpec { node_cert_expiry: before.spec.node_cert_expiry, ..settings.spec };
     cluster.set_node_cert_expiry(expiry, now);
-    // Once an external CA is configured, managers attest certificates with this key.
+    // Once an external CA is configured, managers use this key to attest that they approved a node certificate.
     if !cluster.spec.external_cas.is_empty() && cluster.security.attestation.is_none() {
         cluster.security.attestation = Some(AttestationKey { key: random_key(rng), required: false });
     }

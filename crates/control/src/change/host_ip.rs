@@ -1,4 +1,4 @@
-//! The upgrade gate for published ports that are bound to host addresses.
+//! Rejects published ports that are bound to specific host addresses until all nodes run a release that supports them.
 
 use super::Rejection;
 use model::persisted::FORMAT_WITH_HOST_IPS;
@@ -6,8 +6,9 @@ use model::{Node, NodeState, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// Rejects newly bound ports while a node runs an older release. An older manager would lose them from its state, and an older worker
-/// would keep them closed. A worker that is down does not count: it loses nothing.
+/// Rejects a spec that adds ports bound to host addresses while a node runs an older release. An older manager would
+/// drop the addresses from its state, and an older worker would keep the ports closed. Workers that are down are
+/// ignored, because they hold no state that could be lost.
 pub(super) fn check_supported(
     state: &Snapshot,
     spec: &ServiceSpec,

@@ -1,4 +1,5 @@
-//! Logins for the dashboard: `SWMWEB-1-<secret>`. Only a digest is stored.
+//! Creation, revocation and lookup of dashboard logins. A login token has the form `SWMWEB-1-<secret>`, and only its
+//! digest is stored.
 
 use super::Rejection;
 use model::{Cluster, Login, Timestamp, limits};

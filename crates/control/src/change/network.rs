@@ -114,7 +114,7 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
         return Err(Rejection::NetworkInUse { network: network.id.clone(), by: by.clone(), container });
     }
     let mut tx = Transaction::new(now);
-    // The control loops may not have released these yet.
+    // The control loops may not have released the VIPs that services no longer need, so release them here.
     for service in crate::allocator::ingress::without_virtual_ips(state, network) {
         tx.update(service);
     }

@@ -90,10 +90,11 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
     Ok(tx)
 }
 
-/// Extends the removal or update of a secret, so that no routed host loses its last certificate. `new` is the data after an update.
+/// Verifies that removing or updating a secret leaves every routed host with a certificate, and adds checks to `tx`
+/// that the other certificates are unchanged at commit time. `new` is the secret's data after an update.
 ///
 /// # Errors
-/// A host would lose HTTPS.
+/// Fails if a host would lose its last certificate.
 pub fn keep_https(
     state: &Snapshot,
     old: &Dependency,

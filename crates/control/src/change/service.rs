@@ -136,8 +136,8 @@ pub fn update(
         let mode = if new.spec.mode == service.spec.mode { &before.mode } else { &new.spec.mode };
         new.previous_spec = Some(ServiceSpec { mode: mode.clone(), ..before.clone() });
     }
-    // New secret or config data that is still rolling out is rolled back together with this change, because the service
-    // never fully ran with only the new data.
+    // If new secret or config data is still rolling out, keep the rollback target from before that rollout. The service
+    // never ran completely with the intermediate spec, so a rollback reverts both changes.
     if !rollback && is_rolling_out_data(service) {
         new.previous_spec.clone_from(&service.previous_spec);
     }

@@ -94,8 +94,8 @@ pub struct ServiceImpact {
     pub desired_after: u64,
     /// The lowest number of running tasks at any time.
     pub min_running: u64,
-    /// The total time during which fewer tasks run than are desired both before and after the change. Always zero for a
-    /// job.
+    /// The total time during which fewer tasks run than the lower of `desired_before` and `desired_after`. Always zero
+    /// for a job.
     pub degraded_for: Duration,
 }
 

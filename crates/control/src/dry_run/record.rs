@@ -13,8 +13,7 @@ pub(super) struct RunRecord {
     pub(super) steps: Vec<DryRunStep>,
     /// The number of steps beyond the limit.
     pub(super) omitted: usize,
-    /// The number of running tasks of each service from each point in time. The first entry is for the start of the
-    /// run.
+    /// For each service, a time series of its number of running tasks. The first entry is for the start of the run.
     pub(super) running: BTreeMap<ServiceId, Vec<(Duration, u64)>>,
     /// The duration of the run.
     pub(super) duration: Duration,
@@ -135,7 +134,8 @@ impl Recorder {
         at: Duration,
     ) {
         let from = before.node_id.clone();
-        // The step that placed a standby already stands for the end of the old task.
+        // If a standby (a replacement that was assigned to a node in advance) exists, the step that assigned it already
+        // reports the end of the old task.
         let is_standby = |t: &Arc<Task>| t.id != before.id && t.is_held_back() && t.node_id.is_some();
         let is_replaced =
             replaced_slots.contains(&slot_id(before)) || self.newest.get(&slot_id(before)).is_some_and(is_standby);

@@ -45,7 +45,7 @@ pub(super) fn compare(
     let (kept, mut warnings) =
         volumes::dry_run_notes([base, &run_result.changed, &run_result.end], transactions, affected.keys());
     notes.0.extend(kept);
-    // `unplaced` omits the tasks that wait without the change too.
+    // Warn about tasks that are unschedulable even without the change, because `unplaced` omits them.
     warnings.extend(volumes::pending_warnings(&run_result.end, |task| {
         (options.show_all_placements || affected.contains_key(&task.service_id)) && known.contains(&as_unplaced(task))
     }));

@@ -1,5 +1,5 @@
-//! Pure functions that attach the auth services named by `forwardauth` middlewares to the ingress network, where the
-//! proxies can reach them.
+//! Pure functions that attach authenticators to the ingress network, where the proxies can reach them. An authenticator
+//! is a service that a `forwardauth` middleware calls to authorize requests.
 
 use crate::allocator::endpoint::{ingress, is_in_mesh};
 use crate::change::service::with_spec;
@@ -8,7 +8,8 @@ use model::{Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
 
-/// Returns the next change that keeps exactly the authenticators reachable for the proxies, or `None` if there is nothing to do.
+/// Returns the next transaction that attaches a needed authenticator to the ingress network or unmarks one that is no
+/// longer needed, or `None` if there is nothing to do.
 pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let resolver = AuthenticatorResolver::new(snapshot);
     let resolved = snapshot.services().flat_map(|service| resolver.of(service)).filter_map(|(_, found)| found);

@@ -1,4 +1,5 @@
-//! Resolves the addresses of `forwardauth` middlewares to services. Pure.
+//! Resolves the host in the address of a `forwardauth` middleware to the swarm service that authorizes requests (the
+//! authenticator). It reads only a snapshot and makes no DNS queries.
 
 use model::{NetworkId, NetworkTarget, STACK_LABEL, Service};
 use std::cell::OnceCell;
@@ -33,11 +34,12 @@ impl<'a> AuthenticatorResolver<'a> {
         hosts.into_iter().map(|host| (host.clone(), self.resolve(service, &host))).collect()
     }
 
-    /// The client's own stack comes first, then its networks in the order of its spec. A name that several services share resolves
-    /// to none of them, because a service of any stack could otherwise approve requests.
+    /// Resolves `host` for `client`, the service that defines the middleware. It searches the client's own stack first,
+    /// then the client's networks in the order of its spec. A name that several services share resolves to none of
+    /// them, because a service of any stack could otherwise approve requests.
     ///
-    /// This deliberately differs from [`model::resolve_name`]: it accepts no network suffix, `tasks.` prefix or container
-    /// name, and it finds some services that share no network with the client.
+    /// This deliberately differs from [`model::resolve_name`]: it accepts no network suffix, `tasks.` prefix or
+    /// container name, and it finds some services that share no network with the client.
     fn resolve(&self, client: &Service, host: &str) -> Option<&'a Arc<Service>> {
         let names = self.names.get_or_init(|| names(self.snapshot));
         let on_network = |network: &NetworkId| names.get(&(network, host.to_ascii_lowercase())).cloned();
@@ -57,7 +59,9 @@ impl<'a> AuthenticatorResolver<'a> {
         if let Some(services) = found.first() {
             return only(services);
         }
-        // The full name of a service with a route needs no shared network. Within a stack, a name without a stack is a short name.
+        // A service that has a route can be found by its full name without a shared network. A client in a stack cannot
+        // find a service outside any stack this way, because it most likely means the short name of one of its own
+        // services.
         let is_full_name = |service: &Service| stack(client).is_none() || stack(service).is_some();
         self.named(host).filter(|service| service.effective_spec().has_routes() && is_full_name(service))
     }
@@ -71,7 +75,8 @@ fn stack(service: &Service) -> Option<&String> {
     service.spec.labels.get(STACK_LABEL)
 }
 
-/// Jobs, plugins and services on the networks `host` and `none` cannot join the ingress network.
+/// Returns true if the service can join the ingress network, as an authenticator must. Jobs, plugins and services on
+/// the `host` or `none` network cannot.
 fn can_authenticate(service: &Service) -> bool {
     let spec = service.effective_spec();
     !spec.mode.is_job()

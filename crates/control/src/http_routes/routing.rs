@@ -11,7 +11,7 @@ use store::Snapshot;
 const HTTP: u16 = 80;
 /// The ports that serve routes, unless the daemons are configured with others.
 pub(crate) const WEB_PORTS: [u16; 2] = [HTTP, 443];
-/// The most overridden routes that the warnings for one service list.
+/// The maximum number of overridden routes that are listed in the warnings for one service.
 const OVERRIDES_MAX: usize = 10;
 
 /// Returns the services that have routing labels, with those labels. The oldest service comes first and wins any
@@ -51,7 +51,8 @@ pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLa
     services.into_iter().zip(readings).collect()
 }
 
-/// Describes where a service's routes block or redirect requests that Traefik might serve, or lose requests in that way.
+/// Returns a warning for each case in which one route rejects or redirects requests meant for another, which Traefik
+/// might have served. The service may own either of the two routes.
 pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };

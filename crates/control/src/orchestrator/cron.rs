@@ -14,9 +14,9 @@ use store::Snapshot;
 /// The maximum number of missed times that are counted individually. The rest of a longer gap is skipped without
 /// counting.
 const MAX_COUNTED_MISSES: usize = 1000;
-/// If the schedule was processed further ahead than this, the clock was wrong and has since been corrected. Clock skew
-/// between managers is smaller, and running a job twice is better than not running it for as long as the clock was
-/// ahead.
+/// The furthest that a schedule's recorded progress may lie in the future. Beyond this, a wrong clock has since been
+/// corrected, and the progress is reset to now. Clock skew between managers is smaller, and running a job twice is
+/// better than not running it for as long as the clock was ahead.
 const MAX_CLOCK_AHEAD: Duration = Duration::from_secs(600);
 
 /// The result of advancing a schedule.

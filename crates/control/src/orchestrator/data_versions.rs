@@ -166,8 +166,8 @@ pub(crate) fn check_still_exist(planner: &mut Planner<'_>, service: &Service) {
     networks.for_each(|id| planner.check(Check::Exists { id: id.into() }));
 }
 
-/// Updates the data versions of tasks that accept new data in place, if their spec differs in nothing else that
-/// matters.
+/// Updates the data versions of existing tasks that are configured to reload data on a signal. A task is updated only
+/// if its spec differs from the service's in nothing but data versions and registry credentials.
 pub(crate) fn update_in_place(context: &ServiceContext<'_>, slots: &mut Slots) {
     let service = context.service;
     let desired = &service.spec.task;
@@ -217,7 +217,7 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
         if snapshot.is_payload_in_use(&payload.id) || planner.remaining_changes() == 0 {
             continue;
         }
-        // This plan rolls a service back to this version.
+        // Keep the version if this plan rolls a service back to it.
         if planner.relies_on(&(&payload.id).into()) {
             continue;
         }

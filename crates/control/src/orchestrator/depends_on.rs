@@ -54,8 +54,8 @@ pub(crate) fn defer_change(old: Option<&Service>, new: &mut Service) {
     new.progress.waits = waits;
 }
 
-/// Returns true if a change only removes ingress ports. It starts nothing that could wait, and another service may need
-/// the ports.
+/// Returns true if a change only removes ingress ports. Such a change is not deferred: it starts no tasks, and another
+/// service may need the ports.
 fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let [mut was, is] = [old, new].map(|spec| spec.endpoint.clone().unwrap_or_default());
     let kept = BTreeSet::from_iter(&is.ports);
@@ -72,7 +72,8 @@ fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) 
     }
 }
 
-/// Ends the wait on a rollback, unless the service has never started.
+/// Stops waiting for dependencies when a user rolls the service back. A service that has never started keeps waiting,
+/// unless it is a job.
 pub(crate) fn roll_back(service: &mut Service) {
     if service.progress.waits != Some(PendingChange { before: None }) || service.spec.mode.is_job() {
         clear_wait(service);

@@ -22,10 +22,10 @@ fn satisfies(spec: &TaskSpec, node: &Node) -> bool {
     spec.placement.as_ref().is_none_or(|p| p.is_met_by(node) && p.allows_platform_of(node))
 }
 
-/// Checks the node against the service's current spec, as SwarmKit does, so a removed constraint no longer binds a
-/// task. A constraint that was added after the task was created is rolled out by the updater, a few tasks at a time.
-/// Once that update is done, a change to the node takes effect immediately. For a job, a new constraint applies only to
-/// future runs.
+/// Returns true if the placement constraints allow the task to stay on the node. As in SwarmKit, the service's current
+/// spec applies, so a removed constraint no longer binds a task. A constraint that was added after the task was created
+/// is rolled out by the updater, a few tasks at a time. Once that update is done, a change to the node takes effect
+/// immediately. For a job, a new constraint applies only to future runs.
 fn meets_placement(service: &Service, task: &Task, node: &Node) -> bool {
     if satisfies(&service.spec.task, node) {
         return true;
@@ -47,7 +47,8 @@ fn has_capacity(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
         return true;
     }
     let mut tasks: Vec<&Arc<Task>> = snapshot.tasks_on_node(&node.id).filter(|t| t.is_active()).collect();
-    // A standby shares the reservations of the task that it replaces here, and is checked once that one is stopped.
+    // A standby (a replacement that is prepared but not yet started) shares the reservations of the task that it
+    // replaces on this node. It is checked only after that task has been stopped.
     let started = tasks.iter().filter(|t| !t.is_held_back()).map(|t| (t.service_id.clone(), t.slot_key()));
     let started: BTreeSet<_> = started.collect();
     tasks.retain(|t| !t.is_held_back() || !started.contains(&(t.service_id.clone(), t.slot_key())));

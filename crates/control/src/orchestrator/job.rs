@@ -107,8 +107,8 @@ fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState 
     let open =
         || slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible);
     let succeeded = |i: &SlotTask| i.task.status.state == TaskState::Complete;
-    // Check this first: a task that was abandoned with its node may turn out to have succeeded, but its replacements
-    // still run.
+    // Check for active tasks before checking for success: a task that was given up when its node went down may later
+    // report success while its replacement is still running.
     let is_active = match slot.is_wanted() {
         true => slot.present().any(|i| i.is_wanted() && !succeeded(i)),
         false => slot.newest().is_some_and(|newest| may_restart(slot, newest) && open()),

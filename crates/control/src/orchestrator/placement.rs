@@ -29,14 +29,16 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref());
     let mut spread = TaskDistribution::of(tasks, context.service.spec_version, context.now);
     standby::discount_old_tasks(slots, &mut spread);
-    // A plan can be truncated after any slot that starts a task. With a per-node replica limit, a task that stops in
-    // such a slot therefore frees capacity only for that slot.
+    // A plan that exceeds its budget can be cut off after any slot that starts a task, so the stops in later slots may
+    // not be committed. With a per-node replica limit, a task that stops in such a slot therefore frees capacity only
+    // for that slot.
     let is_limited =
         |i: &SlotTask| i.is_unplaced() && i.task.spec.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
     let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
     let kept_by = |slot: &Slot| -> Vec<NodeId> {
         let keeps = is_limited && slot.present().any(|i| i.is_new() || i.is_unplaced());
-        // The old task stays if its standby fails, so no other slot may take its place yet.
+        // The old task stays if its standby (the replacement being prepared) fails, so no other slot may use its
+        // capacity yet.
         let vacated = standby::vacated_node(slot).filter(|_| is_limited);
         vacated_nodes(snapshot, slot).filter(|_| keeps).chain(vacated).cloned().collect()
     };
@@ -45,8 +47,8 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
     for slot in slots.values_mut() {
         // A start-first replacement runs alongside the old task, so it cannot reuse that task's resources.
         let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
-        // The task would start as soon as it is assigned, but its predecessor's node has returned and still runs the
-        // predecessor.
+        // Skip a task that would start as soon as it is assigned while its predecessor may still be running, as happens
+        // when the predecessor's node has come back.
         let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
         if alone && slot.present().any(would_run) && !restart::is_free(context, slot) {
             continue;
@@ -163,8 +165,8 @@ fn fall_back_to_stop_first(
         let (new, old) = (new.task.clone(), old.task.clone());
         let request = TaskRequirements::new(&new.spec, &new.host_ports);
         let attachments = planner.attach(context.service);
-        // Reservations and addresses may be freed by other services, so wait for them. The other limits depend only on
-        // this service.
+        // Other services may free reserved resources, host ports and addresses, so wait a while for them. The other
+        // limits depend only on this service, so waiting would not help.
         let timeout = if request.reserves() || attachments.is_err() {
             limits::START_FIRST_CAPACITY_TIMEOUT
         } else {

@@ -61,7 +61,8 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
     let Ok(limit) = usize::try_from(if is_full { 0 } else { limit }) else { return };
     let update = context.service.current_update().map(|u| u.state);
     let updating = update.is_some_and(UpdateState::is_in_progress);
-    // Typical policies allow only a few attempts, so they still work.
+    // When the state is full, divide the retained restart history among the slots. Each slot keeps at least 10 tasks,
+    // which is enough for typical restart policies.
     let share = if is_full { (RESTART_HISTORY_WHEN_FULL / slots.len().max(1)).max(10) } else { usize::MAX };
     for slot in slots.values_mut() {
         // A completed update keeps retrying in the slots where it failed.

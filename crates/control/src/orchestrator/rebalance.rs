@@ -74,7 +74,7 @@ pub(crate) fn advance(
     if let Some(rebalance) = progress.rebalance.as_mut().filter(|r| r.moving.is_some()) {
         monitor_move(context, slots, rebalance)?;
     }
-    // A service that was created after the join was already scheduled with that node available.
+    // Ignore joins from before the service was created, because it was scheduled with those nodes available.
     let known = progress.joins_considered.max(service.meta.created_at);
     let join = planner.recent_join().filter(|(_, at)| *at > known);
     let mut helps = || !is_converged(context, slots) || best_move(context, slots, planner).is_some();
@@ -98,8 +98,8 @@ fn monitor_move(context: &mut ServiceContext<'_>, slots: &Slots, rebalance: &mut
     let monitor = config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT);
     let slot = slots.values().find(|s| s.items.iter().any(|i| i.task.id == current_move.task));
     let was_wanted = |i: &&SlotTask| context.snapshot.task(&i.task.id).is_some_and(|t| t.should_run());
-    // This plan's changes to the two tasks may not fit its transaction. Until they are committed, the move record
-    // explains why there are two.
+    // Keep the move record while the stored state has two active tasks in the slot. This plan may stop one of them, but
+    // that change may not fit in its transaction.
     if slot.is_some_and(|s| s.items.iter().filter(was_wanted).count() > 1) {
         return None;
     }
@@ -207,7 +207,7 @@ fn best_node(
 ) -> Option<NodeAssignment> {
     task.node_id.iter().for_each(|from| view.discount_task(from));
     let others = slots.values().flat_map(Slot::present).map(|i| i.task.as_ref()).filter(|t| t.id != task.id);
-    // A new request gives nodes another chance that failed to start a task before it.
+    // Ignore start failures from before the rebalance was requested, so that those nodes get another chance.
     let asked_at = context.service.progress.rebalance.as_ref().map(|r| r.asked_at);
     let never_ran = |t: &Task| t.status.state.is_terminal() && t.status.running_at.is_none();
     let others = others.filter(|t| !(never_ran(t) && Some(t.status.at) <= asked_at));

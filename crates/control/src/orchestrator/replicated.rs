@@ -31,11 +31,11 @@ fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
     }
 }
 
-/// Removes all but `keep` slots. Running slots are kept first, and among them the first task on each node before the
-/// second on any, so the nodes with the most replicas lose one first.
+/// Removes all but `keep` slots. Slots without a running task are removed first, and then those on the nodes with the
+/// most replicas.
 ///
-/// Data takes precedence: with per-slot volumes the lowest slots stay, and a single remaining replica stays on the node
-/// of its volume.
+/// Keeping data takes precedence: with per-slot volumes the lowest slots stay, and a single remaining replica stays on
+/// the node of its volume.
 fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
     let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
     let home = (keep == 1).then(|| VolumeLocator::new(context.snapshot).home_node(context.service)).flatten();

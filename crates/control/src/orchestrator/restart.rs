@@ -85,7 +85,7 @@ pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
         let recent = window.is_none_or(|w| end.since(i.task.status.at) <= w);
         i.ended_on_its_own() && i.task.spec_version == newest.task.spec_version && recent
     };
-    // The first task was not a restart.
+    // The count includes the first task, which was not a restart, hence `<=`.
     slot.present().filter(counts).count() as u64 <= max_attempts
 }
 
@@ -186,8 +186,8 @@ pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState 
     if !is_down(Some(node)) {
         return ShutdownState::Stopping;
     }
-    // A node that is down can be edited at any time, so only the time at which it went down shows which updates it may
-    // have received.
+    // The node can have received the stop request only if it was stored before the node went down. Compare with
+    // `down_since`, not the node's `updated_at`, because users can edit a node while it is down.
     let was_notified = |t: &&Arc<Task>| !t.should_run() && t.meta.updated_at < down_since(node);
     match snapshot.task(&task.id).filter(was_notified) {
         Some(stored) => {

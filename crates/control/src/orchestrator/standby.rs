@@ -39,8 +39,8 @@ pub(crate) fn is_supported(context: &ServiceContext<'_>) -> bool {
     context.service.spec.task.container().is_some() && managers.all(|n| n.supports_standby_tasks())
 }
 
-/// Stops the old tasks whose standby is ready; a paused update drops its standbys instead. `service` is the service as this pass
-/// of the updater leaves it.
+/// Stops each old task whose standby is ready. If the update is paused, stops the standbys instead. `service` includes
+/// the changes that the updater made in this pass.
 pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots, service: &Service) {
     // A rollback has just begun: the next pass finds the standbys outdated.
     if service.spec_version != context.service.spec_version {
@@ -77,7 +77,7 @@ pub(crate) fn resolve_deadlocks(
     let mut others = None;
     for slot in slots.values_mut() {
         let Some(Handover { old, standby }) = slot.handover().filter(|h| h.standby.node_id.is_none()) else { continue };
-        // Stopping the old task would not help a standby that its volume keeps off every node.
+        // If volume placement rules out every node for the standby, stopping the old task would not help.
         let Some(node) = allowed_node(planner, context.service, standby) else { continue };
         let must_stop = match planner.attach(context.service) {
             // The subnet is full: the standby can only get the old task's address.

@@ -18,8 +18,8 @@ struct UpdateProgress {
     outdated: Vec<SlotKey>,
     /// The number of updated slots whose new task is not running yet or whose update delay has not passed.
     busy: usize,
-    /// Slots in which a standby is tried after a failure. They count against the parallelism, because each stops an old task, but
-    /// do not keep the update from completing.
+    /// The number of slots that are trying another standby after a failure. They count against the parallelism, because
+    /// each stops an old task, but they do not keep the update from completing.
     retrying: usize,
     /// The slots whose old task still runs because its replacement failed, and whose restart delay for the next attempt
     /// has passed.
@@ -37,8 +37,9 @@ struct UpdateProgress {
 struct MonitorPeriod {
     /// The period for each task, from when it starts running.
     each: Duration,
-    /// Once the last new task has started: its start time, and the period that applies to each task from then on. As in
-    /// Docker, this period exceeds the update delay, so that a failure during the last delay is noticed.
+    /// Set once the last new task has started: its start time, and the extended period that applies to every new task
+    /// from then on. As in Docker, this period exceeds the update delay, so that a failure during the last delay is
+    /// noticed.
     last: Option<(Timestamp, Duration)>,
 }
 
@@ -122,8 +123,8 @@ fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
 }
 
 /// Returns the update or rollback configuration in effect. A rollback is never rolled back, and its configuration also
-/// applies to retries after it has completed. With another order, the old task could be stopped for a replacement that
-/// has already failed, and with another monitoring period, that failure could be missed.
+/// applies to retries after it has completed. If retries used the update configuration, a different order could stop
+/// the old task for a replacement that has already failed, and a different monitoring period could miss that failure.
 fn effective_config(service: &Service) -> UpdateConfig {
     let state = service.current_update().map(|u| u.state);
     let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
@@ -269,7 +270,8 @@ fn exceeds_failure_ratio(progress: &UpdateProgress, config: &UpdateConfig) -> bo
     progress.failed.len() as u128 * 1_000_000 > progress.slots as u128 * u128::from(config.max_failure_ratio_ppm)
 }
 
-/// Adds the slot's new task. With `keeps_running` a running task stays: until the new one runs (start-first) or is ready (stop-first).
+/// Adds the slot's new task and stops the old ones. If `keeps_running` is set, one running task is kept until the new
+/// one is running (start-first) or ready (stop-first).
 fn replace(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder, keeps_running: bool) {
     let running = |i: &SlotTask| i.is_wanted() && i.task.status.state == TaskState::Running;
     let keep = keeps_running && slot.present().any(running);
@@ -305,7 +307,8 @@ fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
         let outdated = is_outdated(context, slot);
         for item in slot.present_mut().filter(|i| i.is_wanted()) {
             let is_newest = Some(&item.task.id) == newest.as_ref();
-            // Either the new task is running, or it became outdated itself before it started.
+            // If the new task is running, stop the old one. If the new task became outdated before it started, stop it
+            // instead.
             if newest_is_good && !is_newest || !newest_is_good && outdated && is_newest {
                 item.stop(StopMode::Shutdown);
             }
@@ -367,8 +370,8 @@ fn roll_back(context: &ServiceContext<'_>, failed: &TaskId) -> Option<Service> {
     data_versions::replace_pruned_versions(context.snapshot, &mut previous);
     let mut rolled_back = with_spec(service, previous);
     if service.spec.task.payloads().eq(rolled_back.spec.task.payloads()) {
-        // If the data differs, the previous spec is kept as a record of the rolled-back versions, so that they are not
-        // rolled out again.
+        // Clear the previous spec only if both specs use the same secret and config data. Otherwise it is kept as a
+        // record of the rolled-back data versions, so that they are not rolled out again.
         rolled_back.previous_spec = None;
     }
     begin_rollback(

@@ -67,8 +67,8 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
             service_keys(&a.id, freed)
         }
         (Some(Object::Service(s)), None) => service_keys(&s.id, !s.endpoint.addresses.is_empty()),
-        // A network exists before and after the services that reference it. Only the ingress network is used
-        // implicitly.
+        // A network is created before the services that reference it and removed after them, so it affects none. The
+        // exception is the ingress network, which services use without naming it.
         (_, Some(Object::Network(n))) | (Some(Object::Network(n)), None) if !n.spec.ingress => BTreeSet::new(),
         (_, Some(Object::Secret(_) | Object::Config(_))) | (Some(Object::Secret(_) | Object::Config(_)), None) => {
             [ReconcileKey::Dependency(delta.id())].into()
@@ -136,7 +136,8 @@ fn service_keys(service: &ServiceId, freed: bool) -> BTreeSet<ReconcileKey> {
 
 fn task_changed(before: &Task, after: &Task) -> BTreeSet<ReconcileKey> {
     let (b, a) = (before.status.state, after.status.state);
-    // Intermediate states matter only to the agent, except that an old task waits for its standby to be ready.
+    // Intermediate states matter only to the agent. The exception is a standby (a replacement prepared in advance) that
+    // becomes ready, because the old task can then be stopped.
     let is_prepared = a == TaskState::Ready && after.is_held_back();
     let is_significant = a != b && (a.is_terminal() || a == TaskState::Running || is_prepared);
     if is_significant || before.desired != after.desired || before.node_id != after.node_id {

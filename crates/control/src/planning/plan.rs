@@ -80,8 +80,8 @@ pub(crate) struct ChangeGroup {
     pub(crate) owner_node: Option<NodeId>,
 }
 
-/// How long after a node starts to accept tasks it can trigger a rebalance. This bounds the effects of a join without a
-/// write to each service that needs no rebalance.
+/// How long after a node starts to accept tasks it can trigger a rebalance. The join expires by time, so that services
+/// that need no rebalance do not each need a write to record that they have handled it.
 const JOIN_WINDOW: Duration = Duration::from_secs(600);
 
 /// The size of a change in addition to its task: the field names, IDs and versions of the change and its check.
@@ -254,7 +254,7 @@ impl<'a> Planner<'a> {
         let puts: Vec<Arc<Task>> = group.create.iter().chain(&group.update).cloned().collect();
         let bytes = puts.iter().map(|t| self.measure(t)).sum::<usize>() + changes * CHANGE_OVERHEAD_BYTES;
         if self.has_groups && (changes > self.remaining_changes() || bytes > self.budget.bytes) {
-            // The remaining budget is not worth a pass over all other services.
+            // Mark the budget as exhausted: what remains is not worth a pass over all other services.
             self.budget.bytes = 0;
             return false;
         }

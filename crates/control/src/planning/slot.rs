@@ -75,7 +75,8 @@ pub(crate) struct RestartState {
     pub(crate) failures: u32,
 }
 
-/// A running task and the standby that is to replace it.
+/// A running task and its standby: the replacement that is prepared, but not started until the running task has
+/// stopped.
 pub(crate) struct Handover<'a> {
     pub(crate) old: &'a Task,
     pub(crate) standby: &'a Task,

@@ -133,7 +133,7 @@ pub(super) fn missing_plugins<'a>(
         plugins
             .is_none_or(|p| p.iter().any(|(k, n)| k == kind && (n == name || n.strip_suffix(":latest") == Some(name))))
     };
-    // An engine that lists no log driver at all does not report them.
+    // If an engine lists no log drivers at all, assume that it does not report them, and skip the check.
     let reports_log_drivers = plugins.is_some_and(|p| p.iter().any(|(kind, _)| kind == "Log"));
     let volumes = request.volume_drivers.iter().map(|d| ("Volume", *d));
     let logs = request.log_driver.into_iter().filter(move |_| reports_log_drivers).map(|d| ("Log", d));

@@ -133,7 +133,7 @@ impl TaskDistribution {
                 unable.extend(never_started(task).then_some(node));
             }
         }
-        // A node that could not even start a task (its disk is full, for example) comes last immediately.
+        // Penalize a node that could not even start a task (its disk is full, for example) after a single failure.
         for node in unable {
             let failures = count(&mut spread.failures, node);
             *failures = (*failures).max(limits::NODE_FAILURES_MAX);

@@ -16,7 +16,7 @@ pub(super) struct Rank {
     pub(super) node: usize,
 }
 
-/// A node in the decision tree.
+/// A swarm node, as a leaf of the decision tree.
 #[derive(Debug)]
 pub(super) struct Leaf<'a> {
     /// The node's value for each preference, outermost first.

@@ -1,4 +1,4 @@
-//! Certificates that the swarm fails to order or renew, for `info`, `service why` and the metrics.
+//! Reports failed ACME certificate orders and renewals in `info`, `service why` and the metrics.
 
 use crate::plural::pluralize;
 use model::{CertificateOrder, Timestamp};

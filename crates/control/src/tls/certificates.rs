@@ -104,7 +104,7 @@ pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Due
     renewal_queries.truncate(MAX_CONCURRENT_ORDERS);
     for host in with_route {
         let order = cluster.acme.orders.get(&host);
-        // A retry time further in the future was written by an incorrect clock.
+        // A retry time beyond the longest possible delay was written by an incorrect clock and is ignored.
         let longest = if order.is_some_and(|order| order.is_limited) {
             MAX_RETRY_AFTER
         } else {

@@ -63,7 +63,7 @@ impl RenewalInfo {
     }
 }
 
-/// FNV-1a.
+/// Returns the 64-bit FNV-1a hash of the text, which is the same on every manager.
 pub(crate) fn hash(text: &str) -> u64 {
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }

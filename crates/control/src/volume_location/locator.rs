@@ -1,4 +1,5 @@
-//! Decides which node a task with pinned volumes may run on, and explains why a task has to wait.
+//! Decides which node a task may run on if it has pinned volumes (local volumes that tie it to their node), and
+//! explains why a task has to wait.
 
 use super::observe::{Evidence, observe, on_node_loss, relocate};
 use super::pinned_volumes;
@@ -118,7 +119,7 @@ impl<'a> VolumeLocator<'a> {
         Some(VolumeLocation { copy: copy.clone(), volume: name })
     }
 
-    /// Returns the target of a service with `start-empty`.
+    /// Returns the target of a service whose volume policy is `start-empty`, which may move it away from its data.
     fn failover_target(
         &mut self,
         service: &ServiceName,
@@ -186,7 +187,8 @@ fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &Volume
     others.filter(|name| snapshot.service_named(name).is_some_and(|service| waits(service))).cloned().collect()
 }
 
-/// Returns the newest current copy whose node is not lost to a task with this spec.
+/// Returns the newest copy that a service still uses and whose node is usable: not removed, down, drained, or excluded
+/// by the spec's placement.
 fn reachable<'v>(snapshot: &Snapshot, spec: &TaskSpec, volume: &'v Volume) -> Option<&'v VolumeCopy> {
     let mut current = volume.copies.iter().filter(|copy| !copy.services.is_empty());
     current.rfind(|copy| !obstacle(snapshot, spec, copy).is_some_and(Obstacle::allows_failover))
@@ -241,7 +243,7 @@ impl VolumeLocation {
 // === impl Obstacle ===
 
 impl Obstacle {
-    /// Returns true if the node is lost to every service.
+    /// Returns true if the node is unavailable to every service, regardless of constraints.
     fn is_node_loss(self) -> bool {
         matches!(self, Obstacle::Removed | Obstacle::Drained | Obstacle::Down)
     }

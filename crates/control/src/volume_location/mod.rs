@@ -1,4 +1,4 @@
-//! The location of named local volumes, and the nodes on which it allows a task to run.
+//! Tracks which node holds each named local volume, and decides where a task that mounts it may run.
 //!
 //! A mount is *pinned* when its volume belongs to one slot ([`model::LocalMount::is_pinned_in`]). The location of such
 //! a volume is derived from its record and from the tasks that mount it (`observe`). `locator` decides where the next

@@ -94,7 +94,8 @@ pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
         if old.node == *node {
             return;
         }
-        // Idle services move along. Otherwise a nightly backup job would keep reading the outdated copy.
+        // Other services that use this copy move with it if they have no live task and allow failover. Otherwise a
+        // nightly backup job would keep reading the outdated copy.
         let follows = |name: &&ServiceName| {
             let Some(service) = snapshot.service_named(name) else { return false };
             on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty
@@ -167,8 +168,8 @@ fn is_live(snapshot: &Snapshot, task: &Task) -> bool {
     task.is_active() && !is_down(node) && node.is_some_and(|n| n.spec.availability != Availability::Drain)
 }
 
-/// Returns true if the volume is pinned for the task. The mode of a removed service follows from the tasks that it left, and
-/// is cached in `single_slot`.
+/// Returns true if the volume ties the task to its node. For a removed service, whether it had a single slot is
+/// inferred from its remaining tasks and cached in `single_slot`.
 fn pins(snapshot: &Snapshot, task: &Task, name: &VolumeName, single_slot: &mut BTreeMap<ServiceId, bool>) -> bool {
     if let Some(service) = snapshot.service(&task.service_id) {
         return pinned_volumes(task, &service.spec.mode).any(|pinned| pinned == *name);

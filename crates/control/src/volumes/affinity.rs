@@ -42,12 +42,13 @@ impl Affinity {
         if task.for_node.is_some() || !task.spec.has_local_volumes() {
             return Affinity::None;
         }
-        // The label takes effect immediately, even while the rest of an update waits for other services.
+        // Use the stored service, so that a change to its volume policy label takes effect immediately, even while the
+        // rest of the update waits for other services.
         let snapshot = context.snapshot;
         let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
         let mode = &service.spec.mode;
         if pinned_volumes(task, mode).next().is_none() {
-            // A service that was scaled up may have lost its task history, but not its record.
+            // A service that was scaled up may have lost its task history, so fall back to the volume's record.
             let recorded = || {
                 let mut records = task.local_mounts().filter_map(|mount| snapshot.volume(&mount.name));
                 records.find_map(|volume| volume.copy_of(&service.spec.name)).map(|copy| &copy.node)
@@ -114,7 +115,8 @@ impl Affinity {
     }
 }
 
-/// Makes the plan fail if the node returns or a label changes before a task is placed away from its data.
+/// Adds checks for a plan that places a task away from its data, so that the commit fails if the volume's node returns
+/// or the volume policy changes in the meantime.
 fn check_failover(planner: &mut Planner<'_>, location: &VolumeLocation) {
     let snapshot = planner.snapshot;
     let services = location.copy.services.iter().filter_map(|name| snapshot.service_named(name));

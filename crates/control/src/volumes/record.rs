@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Check, Snapshot};
 
-/// Returns a current or future manager that could not decode a volume record. Once records exist, no such manager can
-/// work anyway.
+/// Returns a current or future manager that could not decode a volume record. Returns `None` once records exist,
+/// because such a manager already cannot read the state.
 pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     if snapshot.volumes().len() > 0 {
         return None;
@@ -18,8 +18,8 @@ pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     snapshot.nodes().find(|n| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes())
 }
 
-/// Stores the locations that the service's tasks show. Returns false if the transaction is full. The caller must then leave the
-/// tasks alone, because they are the only evidence.
+/// Records the volume locations that the service's started tasks reveal. Returns false if the transaction is full. The
+/// caller must then leave the tasks unchanged, because they are the only evidence of those locations.
 pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots: &Slots) -> bool {
     let snapshot = planner.snapshot;
     let mode = snapshot.service(id).map(|service| &service.spec.mode);
@@ -32,7 +32,7 @@ pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots:
         return true;
     }
     for name in outdated {
-        // Another service of this plan has already stored it, with the evidence of all services.
+        // This plan has already stored the record while reconciling another service, using the tasks of all services.
         if planner.relies_on(&(&name).into()) {
             continue;
         }
@@ -80,7 +80,8 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
     if !planner.writes_volumes() || snapshot.volumes().len() <= limits::UNUSED_VOLUMES_MAX {
         return;
     }
-    // The index of users has only the first slot of a service. Its other slots may be scaled away for now.
+    // The store's reference index covers only the volumes of a service's first slot. Keep the records of its other
+    // slots too, because the service may be scaled down only temporarily.
     let has_slots = |name: &ServiceName| {
         snapshot.service_named(name).is_some_and(|service| service.local_mounts(1).any(|mount| mount.per_slot))
     };

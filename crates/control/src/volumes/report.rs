@@ -37,7 +37,8 @@ pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {
 const POLICY_REMEDY: &str =
     "To wait for the node instead, run `swarmlite swarm update --policy volume-on-node-loss=wait`";
 
-/// Returns true if tasks fail over only because the swarm is older than the setting.
+/// Returns true if tasks start on another node without their data only because the swarm was created before the volume
+/// policy existed, and no label sets that policy.
 fn fails_over_by_default(snapshot: &Snapshot, service: Option<&ServiceSpec>) -> bool {
     snapshot.cluster().is_some_and(|cluster| {
         cluster.spec.initial_on_node_loss == OnNodeLoss::StartEmpty
@@ -140,7 +141,8 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             ));
         }
     }
-    // The next two describe ordinary setups as well, so they are reported only by the change that introduces them.
+    // Sharing warnings also apply to ordinary setups, so they are reported only for the change that introduces the
+    // mount.
     let had_mount = |volume: &VolumeName| {
         let before = service.previous_spec.clone().map(|spec| Service { spec, ..service.clone() });
         before.is_some_and(|before| {

@@ -296,7 +296,8 @@ impl<'a> Explainer<'a> {
             self.snapshot.nodes().filter(|n| eligibility(self.snapshot, &n.id, spec) == Eligibility::Ineligible);
         let reason = |n: &model::Node| {
             let unmet = spec.placement.as_ref().and_then(|p| p.unmet(n).next().map(|c| crate::scheduler::unmet(c, n)));
-            // A node that is down may return, but a constraint would still exclude it.
+            // If a node is both down and excluded by a constraint, report the constraint, which would still apply after
+            // the node returns.
             let counts = n.status.state != NodeState::Ready || self.view.takes_tasks(&n.id);
             unmet.filter(|_| counts).unwrap_or_else(|| crate::scheduler::unavailable(n))
         };

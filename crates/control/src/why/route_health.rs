@@ -1,4 +1,5 @@
-//! Faults that keep HTTP requests from a service although its tasks run.
+//! Diagnoses why HTTP requests do not reach a service whose tasks are running, for example because no proxy is running
+//! or a task does not listen on the route's port.
 
 use super::format::{DisplayNames, join_list};
 use crate::http_routes::routing;
@@ -57,7 +58,8 @@ impl<'a> RouteHealth<'a> {
         let Some(cluster) = self.snapshot.cluster().filter(|_| service.spec.has_routes()) else { return Vec::new() };
         let policy = &cluster.spec.policy;
         if policy.route_nodes.is_none() {
-            // Traefik serves its own labels then.
+            // With built-in routing off, Traefik labels are left to Traefik, so only the service's own routes are a
+            // fault.
             let message =
                 "no node serves its routes, because routing is turned off: run `swarm update --route-nodes managers`";
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
@@ -68,7 +70,8 @@ impl<'a> RouteHealth<'a> {
             return Vec::new();
         }
         let of_nodes = self.node_faults.get_or_init(|| node_faults(self.snapshot)).iter().map(|fault| lasting(fault));
-        // A Traefik that holds the web ports serves its own labels, whether or not the proxy runs.
+        // If a Traefik service publishes the web ports, it serves the routes in Traefik labels, whether or not the
+        // built-in proxy is running.
         let needs_proxy =
             || !service.spec.routes.is_empty() || !*self.has_traefik.get_or_init(|| has_traefik(self.snapshot));
         let of_nodes = of_nodes.filter(|_| needs_proxy());
@@ -92,7 +95,8 @@ impl<'a> RouteHealth<'a> {
         let subject =
             format!("{} {}", join_list(&names, "and", NAMED_MAX), if names.len() == 1 { "does" } else { "do" });
         let is_starting = |(task, listeners): &(&Task, &Listeners)| {
-            // Other loopback ports belong to helpers, such as a database, that start before the web server.
+            // Only the route's port counts if it is bound to loopback. Other loopback ports may belong to helpers, such
+            // as a database, that start before the web server, so the task gets the longer limit.
             let mut candidates = port
                 .map_or([Some(Listeners::HTTP_PORT), listeners.exposed_port], |p| [Some(p), None])
                 .into_iter()
@@ -178,7 +182,8 @@ fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
         .collect()
 }
 
-/// Returns false for a route that may never reach a task. Traefik requires a port even then, so stack files name an arbitrary one.
+/// Returns false if the route may never forward a request to a task, as with a redirect. Traefik requires a port even
+/// for such routes, so stack files name an arbitrary one, which must not be checked.
 fn forwards(route: &Route) -> bool {
     let may_redirect = route.middlewares.steps.iter().any(|step| matches!(step, routes::MiddlewareStep::Redirect(..)));
     !route.is_blocked() && !route.is_noop && !route.is_https_redirect() && !may_redirect

@@ -8,7 +8,7 @@ use routes::{Resolution, RouteTable};
 use std::collections::BTreeSet;
 use store::{Kind, Snapshot};
 
-/// Returns one sentence for each problem or remark.
+/// Returns one sentence for each problem with, or remark about, the service's routes.
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Vec<String> {
     let Some(cluster) = snapshot.cluster() else { return Vec::new() };
     let policy = &cluster.spec.policy;

@@ -138,7 +138,7 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
 fn describe_held_back(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
     let before: Vec<&SlotTask> = slot.present().filter(|i| i.task.id != task.id && !i.is_wanted()).collect();
     let delay = restart_delay(explainer.service, task.failures);
-    // As in the control loops, a clock that went back by more than the delay ends it.
+    // A start time further away than the restart delay means that the clock went back, so the delay is treated as over.
     if let Some(at) = task.run_after.filter(|at| *at > explainer.now && at.since(explainer.now) <= delay) {
         let last = before.iter().rev().find(|i| i.ended_on_its_own());
         let cause = last.map_or_else(String::new, |i| format!(": {}", describe_failure(&i.task, task.failures)));

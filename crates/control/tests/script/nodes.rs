@@ -5,7 +5,7 @@ use super::{Script, number};
 use model::{Availability, GenericResource, NodeSpec, Resources, Role};
 
 impl Script {
-    /// `nodes a b c cpu=4 memory=8g platform=linux/arm64 gpu=2:generic zone=north`
+    /// `nodes a b c cpu=4 memory=8g platform=linux/arm64 generic.gpu=2 zone=north`: adds nodes with these properties.
     pub(super) fn join(&mut self, words: &[&str]) -> Result<String, String> {
         let (properties, names): (Vec<&str>, Vec<&str>) = words.iter().partition(|w| w.contains('='));
         for name in names {

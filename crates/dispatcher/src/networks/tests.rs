@@ -64,7 +64,7 @@ fn node(n: u64) -> model::Node {
     model::Node { id: id(n), description, ..testing::node("h") }
 }
 
-/// A task on the network and on a node.
+/// Returns a task with an address on the test network, assigned to node `on`.
 fn task(n: u64, on: u64, state: TaskState) -> Task {
     let addresses = vec![format!("10.0.1.{n}/24").parse().unwrap()];
     let attachments = vec![Attachment { network: network().id, addresses, aliases: Vec::new() }];

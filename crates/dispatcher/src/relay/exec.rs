@@ -76,7 +76,8 @@ impl Relay<ExecCalls> {
         mut messages: Streaming<ManagerMessage>,
         out: &mpsc::Sender<Result<AgentMessage, Status>>,
     ) {
-        // A manager that found the agent elsewhere sends nothing more.
+        // The calling manager sends the call only if it chose this manager, and nothing if it found the agent
+        // elsewhere.
         let Ok(ManagerMessage { body: Some(manager_message::Body::Call(call)) }) = first_message(&mut messages).await
         else {
             return;

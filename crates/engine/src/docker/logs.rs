@@ -144,7 +144,7 @@ impl LogDecoder {
         let cuts = LINE_SPLIT_BYTES.iter().map(|bytes| head + bytes).filter(|cut| *cut < known);
         let cut = cuts.filter(|cut| timestamp(&self.buffer[*cut..]).is_some()).min();
         let over = (at_eof || known > MAX_RECORD_BYTES).then_some(known).filter(|n| *n > 0);
-        // The buffer may end in the middle of a timestamp.
+        // If the buffer ends in the middle of a timestamp, neither `cut` nor `whole` is set until more data arrives.
         let whole = end.or(over);
         cut.or(whole)
     }

@@ -191,8 +191,9 @@ impl DockerEngine {
         Ok(self.cache_root(&info))
     }
 
-    /// Returns the volumes, given with their drivers, whose data is not on this node's disk. A volume that existed before its
-    /// service has options that only the engine knows.
+    /// Takes a map from volume name to driver and returns the volumes whose data is not on this node's disk. Volumes of
+    /// the `local` driver are inspected, because one that existed before its service may have options that only the
+    /// engine knows.
     async fn non_local_volumes(
         &self,
         client: &Docker,

@@ -143,7 +143,8 @@ impl Networks for DockerEngine {
     }
 }
 
-/// Only Engine 28 writes IPv4-mapped addresses into hosts files.
+/// Returns the directory with the containers' hosts files if they need repair. Only Engine 28 writes IPv4-mapped
+/// addresses into them.
 pub(super) fn mapped_hosts_dir(info: &SystemInfo) -> Option<PathBuf> {
     let is_affected = info.server_version.as_deref()?.starts_with("28.");
     info.docker_root_dir.as_deref().filter(|_| is_affected).map(|root| Path::new(root).join("containers"))

@@ -49,7 +49,8 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
     }
 }
 
-/// Administrators choose the names of runtimes, so every unknown one counts as a sandbox.
+/// Returns whether a runtime may isolate containers from the host's kernel. Administrators choose the names of
+/// runtimes, so every unknown name is treated as a sandbox.
 fn is_sandbox(runtime: &str) -> bool {
     let uses_host_kernel = |word| ["runc", "crun", "youki", "nvidia", "oci"].contains(&word);
     !runtime.is_empty() && !runtime.split(['.', '-']).any(uses_host_kernel)

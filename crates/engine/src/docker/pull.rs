@@ -68,7 +68,7 @@ fn is_fresh(ended: Instant) -> bool {
 /// A parsed image reference.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ImageReference {
-    /// With `:latest` when it has neither tag nor digest.
+    /// The complete reference, with `:latest` appended if it has neither a tag nor a digest.
     pub(super) full: String,
     /// Whether the reference has a digest, and therefore names immutable content.
     by_digest: bool,
@@ -136,9 +136,10 @@ impl DockerEngine {
         Ok(may_skip && self.local_image(&reference.full).await? == LocalImage::Complete)
     }
 
-    /// Does not use bollard, which rejects the `"RootFS": {}` of an image for another platform.
+    /// Returns how much of the image the engine has. Uses a raw request, because bollard rejects the `"RootFS": {}` of
+    /// an image for another platform.
     async fn local_image(&self, image: &str) -> Result<LocalImage, EngineError> {
-        // Anything else would change the request's path or query.
+        // Any other character could change the request's path or query.
         if !image.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-+:/@[]".contains(&b)) {
             return Err(EngineError::Rejected(format!("invalid reference format: {image:?}")));
         }

@@ -73,7 +73,8 @@ impl BindMounts {
             return Err(io::Error::other("the container's process is in the host's mount namespace"));
         }
         #[allow(deprecated)]
-        // the replacement is unsafe only because of file descriptor tables, which this does not unshare
+        // The non-deprecated `unshare_unsafe` is unsafe only because of file descriptor tables, which this call does
+        // not unshare.
         rustix::thread::unshare(UnshareFlags::FS)?;
         rustix::thread::move_into_link_name_space(container.as_fd(), Some(LinkNameSpaceType::Mount))?;
         self.targets.iter().zip(new).try_for_each(|(target, new)| target.replace(&source_stat, &new))

@@ -32,14 +32,15 @@ pub(super) async fn listeners(container: &ContainerState) -> Option<Listeners> {
     let read = move || {
         let open = |name: &str| fs::File::open(process.join("net").join(name)).map(BufReader::new).ok();
         add_listeners(&mut listeners, open("tcp")?);
-        // A kernel without IPv6 has no such list.
+        // A kernel without IPv6 has no `tcp6` table.
         open("tcp6").into_iter().for_each(|list| add_listeners(&mut listeners, list));
         has_own_network(&process)?.then_some(listeners)
     };
     tokio::task::spawn_blocking(read).await.ok()?
 }
 
-/// Reads only the start of the list: the kernel puts listening sockets before connections, which may be many.
+/// Adds the listening ports of a socket table such as `/proc/net/tcp`. Reads only the start of the table: the kernel
+/// lists listening sockets before connections, of which there may be many.
 fn add_listeners(listeners: &mut Listeners, list: impl BufRead) {
     let engine_dns = format!("{:08X}", u32::from_ne_bytes(ENGINE_DNS));
     for line in list.lines().skip(1).map_while(Result::ok) {

@@ -37,7 +37,7 @@ static MOUNT_LOCK: Mutex<()> = Mutex::new(());
 #[derive(Debug, Clone)]
 pub(super) struct TmpfsFiles {
     base: Arc<Path>,
-    /// The engine, used to look up its user namespace mapping. `None` if IDs are not remapped.
+    /// The engine, used to look up its user namespace mapping. With `None` (in tests), IDs are not remapped.
     engine: Option<DockerEngine>,
 }
 

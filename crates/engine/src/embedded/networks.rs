@@ -65,7 +65,7 @@ impl EmbeddedEngine {
         self.inner.with(|s, _| s.sockets = Some(sockets));
     }
 
-    /// Sets the listeners of every container. Initially none can be seen.
+    /// Sets the listening ports reported for every container. Initially none are visible.
     pub fn set_listeners(&self, listeners: model::Listeners) {
         self.inner.with(|s, _| s.listeners = Some(listeners));
     }

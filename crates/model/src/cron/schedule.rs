@@ -32,9 +32,9 @@ pub struct Schedule {
     months: u64,
     /// 0 is Sunday.
     weekdays: u64,
-    /// The hour begins with `*`.
+    /// Whether the hour field begins with `*`, which makes the schedule follow elapsed hours across clock changes.
     every_hour: bool,
-    /// Neither the day of the month nor the day of the week begins with `*`.
+    /// Whether a date needs to match only one of the two day fields. True if neither field begins with `*`.
     either_day: bool,
 }
 

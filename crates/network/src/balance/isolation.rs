@@ -17,7 +17,7 @@ const MASK: u32 = 0xff00_0000;
 /// The bridges of Proxmox, LXC, LXD and Incus. Their guests also have `veth*` ports, but they are hosts on the network.
 const GUEST_BRIDGES: [&str; 4] = ["vmbr", "lxcbr", "lxdbr", "incusbr"];
 
-/// Removes the bridge table, if there is one.
+/// The nftables commands that remove the bridge table, if there is one.
 pub(super) const REMOVAL: &str = "table bridge swarmlite_mesh\ndelete table bridge swarmlite_mesh\n";
 
 /// Returns the rules. Replies pass, and so do connections to ports that the engine publishes.

@@ -54,8 +54,9 @@ pub struct Mesh {
     ports: PortTable,
     /// All containers on the ingress network, and whether each is ready.
     containers: BTreeMap<Ipv4Addr, bool>,
-    /// Client and container pairs that need masquerading, because replies would not return through this node: the
-    /// client has the container's own address or that of its node. Only that node knows its other addresses.
+    /// Client and container address pairs that need masquerading, because replies would not return through this node:
+    /// the client is the container itself, or the container's node. Connections from that node's other addresses are
+    /// masqueraded there, because only it knows them.
     masqueraded: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// The subnets of other swarm networks. Clients from them need masquerading, because a container would reply
     /// through that network.
@@ -175,7 +176,7 @@ impl Mesh {
         self.ports.ports()
     }
 
-    /// The IPv6 addresses and ports to listen on, and the containers behind each.
+    /// Returns the IPv6 addresses and ports to listen on, with the containers behind each.
     pub(crate) fn ipv6_ports(&self) -> impl Iterator<Item = ((Protocol, SocketAddrV6), Upstream)> {
         self.ports().flat_map(move |port| {
             let listener = move |address| (port.0, SocketAddrV6::new(address, port.1, 0, 0));
@@ -206,7 +207,8 @@ impl Rules for Mesh {
         let by = set_mark_bit(BY_CONTAINER);
         let to_port = "fib daddr type local meta l4proto . th dport vmap @ports";
         let to_bound_port = "fib daddr type local ip daddr . meta l4proto . th dport vmap @bound_ports";
-        // Translation precedes the kernel's check that packets for loopback addresses come from this node.
+        // DNAT runs before the kernel rejects external packets for loopback addresses, so ports bound to such an
+        // address are excluded here.
         let from_outside = format!("{to_port}\n  ip daddr != 127.0.0.0/8 {to_bound_port}");
         let from_outside = nat_chains("from_outside", "prerouting", -105, &from_outside);
         let from_here = format!("ip daddr {SYSTEMD_RESOLVED} th dport 53 accept\n  {to_port}\n  {to_bound_port}");
@@ -361,7 +363,7 @@ impl Rules for Mesh {
             [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|p| protocol_number(*p) == flow.protocol);
         let is_published = protocol.is_some_and(|protocol| self.ports.is_open(protocol, to));
         if at.ip() == to.ip() {
-            // The IPv6 relay sends straight to containers.
+            // The flow was not translated. That is expected for the IPv6 relay, which sends directly to containers.
             let is_relayed = self.containers.contains_key(to.ip());
             return flow.has_reply || protocol != Some(Protocol::Udp) || !is_published || is_relayed;
         }
@@ -369,8 +371,8 @@ impl Rules for Mesh {
             (true, _) if flow.is_established() => true,
             (true, _) => protocol.is_some_and(|protocol| self.ports.forwards(protocol, to, at)),
             (false, Some(before)) => !before.containers.contains_key(at.ip()),
-            // A process that has just started does not know the earlier containers, but only its own rules translate
-            // published ports.
+            // After a restart, the earlier containers are unknown. Only these rules translate published ports, so a
+            // translated flow to one must be stale.
             (false, None) => !is_published,
         }
     }
@@ -384,7 +386,8 @@ fn format_peer_mark(([a, b, c, d, e, f], mark): (&[u8; 6], &u32)) -> String {
     format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x} : {mark:#x}")
 }
 
-/// The statements that mark a connection to a published port, and its first packet. Later packets are marked by their connection.
+/// Returns the statements that mark a connection to a published port, and its first packet. Later packets get their
+/// mark from the connection mark.
 fn marking() -> String {
     format!("{} meta mark set {TO_CONTAINERS:#x}", set_mark_bit(FOR_CONTAINER))
 }

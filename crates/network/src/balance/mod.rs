@@ -93,7 +93,7 @@ impl<A: Rules, B: Rules> Rules for (A, B) {
 // === impl RuleManager ===
 
 impl<R: Rules> RuleManager<R> {
-    /// Creates a manager that knows nothing about the namespace's current rules.
+    /// Creates a manager for `namespace`. Its first `apply` replaces any existing rules.
     pub fn new(namespace: Namespace) -> RuleManager<R> {
         RuleManager { namespace, applied: None }
     }

@@ -1,7 +1,7 @@
 //! A node's published ports, and their chains and set elements in the mesh's nftables table.
 //!
-//! The cost of loading them is linear. The kernel needs quadratic time for anonymous maps, so a rule has one only if it stands for
-//! more than [`MAX_PLAIN_RULES`] ports or backends.
+//! Load time must stay linear in the number of ports, but the kernel needs quadratic time to load many anonymous maps.
+//! Rules therefore use such maps only for services with more than [`MAX_PLAIN_RULES`] ports or backends.
 
 use super::script::{elements, write_random_choice};
 use model::{PortConfig, Protocol};
@@ -46,7 +46,7 @@ pub(super) struct PortTable {
 struct Entry {
     chain: Port,
     target: u16,
-    /// Empty for all addresses.
+    /// The host addresses that the port is bound to. Empty means all addresses.
     host_ips: Vec<IpAddr>,
 }
 
@@ -125,7 +125,8 @@ impl PortTable {
         entry.is_some_and(|entry| entry.ipv4().any(|address| address.is_none_or(|address| address == *at.ip())))
     }
 
-    /// Whether a flow without a connection may continue from a published address to a container.
+    /// Returns true if a flow that is not an established connection, such as UDP, may continue from a published address
+    /// to a container.
     pub(super) fn forwards(&self, protocol: Protocol, published: SocketAddrV4, container: SocketAddrV4) -> bool {
         let is_backend = |entry: &Entry| entry.target == container.port() && self.backends(entry).has(container.ip());
         self.is_open(protocol, published) && self.ports.get(&(protocol, published.port())).is_some_and(is_backend)

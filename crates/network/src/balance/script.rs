@@ -26,9 +26,9 @@ pub(super) fn write_random_choice(text: &mut String, targets: &[impl Display]) {
 
 /// Returns a NAT chain and a copy, `NAME_again`, with the next priority.
 ///
-/// Rule updates are atomic, but a packet in transit may see the old rule without its map, or neither the old table nor
-/// the new one. Its connection would be refused. The second chain sees only untranslated packets, and sees the rules
-/// after the update.
+/// Rule updates are atomic, but a packet that traverses the chain during one may see the old rule without its map, or
+/// neither the old table nor the new one. Its connection would be refused. The copy gives such a packet a second chance
+/// under the new rules; packets that are already translated skip it.
 pub(super) fn nat_chains(name: &str, hook: &str, priority: i32, rules: &str) -> String {
     let chain = |name: &str, priority| {
         format!(" chain {name} {{\n  type nat hook {hook} priority {priority}; policy accept;\n  {rules}\n }}\n")

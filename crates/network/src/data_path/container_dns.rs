@@ -25,7 +25,7 @@ pub(super) struct ContainerDns {
     tasks: Tasks,
     /// Whether each endpoint belongs to a task, by endpoint ID. It is cached because a network may have many members.
     is_task_cache: parking_lot::Mutex<BTreeMap<String, bool>>,
-    /// By sandbox.
+    /// The running servers, by sandbox path.
     running: Mutex<BTreeMap<String, RunningServer>>,
 }
 
@@ -102,7 +102,8 @@ impl ContainerDns {
         Ok(Some(RunningServer { client, redirect: DnsRedirect { udp, tcp }, tasks }))
     }
 
-    /// Answers a container on another process's sockets, to which its queries are already redirected.
+    /// Serves a container's DNS queries on sockets duplicated from another process. The queries are already redirected
+    /// to those sockets.
     pub(super) fn serve_shared(&self, sandbox: &str, opened: Opened, desired: &DesiredNetworks, state: &DriverState) {
         if let Some(client) = self.client_of(sandbox, desired, state) {
             self.serve(&client, opened, &self.tasks);

@@ -51,7 +51,8 @@ async fn run<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 's
     done.inspect_err(|error| tracing::warn!(%error, "failed to correct the address in a container's /etc/hosts")).ok()
 }
 
-/// Rewrites the mapped address in the newest hosts file that has it. The engine does not tell the driver which container joins.
+/// Replaces `::ffff:ADDRESS` with the plain address in the newest hosts file that has it, and returns that file's path.
+/// All containers are searched, because the engine does not tell the driver which one is joining.
 fn unmap(containers: &Path, address: Ipv4Addr) -> io::Result<Option<PathBuf>> {
     let paths = containers.read_dir()?.filter_map(|entry| Some(entry.ok()?.path().join("hosts")));
     let mut files: Vec<_> = paths.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path))).collect();

@@ -1,8 +1,8 @@
 //! DNS for containers while the data path process is replaced.
 //!
-//! Resolvers do not wait for a closed port: they fail immediately. The daemon therefore duplicates the outgoing
-//! process's sockets and answers on them until the successor has redirected each container to its own. This changes no
-//! kernel state and needs no cooperation from either process.
+//! A client's resolver fails immediately if the DNS port is closed. The daemon therefore duplicates the outgoing
+//! process's sockets and answers on them until the successor has redirected each container to new sockets. This changes
+//! no kernel state and needs no cooperation from either process.
 
 use super::DataPath;
 use crate::linux::ProcessSockets;

@@ -1,5 +1,7 @@
-//! The uplink to the other nodes. A data path address that is on no interface is assumed to belong to a NAT router,
-//! unless an interface had it earlier. In that case it is lost.
+//! Finds the uplink to the other nodes, and detects a lost data path address.
+//!
+//! An address that is on no interface is assumed to belong to a NAT router. If an interface had it earlier, it counts
+//! as lost instead, which is an error.
 
 use super::DataPath;
 use crate::DesiredNetworks;

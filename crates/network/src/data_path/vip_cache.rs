@@ -1,4 +1,4 @@
-//! The VIP rules of each container.
+//! Computes each container's VIP rules from a per-network cache.
 
 use crate::DesiredNetworks;
 use crate::balance::{VipRules, vip_rules};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// About half of a client's timeout.
+/// The longest time that a query is held: about half of a client's timeout.
 const MAX_HOLD_TIME: Duration = Duration::from_secs(2);
 
 /// The network and address of each client whose queries are held.

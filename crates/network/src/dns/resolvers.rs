@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 
-/// The same limit as in the C library.
+/// The maximum number of resolvers, as in the C library.
 const MAX_RESOLVERS: usize = 3;
 /// The total time for all resolvers. It is shorter than the 4 s timeout of an engine that forwards to this server.
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(3600);
@@ -29,7 +29,7 @@ pub struct Resolvers {
     cached: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
     /// A fixed resolver that replaces the file.
     only: Option<SocketAddr>,
-    /// Divided evenly among the resolvers.
+    /// The timeout for all resolvers together, divided evenly among them.
     total_timeout: Duration,
 }
 

@@ -15,9 +15,9 @@ use tokio::time::{sleep, timeout};
 
 /// The maximum size of a UDP query. A name has at most 255 bytes.
 const MAX_QUERY_BYTES: usize = 4096;
-/// UDP queries that are forwarded or held, in total and from one container.
+/// The maximum number of UDP queries being forwarded or held: in total, and from one container.
 const MAX_PENDING_QUERIES: (usize, usize) = (1024, 256);
-/// Open TCP connections, in total and from one container.
+/// The maximum number of open TCP connections: in total, and from one container.
 const MAX_CONNECTIONS: (usize, usize) = (256, 32);
 /// The timeout for reading or writing a message on a TCP connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);

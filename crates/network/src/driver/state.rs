@@ -17,7 +17,8 @@ pub struct DriverState {
     /// The endpoints.
     #[serde(default)]
     pub endpoints: BTreeMap<String, Endpoint>,
-    /// The data path address, once an interface of this host has had it. It then cannot belong to a NAT router.
+    /// The data path address, recorded once it has been seen on an interface of this host. If it disappears later, it
+    /// is treated as lost rather than as a NAT router's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_address: Option<IpAddr>,
 }
@@ -84,7 +85,8 @@ impl Endpoint {
         Some(IngressContainer { address: self.addresses.iter().find_map(v4)?, mac: self.mac })
     }
 
-    /// Its host-mode ports. The engine lists a port once for each address that it is bound to.
+    /// Returns the host-mode ports. The engine lists a port once for each address that it is bound to; those entries
+    /// are merged.
     fn port_configs(&self) -> Vec<PortConfig> {
         let mut ports = BTreeMap::new();
         for HostPort { protocol, target, published: ingress_container, host_ip } in self.host_ports.iter().copied() {

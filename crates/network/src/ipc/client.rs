@@ -30,12 +30,13 @@ const RESTART_DELAY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for a retired data path to exit.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the daemon to duplicate the DNS sockets of a data path that it replaces.
+/// The timeout for duplicating the DNS sockets of a data path that is being replaced.
 const STAND_IN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Address replies that wait to be written.
+/// The maximum number of address replies that wait to be written.
 const MAX_QUEUED_REPLIES: usize = 64;
 
-/// Starts to answer DNS queries for the data path with this process id.
+/// A callback that starts answering DNS queries in place of the data path process with the given PID, while that
+/// process is replaced.
 pub type StandIn = Box<dyn Fn(i32) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 /// The location of the data path process, and how to start it.
@@ -126,7 +127,8 @@ impl DataPathLauncher {
             if since.elapsed() >= START_TIMEOUT {
                 return Err(format!("the data path process does not respond at {}: {reason}", self.socket.display()));
             }
-            // An exiting data path closes its connections before it removes its socket. Tunnels are down from then on.
+            // An exiting data path closes its connections before it removes its socket. Its tunnels are down once the
+            // socket is gone, so start an unsupervised one without delay.
             let is_gone = !is_supervised && !is_started && !self.socket.exists();
             if is_gone || Instant::now() >= start_at {
                 (self.start)().map_err(|error| format!("the data path process cannot be started: {error}"))?;

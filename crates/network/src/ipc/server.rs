@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long an address request waits for a daemon, which may be restarting. The engine waits 30 seconds.
 const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(25);
-/// Address requests that wait to be sent to a daemon.
+/// The maximum number of address requests that wait to be sent to a daemon.
 const MAX_QUEUED_REQUESTS: usize = 64;
 
 /// An address request and the channel for its reply.

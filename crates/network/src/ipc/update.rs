@@ -18,7 +18,7 @@ pub(super) struct DesiredUpdate {
     endpoints: MapDelta<(NetworkId, TaskId), EndpointRecord>,
     keys: MapDelta<NetworkId, KeysRecord>,
     nodes: MapDelta<(NetworkId, NodeId), NodeRecord>,
-    /// The complete set, which is empty on most nodes.
+    /// The whole of [`DesiredNetworks::has_egress`], not a delta. It is empty on most nodes.
     #[serde(default)]
     outward: BTreeSet<(NetworkId, IpAddr)>,
     #[serde(default)]

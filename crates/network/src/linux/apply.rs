@@ -24,7 +24,8 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The kernel removes a VXLAN device shortly after its namespace, and rejects a replacement until then.
+/// How often to try creating a VXLAN device. The kernel removes the old one shortly after its namespace, and rejects a
+/// replacement until then.
 const MAX_TUNNEL_ATTEMPTS: u32 = 40;
 const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -231,7 +232,8 @@ impl OpenNetwork<'_> {
     }
 
     async fn create_vxlan(&self, tasks: &Tasks, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
-        // Created from the host's namespace, the device sends its packets there although it lives in the network's.
+        // A VXLAN device sends its UDP packets in the namespace that it was created from. Create it from the host's,
+        // and place it in the network's.
         let host = Netlink::host(tasks)?;
         let message = || {
             let message =

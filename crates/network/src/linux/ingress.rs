@@ -282,8 +282,8 @@ impl RoutingPolicy {
         message.header.action = action;
         message.attributes.push(RuleAttribute::Priority(priority));
         let ours = [RuleAttribute::FwMark(TO_CONTAINERS), RuleAttribute::FwMask(SWARMLITE_MARK_MASK)];
-        // Limit these rules to root, as which the kernel makes its own lookups, so that user processes cannot reach
-        // containers through them.
+        // Limit these rules to UID 0, which the kernel uses for its own route lookups, so that unprivileged processes
+        // cannot reach containers through them.
         let only_root = RuleAttribute::UidRange(RuleUidRange { start: 0, end: 0 });
         let of_kernel = [only_root, RuleAttribute::Table(TO_CONTAINERS)];
         match self {

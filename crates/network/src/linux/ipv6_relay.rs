@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// TCP connections on all ports, in total and from one source. The same limits apply to UDP flows.
+/// The maximum number of TCP connections on all ports: in total, and from one source. The same limits apply to UDP
+/// flows.
 const MAX_CLIENTS: (usize, usize) = (10_000, 8_000);
 /// The listen backlog; the kernel may allow less.
 const BACKLOG: i32 = 4096;

@@ -54,7 +54,7 @@ const TUNNEL: &str = "slwtunnel";
 /// The MTU to assume while the route to other nodes is unknown.
 const ETHERNET_MTU: u32 = 1500;
 
-/// Addresses that no host has, for looking up the default route.
+/// Unassigned addresses. Looking up the route to one yields the default route.
 const UNASSIGNED_V4: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 const UNASSIGNED_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
 
@@ -72,7 +72,7 @@ pub struct LinuxFabric {
     namespaces: Namespaces,
     tunnels: EncryptedTunnels,
     tasks: Tasks,
-    /// By sandbox.
+    /// The manager of each container's VIP rules, by sandbox path.
     vip_rules: Mutex<BTreeMap<String, SharedRuleManager<VipRules>>>,
     published: SharedRuleManager<HostRules>,
     ipv6_relay: tokio::sync::Mutex<Ipv6Relay>,
@@ -160,7 +160,7 @@ impl Fabric for LinuxFabric {
         let links = host.links().await.map_err(|error| failed(error.to_string()))?;
         let by_index = |index: u32| links.iter().find(|link| link.index == index);
         let with_it = |(link, address): &(u32, IpNet)| if is_match(address) { by_index(*link) } else { None };
-        // The mesh interface keeps the old address after the host's has changed.
+        // Skip the mesh interface, because it keeps the old address after the host's address has changed.
         let Some(link) = addresses.iter().filter_map(with_it).find(|link| link.name != MESH_LINK) else {
             return uplink_from_route(&host, &links, data_path, peer).await.ok_or_else(|| {
                 let advice = "restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`";
@@ -171,8 +171,8 @@ impl Fabric for LinuxFabric {
             // The loopback MTU exceeds the maximum size of an IPv4 packet.
             return Ok(Uplink { local: data_path, mtu: link.mtu.min(u16::MAX.into()) });
         }
-        // A host that announces its address to routers has it on the loopback interface, so use the MTU of the route to
-        // a peer.
+        // A host that announces its address through a routing protocol has it on the loopback interface, whose MTU says
+        // nothing about the path. Use the MTU of the route to a peer.
         let egress = match peer {
             Some(peer) => host.route_to(peer).await.ok().flatten().and_then(|(link, _)| by_index(link)),
             None => None,

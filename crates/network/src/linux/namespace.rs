@@ -64,7 +64,8 @@ impl Namespaces {
             rustix::fs::open(&path, flags, Mode::empty())?;
             // This thread exits afterward, so only the mount keeps the new namespace alive.
             #[allow(deprecated)]
-            // the replacement is unsafe because of file descriptor tables, which this call does not unshare
+            // `unshare` is deprecated because unsharing the file descriptor table is unsafe. This call does not do
+            // that.
             rustix::thread::unshare(UnshareFlags::NEWNET)?;
             rustix::mount::mount_bind("/proc/thread-self/ns/net", &path)?;
             open(&path)?.ok_or_else(|| io::Error::other("the new namespace is gone"))

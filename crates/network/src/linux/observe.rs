@@ -14,8 +14,8 @@ use seams::Tasks;
 use std::io;
 use std::net::IpAddr;
 
-/// The sysctls with which `br_netfilter` passes bridged frames to the firewall. That costs a fifth of the throughput
-/// for unrelated rules, and is on by default in every namespace.
+/// The sysctls that make `br_netfilter` pass bridged frames to the firewall. They are on by default in every namespace
+/// and cost a fifth of the throughput, although Swarmlite's rules do not need them.
 pub(super) const BRIDGE_NF_SYSCTLS: [&str; 3] = [
     "/proc/sys/net/bridge/bridge-nf-call-iptables",
     "/proc/sys/net/bridge/bridge-nf-call-ip6tables",

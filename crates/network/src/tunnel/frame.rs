@@ -53,8 +53,9 @@ pub(super) struct Segment<'a> {
     data: &'a [u8],
 }
 
-/// Reassembles consecutive segments, where `S` is the sequence position of a [`Segment`]'s datagram. If segments are
-/// lost, the rest is delivered as shorter frames.
+/// Reassembles consecutive segments into a frame. If segments are lost, the rest is delivered as shorter frames.
+///
+/// `S` identifies a datagram's position in its sender's sequence; a tunnel uses the session ID and datagram number.
 #[derive(Debug, Default)]
 pub(super) struct Reassembler<S> {
     /// The frame so far, after space for its offload header.

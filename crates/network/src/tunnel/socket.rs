@@ -30,7 +30,7 @@ pub(super) struct ReceivedBatch {
 // === impl TunnelSocket ===
 
 impl TunnelSocket {
-    #[allow(clippy::disallowed_methods)] // connected to real kernel devices, which are not simulated either
+    #[allow(clippy::disallowed_methods)] // Tunnels use real kernel devices and are never simulated.
     pub(super) fn open(at: SocketAddr) -> io::Result<TunnelSocket> {
         let socket = UdpSocket::bind(at)?;
         socket.set_nonblocking(true)?;

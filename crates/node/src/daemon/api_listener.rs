@@ -190,7 +190,7 @@ pub(crate) fn remove_socket(path: &Path) {
     }
 }
 
-/// Binds the API's TCP port and loads its TLS gate.
+/// Binds the API's TCP port and loads the TLS authenticator for its clients.
 pub(crate) async fn bind_tcp(
     tcp: &ApiTcp,
     env: &Env,

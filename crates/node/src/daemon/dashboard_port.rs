@@ -180,7 +180,7 @@ mod tests {
     async fn login_lookup_fails_outside_a_swarm() {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::open(NodeConfig::new(dir.path()), test_context()).await.unwrap();
-        // The page would discard a login that is reported as ended.
+        // The lookup must fail rather than return `None`, which would make the page discard the login.
         assert!(caller_of_login(&node, "SWMWEB-1-x").is_err());
         node.shutdown().await;
     }

@@ -32,7 +32,7 @@ const KERNEL_NAME_PREFIX: &str = "swarmlite";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// How long to wait for the previous data path process to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval for checking whether it has.
+/// The interval for checking whether the previous data path process has exited.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the engine's requests may take at shutdown. A request may be waiting for an address.
 const REQUEST_DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -131,7 +131,8 @@ pub enum DataPathExit {
 }
 
 /// Runs the host's data path until `stop` resolves, or until no daemon or container needs it. Calls `ready` once it
-/// serves daemons and the engine. If the host lacks a prerequisite for networking, that is reported to them.
+/// serves daemons and the engine. If the host lacks a prerequisite for networking, the process keeps running and
+/// reports that to both.
 ///
 /// # Errors
 /// Fails if the socket for daemons cannot be opened.
@@ -173,7 +174,8 @@ pub async fn run_data_path(
         is_replaced = daemons.wait_until_unneeded(state) => is_replaced,
     };
     tracing::info!(is_replaced, "the data path process is stopping");
-    // Daemons must still be connected, because the engine may be waiting for an address.
+    // Drains the engine's requests while the daemons are still connected, because a request may be waiting for an
+    // address.
     if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {
         tracing::warn!("some of the engine's requests did not complete in time");
     }

@@ -88,7 +88,7 @@ impl HealthSource for NodeSource {
     async fn leader_responds(&self) -> bool {
         let manager = self.node.get().and_then(Node::member).and_then(|member| member.manager());
         match manager {
-            // A write needs the same quorum as a linearizable read.
+            // A linearizable read needs the same quorum as a write, so it shows whether writes can succeed.
             Some(manager) => manager.client.current().await.is_ok(),
             None => false,
         }

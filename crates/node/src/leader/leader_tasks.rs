@@ -1,4 +1,5 @@
-//! The leader tasks. Each delegates its decision to a component, and [`crate::leader::task_runner`] carries it out.
+//! The leader tasks: background jobs that only the leader runs, such as key and CA rotation. Each delegates its
+//! decision to a component, and [`crate::leader::task_runner`] carries it out.
 
 use crate::keys::gossip_keys::reported_keys;
 use crate::leader::task_runner::{DEFAULT_MIN_INTERVAL, LeaderTask, TaskAction, TaskInputs};
@@ -31,7 +32,7 @@ const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// The poll interval for attachments of removed nodes. A removal wakes the task earlier.
 const ATTACHMENTS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Services that `forwardauth` middlewares name join the ingress network.
+/// Attaches to the ingress network the services that `forwardauth` middlewares name.
 const AUTHENTICATORS: LeaderTask = LeaderTask {
     name: "forwardauth services",
     min_interval: DEFAULT_MIN_INTERVAL,

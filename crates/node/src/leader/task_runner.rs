@@ -45,7 +45,7 @@ pub(crate) struct TaskInputs<'a> {
 
 /// A task's decision.
 pub(crate) enum TaskAction {
-    /// Proposes a change. Once it is committed, `done` is logged, with `step` if there are several.
+    /// Proposes a change. Once it is committed, `done` is logged, along with `step` if the task has several steps.
     Propose { change: Transaction, done: &'static str, step: Option<String> },
     /// Does nothing until something changes or this time has passed.
     Idle(Duration),

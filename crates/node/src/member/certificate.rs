@@ -133,8 +133,8 @@ impl Member {
     async fn renew(self: &Arc<Self>, desired: &DesiredCertificate, state: &mut RenewalState) -> Result<(), String> {
         let renewed = self.request_renewal(desired).await?;
         self.adopt(renewed.identity, renewed.unlock_key, state).await?;
-        // Does not take the maximum, because the response reflects the current state, which may have been restored from
-        // a backup.
+        // Overwrites the version even with a lower one, because the response reflects the current state, which may have
+        // been restored from a backup.
         state.cluster_version = renewed.cluster_version;
         let identity = self.identity();
         state.renewal.renewed(&identity, &*self.context.env.rand);
@@ -163,7 +163,8 @@ impl Member {
         match (before, now) {
             (Role::Worker, Role::Manager) => {
                 self.identity.send_replace(Some(identity));
-                // Locks the keys before a log exists. If this fails, it is retried once the manager has read the state.
+                // Locks the data keys before a Raft log exists. If this fails, it is retried once the manager has read
+                // the state.
                 if unlock_key.is_some()
                     && let Err(reason) = self.apply_lock(unlock_key).await
                 {

@@ -1,4 +1,4 @@
-//! Maintains the member's data keys: applies autolock and rotates them by age.
+//! Maintains the data keys, which encrypt the member's disk: applies autolock and rotates them by age.
 
 use super::Member;
 use crate::manager::Manager;
@@ -14,7 +14,7 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Returns the state's optional unlock key, or `None` if it has no cluster yet.
+/// Returns the cluster's unlock key: `Some(None)` if autolock is off, and `None` if the state has no cluster yet.
 fn desired_unlock_key(state: &Snapshot) -> Option<Option<UnlockKey>> {
     state.cluster().map(|c| c.security.unlock_key.clone())
 }
@@ -46,11 +46,11 @@ impl Member {
         }
     }
 
-    /// Returns the delay until the next check.
+    /// Unlocks, rotates and retires data keys as needed. Returns the delay until the next check.
     async fn check_data_keys(&self) -> Result<Duration, String> {
         let (store, now) = (self.keys.store(), self.context.env.clock.unix_now());
         let is_manager = self.identity().role == Role::Manager;
-        // Only managers are locked, so this node was demoted.
+        // Only managers use autolock, so a worker with locked keys was demoted.
         if !is_manager && !self.keys.matches_lock(None).await {
             self.keys.unlock_worker(now, &self.tasks).await.map_err(|e| e.to_string())?;
             tracing::info!("this node is no longer a manager, so its data keys no longer need an unlock key");

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Docker's default address pool and subnet size (SwarmKit node/node.go).
 const ADDR_POOL_DEFAULT: &str = "10.0.0.0/8";
 const SUBNET_SIZE_DEFAULT: u32 = 24;
-/// A subnet needs addresses for a gateway and some tasks (SwarmKit controlapi).
+/// The longest subnet prefix. A subnet needs addresses for a gateway and some tasks (SwarmKit controlapi).
 const SUBNET_SIZE_MAX: u32 = 29;
 /// The timeout for resolving one host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);

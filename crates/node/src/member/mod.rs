@@ -138,7 +138,7 @@ impl Member {
         let channels = Channels::new(context.env.clone(), identity.subscribe(), ChannelTimings::default());
         let (membership, _) = watch::channel(membership);
         let (gossip_members, members) = watch::channel(BTreeSet::new());
-        // A worker learns from its first session whether it takes part.
+        // A manager always takes part in gossip. A worker learns from its first session whether it does.
         let gossip = start_gossip(&membership, &context, members, is_manager, tasks).await?;
         let tls = derive(identity.subscribe(), tasks, "publish certificate", |i| i.as_ref().map(|i| i.tls()));
         let (interfaces, env) = (context.interfaces.clone(), context.env.clone());

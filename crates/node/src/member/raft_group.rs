@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Exceeds the 15 s that the leader may spend on a join.
+/// The timeout for a request to join or leave the Raft group. It exceeds the 15 s that the leader may spend on one.
 const JOIN_GROUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leaving manager waits for a leader. With long timeouts, an election takes several seconds.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 // === impl Node (force new cluster) ===
 
 impl Node {
-    /// Forces a new cluster. The caller must hold `changing`.
+    /// Forces a new cluster. The caller must hold the node's `changing` lock.
     pub(super) async fn force_new_cluster(
         &self,
         member: Arc<Member>,

@@ -1,8 +1,8 @@
 //! Creates a single-manager cluster from the remains of a larger one, after quorum loss (`init --force-new-cluster`) or
 //! from a backup. The state is kept, but the Raft group is new and contains only this node, under a new Raft ID.
 //!
-//! The intent is first recorded in a file and carried out when the node starts: either by the call that requested it,
-//! or by the next daemon start after a crash.
+//! A `--force-new-cluster` request is first recorded in a file ([`ForceNewIntent`]) and carried out when the node
+//! starts: either by the call that requested it, or by the next daemon start after a crash.
 
 use crate::context::NodeContext;
 use crate::storage::state::{KnownManager, Layout, Membership, StateError};

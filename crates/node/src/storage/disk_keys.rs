@@ -165,7 +165,8 @@ impl DiskKeys {
         }
         // Anything written from now on uses this key or a newer one.
         let keep = keyring.current();
-        // A worker needs none of the files that a demotion is about to remove.
+        // The Raft log is skipped because it is compacted below instead. A worker skips the whole Raft directory, which
+        // its demotion is about to remove.
         let skip = if is_manager { self.layout.raft_log() } else { self.layout.raft() };
         let copies = raft::old_snapshots(self.disk.clone(), self.layout.snapshots()).await?;
         let files = self.disk.reencrypt(&[skip], &copies).await?;

@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval for retrying while the view does not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
-/// The timeout for a call that responds immediately or not at all.
+/// The timeout for the call that only opens a connection to another manager, which responds immediately or not at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval for re-establishing lost connections to other managers.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
@@ -234,8 +234,8 @@ impl StoreClient for RaftStore {
 /// could combine with plans made there and, for example, replace twice as many tasks as allowed or close one slot too
 /// many. A transaction's checks do not prevent this, because two plans may have no object in common. An entry of this
 /// term, however, precedes the first entry of every later leader, and a new leader applies that entry before it decides
-/// anything ([`crate::leader`]). Every later plan therefore takes these plans into account, and none of these can
-/// follow it.
+/// anything ([`crate::leader`]). Every later leader therefore sees this term's plans before making its own, and none of
+/// this term's can be committed afterward.
 pub(crate) struct LeaderStore {
     store: Arc<RaftStore>,
     term: u64,
@@ -363,8 +363,8 @@ fn conflict(bytes: &[u8]) -> ProposeError {
     }
 }
 
-/// Waits until the leadership differs from `seen`, or briefly. Waking on any change of the view would be too frequent,
-/// because a rejected request itself changes the view.
+/// Waits until the leadership differs from `seen`, but at most [`RETRY_INTERVAL`]. Waking on any change of the view
+/// would be too frequent, because a rejected request itself changes the view.
 async fn wait_for_leader_change(views: &mut watch::Receiver<RaftView>, seen: &RaftView) {
     let leadership = |v: &RaftView| (v.term, v.role, v.leader, v.stopped.is_some());
     let changed = views.wait_for(|now| leadership(now) != leadership(seen));

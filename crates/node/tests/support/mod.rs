@@ -15,7 +15,8 @@ use std::time::Duration;
 use store::{Check, Kind, ProposeError, Snapshot, StoreClient, Transaction};
 use swarmlite_node::{Interfaces, ManagerThreads, Node, NodeConfig, NodeContext, OpenError, SledLogOpener};
 
-/// Generous, because a busy host is slow and every wait ends as soon as its condition holds.
+/// The timeout of `until`. It is generous, because a busy host is slow and every wait ends as soon as its condition
+/// holds.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Loopback(IpAddr);

@@ -54,7 +54,8 @@ pub fn duplicate(port: &TcpPort) -> io::Result<StdListener> {
     Ok(port.0.as_fd().try_clone_to_owned()?.into())
 }
 
-/// Checks that a port is free. The socket never listens, so it cannot keep a starting proxy from the port.
+/// Checks that a port is free. The test socket never listens, so it cannot prevent a starting proxy from binding the
+/// port.
 ///
 /// # Errors
 /// Fails if [`open`] would.
@@ -130,7 +131,7 @@ mod tests {
         let port = open(0).unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], port.local_addr().unwrap().port()));
         let (old, new) = UnixStream::pair().unwrap();
-        #[allow(clippy::disallowed_methods)] // a client
+        #[allow(clippy::disallowed_methods)] // The test client needs a real socket.
         let mut client = TcpStream::connect(address).await.unwrap();
         hand_over(&old, std::slice::from_ref(&port)).await.unwrap();
         let taken = take_over(&new).await.unwrap();

@@ -227,7 +227,7 @@ impl ProxyState {
         }
     }
 
-    /// Receives the same updates from the proxy that took over.
+    /// Applies the live-container updates that the next proxy sends with `update_former`.
     async fn follow_next(self: Arc<Self>, stops: Tasks) {
         let next = self.next.lock().take();
         if let Some(next) = next {

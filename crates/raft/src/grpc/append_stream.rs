@@ -5,8 +5,9 @@
 //! the responses, for any reason, also drops the requests, and openraft passes the unacknowledged entries to the next
 //! stream.
 //!
-//! A peer that supports receipts gets large appends in chunks, paced to its link ([`SendWindow`]), and times out only
-//! when no data arrives at all. Other peers get whole messages, with a timeout that grows with their size.
+//! A peer that supports receipts (progress messages, see the `receipts` module) gets large appends in chunks, paced to
+//! its link ([`SendWindow`]), and times out only when no data arrives at all. Other peers get whole messages, with a
+//! timeout that grows with their size.
 
 use super::RECEIPTS_HEADER;
 use super::error::{C, RpcError, network_error, status_error, timeout_error};

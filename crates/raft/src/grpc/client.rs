@@ -1,4 +1,4 @@
-//! The gRPC client.
+//! The client side of the Raft transport: openraft's network traits implemented over gRPC.
 
 use super::append_stream::AppendStream;
 use super::error::{C, RpcError, network_error, status_error, timeout_error};
@@ -228,8 +228,8 @@ impl RaftNetworkV2<C> for GrpcPeer {
             // unreachable peer from being dialed, and logged, in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
-            // Each heartbeat and each retry opens a stream. An already open stream goes idle, because the log does not
-            // grow without a majority.
+            // This check is needed only when a stream opens, which each heartbeat and each retry does. An already open
+            // stream goes idle, because the log does not grow without a majority.
             self.check_quorum
                 .allows(first.vote.leader_id.term, self.target, self.lane)
                 .map_err(|e| Unreachable::new(&e))?;

@@ -1,4 +1,4 @@
-//! The gRPC server.
+//! The server side of the Raft transport: passes the gRPC requests of peers to the local member.
 
 use super::TARGET_HEADER;
 use super::receipts::{ReceiveProgress, respond, wants_receipts};

@@ -1,4 +1,5 @@
-//! Sends a snapshot to a peer, paced to its link.
+//! Sends a snapshot to a peer in chunks. The peer's receipts (progress messages, see the `receipts` module) pace the
+//! transfer to its link.
 
 use super::RECEIPTS_HEADER;
 use super::append_stream::sender_ready;

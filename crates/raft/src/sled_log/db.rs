@@ -26,7 +26,7 @@ struct Trees {
     db: sled::Db,
 }
 
-/// A row's key and size.
+/// A row's key and the size of its value.
 pub(super) type RowInfo = (sled::IVec, usize);
 
 // === impl Db ===

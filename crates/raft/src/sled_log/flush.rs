@@ -1,4 +1,5 @@
-//! The flush thread, the only writer. It drains the queue, syncs once, and runs all callbacks in order.
+//! The flush thread, the only writer of the Raft log. It drains the queue, syncs once, and runs all callbacks in order.
+//! It also updates the fence file, which records the minimum that the log must contain (see the `fence` module).
 
 use super::Shared;
 use super::fence::{Fence, FenceFile};

@@ -1,5 +1,5 @@
-//! The layout of an entry in sled: rows of less than 6.5 KiB, keyed by (index, piece), preceded by a length and a
-//! checksum.
+//! The layout of an entry in sled. The entry is prefixed with its length and checksum, and split into rows of less than
+//! 6.5 KiB that are keyed by (index, piece).
 //!
 //! sled stores up to 17 rows on a page and merges it with a neighbor that has at most 3. A page that exceeds 128 KiB
 //! goes to a "blob" file, which sled never syncs. No row may therefore exceed 128 KiB / 20.

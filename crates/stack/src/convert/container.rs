@@ -50,8 +50,8 @@ pub(super) fn container(scope: StackScope<'_>, service: &mut Section<'_>, defini
     }
 }
 
-/// Reads a list of arguments, or a string that is split as in a shell. The API cannot distinguish an empty list from
-/// none, and `if_empty` explains the effect.
+/// Reads a list of arguments, or a string that is split as in a shell. The API treats an empty list as unset, so an
+/// empty value gets a note. `if_empty` is the part of the note that explains what runs instead.
 fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
     let Some(field) = field else { return Vec::new() };
     let found = match field.scalar() {
@@ -130,7 +130,7 @@ fn health(field: &Field<'_>) -> HealthConfig {
         }
     });
     if health.flag("disable") {
-        // The other keys may come from another file, so they are not errors.
+        // Accept the other keys without an error: they may come from a file that this one overrides.
         let _ = ["interval", "timeout", "start_period", "start_interval", "retries"].map(|key| health.take(key));
         health.end();
         return HealthConfig { test: vec!["NONE".to_owned()], ..HealthConfig::default() };

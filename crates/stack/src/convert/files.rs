@@ -50,7 +50,8 @@ pub(super) fn objects(
                     *earlier = spec;
                 }
             }
-            // These keys remain only if the data was not loaded because of the size limit.
+            // These keys are still unread only if the size limit prevented loading. Consume them, so that `end` does
+            // not report them as unknown.
             let _ = ["file", "content", "environment"].map(|key| object.take(key));
             object.end();
         }

@@ -98,7 +98,7 @@ pub fn convert(
     let variables = Variables { file_source, defaults: loaded.defaults.clone() };
     let tree = &loaded.tree;
     let mut top = report.root(tree).section();
-    // The loader has handled both.
+    // The loader has already handled these keys. Consume them, so that they are not reported as unknown.
     let _ = (top.take("version"), top.take("name"));
     let mut stack = Stack::default();
     let definitions = Definitions {

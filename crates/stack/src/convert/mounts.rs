@@ -17,7 +17,8 @@ pub(super) struct VolumeDefinition {
 // === impl VolumeDefinition ===
 
 impl VolumeDefinition {
-    /// Returns the weight of the copy of this definition that each mount gets.
+    /// Returns the approximate size of this definition in bytes. Each mount gets a copy, which is charged to the
+    /// stack's size limit.
     fn weight(&self) -> usize {
         let driver = self.create_options.iter().flat_map(|create_options| &create_options.driver_config);
         let driver: usize = driver.map(|driver| driver.name.len() + weight_of_pairs(&driver.options)).sum();

@@ -106,7 +106,8 @@ fn ipam(mut ipam: Section<'_>) -> Ipam {
     found
 }
 
-/// Converts a service's networks, or attaches it to the default one. Its name in the file becomes an alias on each.
+/// Converts a service's networks, or attaches it to the default network if it lists none. The service's name in the
+/// Compose file becomes an alias on each network that supports aliases.
 pub(super) fn attachments(
     known: &BTreeMap<String, NetworkDefinition>,
     (service, definition): (&str, &Field<'_>),

@@ -1,4 +1,5 @@
-//! Reads a tree key by key. Nothing is silently dropped: an unread key and a value of the wrong type are both errors.
+//! Typed access to a loaded Compose file, key by key, for the conversion. Nothing is silently dropped: an unread key
+//! and a value of the wrong type are both errors.
 
 use super::Origin;
 use crate::budget::Budget;
@@ -89,7 +90,8 @@ impl<'a> Field<'a> {
         self.report.origins.borrow_mut().insert((kind.to_owned(), name.to_owned()), origin);
     }
 
-    /// Charges for an expansion, and returns whether it fits. The first one that does not fit is an error.
+    /// Charges `weight` bytes to the stack's size limit, and returns whether they fit. Only the first charge that does
+    /// not fit records an error.
     pub(super) fn spend(&self, weight: impl FnOnce() -> usize) -> bool {
         let mut budget = self.report.budget.borrow_mut();
         !budget.is_exhausted() && budget.charge(weight()).map_err(|text| self.error(text)).is_ok()
@@ -145,7 +147,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Reads a boolean, which is a string if it came from a variable.
+    /// Reads a boolean. Strings are accepted too, because a value from a variable is always a string.
     pub(super) fn flag(&self) -> Option<bool> {
         let flag = self.scalar().and_then(|word| match word.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "y" | "1" => Some(true),

@@ -53,7 +53,7 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
 pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, definitions: &Definitions) -> StackService {
     field.defines("service", &scope.name(name));
     let mut service = field.section();
-    // The loader has handled these.
+    // The loader has already handled these keys. Consume them, so that they are not reported as unknown.
     let _ = ["env_file", "extends", "profiles"].map(|key| service.take(key));
     let mut optional = BTreeSet::new();
     let depends_on =
@@ -123,7 +123,8 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
         ..ServiceSpec::default()
     };
     deploy.end();
-    // The file may also set the label itself.
+    // Host IPs are stored in a label, which the file may also set directly. Loading the label back validates it against
+    // the ports.
     spec.store_host_ips();
     if let Err(error) = spec.load_host_ips() {
         field.error(error);

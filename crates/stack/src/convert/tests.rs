@@ -105,7 +105,7 @@ fn mounts_resolve_volumes_and_paths() {
     assert!(errors_of(&web("volumes: ['site:/a']"))[0].contains("undefined volume `site`"));
 }
 
-// Like moby, the API accepts no options other than `exec` and `noexec`.
+// Like moby, the API accepts no tmpfs options other than `exec` and `noexec`.
 #[test]
 fn unsupported_tmpfs_options_get_a_note() {
     let (mut stack, notes) =

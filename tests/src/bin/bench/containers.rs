@@ -1,4 +1,5 @@
-//! Rows 3, 4 and 5: benchmarks that need running containers.
+//! Benchmarks that need running containers: worker failover, task restarts after leader changes, and service creation
+//! (rows 3, 4 and 5).
 
 use crate::failover::LeaderLoss;
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};

@@ -1,4 +1,5 @@
-//! Row 11: the cost of encryption at rest. Alternates between the normal build and a build without encryption.
+//! Benchmarks the cost of encryption at rest (row 11). Alternates between the normal build and a build without
+//! encryption.
 
 use crate::failover::{self, LeaderLoss};
 use crate::hosts::BenchCluster as _;

@@ -1,4 +1,4 @@
-//! Rows 1 and 2: how long writes pause when the leader is lost.
+//! Benchmarks how long writes pause when the leader is lost (rows 1 and 2).
 
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// The number of clients that write continuously.
 const WRITERS: usize = 4;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
-/// The rest after the swarm has recovered, long enough for a new leader's startup work.
+/// The delay after the swarm has recovered, long enough for a new leader's startup work.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The way in which the leader is lost.

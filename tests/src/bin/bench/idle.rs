@@ -1,4 +1,4 @@
-//! Row 9: the resource usage of an idle manager.
+//! Benchmarks the resource usage of an idle manager (row 9).
 
 use crate::hosts::{self, BenchCluster, MANAGERS};
 use std::time::Duration;

@@ -5,7 +5,7 @@ use std::fmt;
 /// One line of the results table.
 #[derive(Debug)]
 pub(crate) struct Benchmark {
-    /// The benchmark's row number in the specification.
+    /// The row number: row N measures requirement `bench-N` in the specification.
     pub(crate) row: u8,
     /// The identifier in JSON output.
     pub(crate) id: &'static str,

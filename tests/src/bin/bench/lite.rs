@@ -76,7 +76,7 @@ impl OwnedEngine {
     }
 }
 
-/// Namespaces need root.
+/// Returns `Namespaces` when running as root, which they require, and `Loopback` otherwise.
 fn network_kind() -> NetworkKind {
     if rustix::process::geteuid().is_root() { NetworkKind::Namespaces } else { NetworkKind::Loopback }
 }

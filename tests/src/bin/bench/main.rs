@@ -1,5 +1,8 @@
 //! `cargo xtask bench`: benchmarks Swarmlite and Docker Swarm in the same run on the same host.
 //!
+//! Benchmarks are grouped into numbered rows: row N measures requirement `bench-N` in
+//! `docs/internals/specification.md`.
+//!
 //! `--rows 1,2` selects rows, `--quick` runs fewer rounds, `--no-swarm` and `--no-lite` skip one product, and `--format
 //! json` prints JSON. Progress goes to standard error and the results to standard output.
 
@@ -250,7 +253,7 @@ async fn measure_row<H: BenchCluster>(
     Ok(())
 }
 
-/// Row 5.
+/// Measures row 5: the time to create services, compared with starting standalone containers.
 async fn measure_creation<H: BenchCluster>(
     hosts: &H,
     column: Product,

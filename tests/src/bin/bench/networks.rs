@@ -1,4 +1,4 @@
-//! Row 15: networking between a manager and a worker, each with its own engine, and an external client.
+//! Benchmarks networking (row 15) between a manager and a worker, each with its own engine, and an external client.
 
 use crate::hosts::TIMEOUT;
 use crate::plan::BenchPlan;
@@ -98,8 +98,8 @@ impl LoadGenerator {
         Ok(Self { directory, engine: hosts.engine(MANAGER) })
     }
 
-    /// Continues after a failed measurement, because some kernels lack features that Docker Swarm needs for VIPs, the
-    /// routing mesh or encryption.
+    /// Runs all network measurements. Continues after a failed one, because some kernels lack features that Docker
+    /// Swarm needs for VIPs, the routing mesh or encryption.
     async fn measure<M: HostPair>(
         &self,
         column: Product,

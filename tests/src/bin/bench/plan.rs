@@ -13,7 +13,7 @@ pub(crate) enum Format {
 /// The parsed command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BenchPlan {
-    /// The selected rows, numbered as in the specification.
+    /// The selected rows. Row N measures requirement `bench-N` in the specification.
     pub(crate) rows: BTreeSet<u8>,
     pub(crate) format: Format,
     /// Whether to run fewer rounds.

@@ -1,4 +1,5 @@
-//! Row 17: HTTPS performance of Swarmlite's proxy and of other proxies, with the same backend on the same host.
+//! Benchmarks the HTTPS performance of Swarmlite's proxy and of other proxies, with the same backend on the same host
+//! (row 17).
 
 use crate::idle::memory;
 use crate::plan::Rounds;
@@ -368,7 +369,7 @@ backend web
     BackgroundProcess::start(name, dir, &mut command)
 }
 
-/// Debian installs servers in `sbin`, next to `bin`.
+/// Returns the path of a server in the `sbin` directory next to `programs`, where Debian installs servers.
 fn sbin_path(programs: &Path, name: &str) -> PathBuf {
     programs.with_file_name("sbin").join(name)
 }

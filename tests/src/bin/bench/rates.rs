@@ -1,4 +1,4 @@
-//! Rows 6 and 7: a manager's write and read throughput.
+//! Benchmarks a manager's write and read throughput (rows 6 and 7).
 
 use crate::hosts::{self, BenchCluster, MANAGERS};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Rows 12 and 13: rolling updates and scaling.
+//! Benchmarks rolling updates and scaling (rows 12 and 13).
 
 use crate::containers;
 use crate::hosts::{self, BenchCluster, TIMEOUT};

@@ -1,4 +1,4 @@
-//! Row 16: deploying a stack of 50 services to a manager and a worker with the unmodified `docker` CLI.
+//! Benchmarks deploying a stack of 50 services to a manager and a worker with the unmodified `docker` CLI (row 16).
 
 use crate::hosts::TIMEOUT;
 use crate::networks::{HostPair, docker};

@@ -10,7 +10,7 @@ const ABSENT: &str = "absent";
 /// The placeholder for a literal `*` during pattern matching.
 const LITERAL_STAR: &str = "\u{2605}";
 
-/// The masked result of a command on one side.
+/// The result of a command on one product, with run-specific values such as IDs replaced by placeholders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MaskedOutput {
     /// Exit code.

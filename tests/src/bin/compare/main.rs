@@ -56,7 +56,7 @@ struct Options {
 pub(crate) struct SectionResult {
     pub(crate) section: Section,
     pub(crate) commands: Vec<CommandResult>,
-    /// The steps that failed on both sides.
+    /// The error messages of the steps that failed on both sides.
     errors: Vec<String>,
     /// Swarmlite's results, which are kept for a rerun of Docker's side.
     lite: StepResults,

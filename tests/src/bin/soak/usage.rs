@@ -25,9 +25,9 @@ done
 const DESCRIPTOR_TOLERANCE: u64 = 24;
 /// The memory that an allocator retains varies, so this much growth is not a leak.
 const MEMORY_TOLERANCE_PERCENT: u64 = 40;
-/// The cron job's tasks exist only some of the time.
+/// The cron job's tasks exist only some of the time, so this many extra tasks or containers are not a leak.
 const TASK_TOLERANCE: u64 = 2;
-/// Threads of the blocking pool linger for a while after their work is done.
+/// Threads of the blocking pool linger after their work is done, so this many extra threads are not a leak.
 const THREAD_TOLERANCE: u64 = 16;
 
 /// Resource counts, keyed by owner and resource, such as `manager1 rules`.

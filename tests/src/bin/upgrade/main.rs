@@ -100,7 +100,8 @@ async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     let leader = cluster.leader().await?;
     let mut order: Vec<usize> = (0..cluster.nodes.len()).collect();
     order.sort_by_key(|node| (!cluster.nodes[*node].manager, *node == leader));
-    // A leader of the first release replaces global services' tasks on a node whose daemon restarts.
+    // A leader that runs the first release replaces the tasks of global services on a node whose daemon restarts. Only
+    // the leader and the nodes that are upgraded after it must therefore keep their tasks.
     let after_the_leader = &order[order.iter().position(|node| *node == leader).unwrap_or_default()..];
     let undisturbed: BTreeSet<String> = after_the_leader.iter().map(|node| cluster.nodes[*node].id.clone()).collect();
     let undisturbed = |mut tasks: RunningTasks| {

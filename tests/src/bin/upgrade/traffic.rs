@@ -1,4 +1,5 @@
-//! The workload of a release with networks: a published port, a route, an encrypted network and a volume, all in use during the upgrade.
+//! The workload for an upgrade from a release that supports networks: a published port, a route, an encrypted network
+//! and a volume, all in use during the upgrade.
 
 use crate::{TIMEOUT, wait_running};
 use std::net::SocketAddr;
@@ -84,7 +85,8 @@ async fn tasks(cluster: &Cluster) -> Outcome<[RunningTasks; 3]> {
     ])
 }
 
-/// The leader has learned the volume's node from the running task. With the `wait` policy, a drain does not move the task.
+/// Checks that the upgraded leader has learned the volume's node from the running task, so that with the `wait` policy
+/// a drain does not move the task.
 async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
     let (home, _) = db.into_values().next().ok_or("db has no task")?;

@@ -8,7 +8,7 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::programs::{BackgroundProcess, from_debian};
 use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
-/// Each host has a registry on its loopback address, which engines trust without TLS.
+/// The registry's configuration. Each host runs a registry on its loopback address, which engines trust without TLS.
 const CONFIG: &str = "{version: 0.1, storage: {filesystem: {rootdirectory: images}}, http: {addr: '127.0.0.1:5000'},
     auth: {htpasswd: {realm: test, path: users}}}";
 /// The user `u` with the password `pw`.

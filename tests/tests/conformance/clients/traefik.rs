@@ -13,7 +13,7 @@ use swarmlite_tests::http::percent_encode;
 use swarmlite_tests::programs::{BackgroundProcess, from_debian, from_python};
 use swarmlite_tests::{ApiClient, Cli, Cluster, Outcome, image, wait};
 
-/// The latest version, and one that uses the oldest API version.
+/// The Traefik versions to test: the latest, and one that uses the oldest API version.
 pub(super) const VERSIONS: [&str; 2] = ["3.7.15", "3.0.4"];
 /// Services that are routed by task address, by VIP, and with a certificate. The file uses both label syntaxes.
 const STACK: &str = include_str!("routed.yml");

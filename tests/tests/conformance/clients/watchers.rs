@@ -10,7 +10,7 @@ use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
 /// The prefix of Prometheus's discovery labels.
 const META_PREFIX: &str = "__meta_dockerswarm_";
-/// Portainer's agents use Serf's library for discovery.
+/// The image for Serf, which stands in for Portainer's agents because they use its library for discovery.
 const SERF_IMAGE: &str = "localhost/swarmlite-serf:1";
 const AGENT_ARGS: [&str; 6] = [
     "agent",

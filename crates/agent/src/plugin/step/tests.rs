@@ -105,8 +105,9 @@ fn errors_are_retried_or_terminal() {
 }
 
 proptest! {
-    /// S13, S14, S16: every transition is one that the agent may make, and with a cooperative engine every task
-    /// converges in a bounded number of steps.
+    /// Every transition is one that the agent may make (invariants S13, S14 and S16 in
+    /// `docs/internals/specification.md`), and with a cooperative engine every task converges in a bounded number of
+    /// steps.
     // Promise: plugin-life
     #[test]
     fn every_task_converges(

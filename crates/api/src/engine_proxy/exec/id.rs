@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 /// The maximum length of an engine's exec ID. Docker's have 64 characters.
 const ENGINE_ID_MAX: usize = 128;
-/// The length of a hex-encoded node ID. The first digits of an engine's own ID practically never decode to a valid node
-/// ID.
+/// The length of a hex-encoded node ID. The first 50 digits of a plain engine exec ID practically never decode to a
+/// valid node ID, so the two kinds of ID can be told apart.
 const NODE_DIGITS: usize = 50;
 
 /// The node of an exec instance, and its ID in that node's engine.

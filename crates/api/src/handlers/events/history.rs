@@ -62,7 +62,8 @@ pub(super) struct HistoryEntry {
 pub(super) struct HistoryReader {
     history: EventHistory,
     next: u64,
-    /// Events that precede the request, by sequence number or log index, are returned only if `since` includes them.
+    /// The sequence number of the first event recorded after the request. Events that precede the request, by this
+    /// number or by log `index`, are returned only if `since_unix_ns` includes them.
     replay_end: u64,
     epoch: u64,
     index: u64,

@@ -150,7 +150,7 @@ impl LogCollector {
                 None => self.open(store, task, options),
                 Some(_) if task.status.state.is_terminal() => {}
                 Some(Some(last)) => self.read(store, task, LogOptions { since_unix_ns: *last, ..options }),
-                // The task's node may respond later.
+                // The task's node did not respond. Retry with the original options, including `tail`.
                 Some(None) => self.read(store, task, self.shared.options),
             }
         }

@@ -16,7 +16,8 @@ pub(super) fn network_status(state: &Snapshot, network: &Network) -> NetworkStat
     NetworkStatus { ipam: IpamStatus { subnets: network.subnets.iter().map(subnet).collect() } }
 }
 
-/// As in Docker, the subnet's own address, the IPv4 broadcast address, the gateway and auxiliary addresses count as in use.
+/// Counts the addresses of a subnet. As in Docker, the network address, the IPv4 broadcast address, the gateway and
+/// auxiliary addresses are treated as in use.
 fn subnet_status(subnet: &Subnet, held: impl Iterator<Item = IpAddr>) -> SubnetStatus {
     let mut used: BTreeSet<IpAddr> = held.chain(subnet.reserved.iter().copied()).collect();
     used.extend([subnet.subnet.network(), subnet.gateway]);

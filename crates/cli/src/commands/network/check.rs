@@ -18,7 +18,7 @@ pub(crate) struct CheckArgs {
     nodes: Vec<String>,
 }
 
-/// The usual limit on table rows. Nodes with problems can raise it to twice this number.
+/// The default limit on table rows. If more nodes have problems, the table grows to at most twice this number.
 const MAX_ROWS: usize = 15;
 /// The limit on listed problems.
 const MAX_FAULTS: usize = 20;

@@ -8,7 +8,7 @@ use crate::opts::{self, PortSelector, Ports, key, to_map};
 use docker_api::{Driver, GenericResource, HealthConfig, Mount, PlacementPreference, PortConfig, ServiceSpec, Ulimit};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Replaces the entry with the same key for each new entry, or appends it.
+/// Adds each new entry to the list, replacing an existing entry with the same key.
 fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
     for new in add {
         match list.iter_mut().find(|entry| key(entry) == key(&new)) {
@@ -152,7 +152,8 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
                 )));
             }
             Some(port) => {
-                // A specific address replaces `0.0.0.0` and `::`, just as it binds a port that had no address.
+                // Adding a specific address restricts the port to it. This holds for a port bound to `0.0.0.0` or `::`
+                // as well as for one with no address.
                 if new.host_ips.iter().any(|address| !address.is_unspecified()) {
                     port.host_ips.retain(|address| !address.is_unspecified());
                 }

@@ -201,7 +201,7 @@ fn common_flags() -> Vec<Flag> {
             .help("Rollback order (\"start-first\", \"stop-first\") (default \"stop-first\")"),
         value("rollback-parallelism", "uint", opts::uint, |s| &mut rollbacks(s).parallelism)
             .help("Maximum number of tasks rolled back simultaneously (0 to roll back all at once) (default 1)"),
-        // Swarmlite extensions. They follow `label`, which can set the same labels.
+        // Swarmlite extensions. They come after the `--label` row, so that they win if both set the same label.
         label("schedule", "cron", text, extensions::SCHEDULE)
             .help("Cron schedule of a job: five fields (\"0 3 * * *\"), or @hourly, @daily, @weekly, @monthly, @yearly"),
         label("timezone", "zone", text, extensions::TIMEZONE)

@@ -200,7 +200,7 @@ impl ServiceUpdate<'_> {
     }
 }
 
-/// Rejects a new host IP for Docker's daemon, which would store the label and open the port at all addresses.
+/// Rejects a new host IP if the daemon is Docker's, which would store the label but open the port on all addresses.
 async fn check_host_ips(ctx: &Context, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), CliError> {
     let bound = spec.labels.get(docker_api::HOST_IP_LABEL);
     let is_new = bound.is_some() && bound != old.and_then(|old| old.labels.get(docker_api::HOST_IP_LABEL));

@@ -47,7 +47,7 @@ fn write_service(out: &mut String, service: &Service, now: Duration) -> fmt::Res
     if let Some(c) = &spec.task_template.container_spec {
         container(out, c)?;
     }
-    // Docker's command fails for a service without a container spec.
+    // `docker service inspect --pretty` fails for a plugin service, which has no container spec.
     if let Some(p) = &spec.task_template.plugin_spec {
         writeln!(out, "PluginSpec:\n Name:\t\t{}\n Remote:\t{}\n Disabled:\t{}", p.name, p.remote, p.disabled)?;
     }

@@ -35,8 +35,8 @@ pub(super) fn configs(flags: &Flags, removals: &mut Removals, spec: &mut Service
     Ok(())
 }
 
-/// Applies `--credential-spec`. An empty value removes it. A spec stored in a config also needs a reference to that
-/// config, whose name stands in for its ID until it is resolved.
+/// Applies `--credential-spec`. An empty value removes it. If the credential spec is stored in a config, the service
+/// also gets a reference to that config. The config's name is replaced with its ID later, by [`resolve`].
 pub(super) fn credentials(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let new = flags.one::<Option<CredentialSpec>>("credential-spec").flatten();
     let c = container(spec);

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 /// The timeout for the registry lookup. After a timeout, the service is created without a digest.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeouts in a row after which a command stops querying a registry, so that a stack does not wait once for each service.
+/// The number of consecutive timeouts after which a command stops querying a registry, so that a stack deployment does
+/// not wait for a timeout on every service.
 const MAX_TIMEOUTS: u32 = 2;
 
 /// The response of `GET /distribution/{image}/json`.
@@ -112,8 +113,8 @@ pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
     }
 }
 
-/// Returns whether the registry rejected the credentials. moby reports errors during authentication as its own (500),
-/// with one of these phrases after the URL.
+/// Returns whether the registry rejected the credentials. moby reports some authentication failures with status 500, so
+/// the message is also searched for known phrases.
 fn is_auth_error(error: &ClientError) -> bool {
     const PHRASES: [&str; 3] = ["unauthorized", "denied", "no basic auth credentials"];
     let ClientError::Daemon { status, message } = error else { return false };
@@ -130,16 +131,16 @@ fn platform(p: ImagePlatform) -> Platform {
 // === impl UnpinnedImage ===
 
 impl UnpinnedImage {
-    /// Keeps the digest that the service already has for the same tag, as the latest one known, and returns a warning.
-    /// Returns `None` if there is no digest to keep.
+    /// Falls back to the digest that the service already has for the same tag, and returns a warning. Returns `None`,
+    /// leaving the image unpinned, if there is no such digest or if the lookup failed only for lack of credentials.
     pub(crate) fn keep_digest(
         &self,
         auth: &[(&str, String)],
         spec: &mut ServiceSpec,
         existing: &ServiceSpec,
     ) -> Option<String> {
-        // Without credentials, nodes may still pull a newer version with those of an earlier deployment. With rejected
-        // credentials they cannot.
+        // If this command sent no credentials, nodes may still be able to pull a newer image with the credentials of an
+        // earlier deployment, so leave the image unpinned. If it sent credentials that were rejected, they cannot.
         if self.is_unauthorized && !auth.iter().any(|(_, header)| is_login(header)) {
             return None;
         }

@@ -492,7 +492,7 @@ fn swap_and_generic_resources_are_sent_and_changed() {
     );
 }
 
-/// Docker's command panics in this case.
+/// `docker service update` panics on a plugin service.
 // Promise: plugin-api
 #[test]
 fn plugin_service_accepts_non_container_updates() {

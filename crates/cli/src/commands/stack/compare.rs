@@ -7,7 +7,7 @@ use stack::DEPENDS_ON_LABEL;
 pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bool {
     let [mut existing, mut desired] = [existing, desired].map(|spec| with_defaults(spec.clone()));
     if desired.mode.replicated_job.is_some() || desired.mode.global_job.is_some() {
-        // `docker` omits this label, and that difference alone must not rerun the job.
+        // `docker stack deploy` does not set this label, and that difference alone must not rerun the job.
         for spec in [&mut existing, &mut desired] {
             spec.labels.remove(DEPENDS_ON_LABEL);
         }
@@ -58,7 +58,8 @@ fn without_defaults(mount: &mut Mount) {
     {
         bind.propagation.clear();
     }
-    // Engines mount every tmpfs with `noexec` (moby `daemon/oci_linux.go`), and the first release stored the option.
+    // The engine mounts every tmpfs with `noexec` by default (moby `daemon/oci_linux.go`), but the first Swarmlite
+    // release stored the option explicitly.
     if let Some(tmpfs) = &mut mount.tmpfs_options
         && tmpfs.options == [["noexec"]]
     {

@@ -116,7 +116,8 @@ struct ResolvedService {
     auth: Vec<(&'static str, String)>,
     /// A warning about its image.
     warning: Option<String>,
-    /// Whether it refers to an object that is yet to be created. Until then `spec` has names instead of ids.
+    /// Whether the service refers to a network, secret or config that does not exist yet. If so, `spec` has names
+    /// instead of IDs.
     needs_new_objects: bool,
 }
 
@@ -127,7 +128,7 @@ struct DeploySteps<'s> {
     files: Vec<(&'static str, &'s SecretOrConfigSpec, Option<SecretOrConfig>)>,
     /// The services, in the order of the stack.
     resolved: Vec<ResolvedService>,
-    /// The order in which they are changed, as indexes into `resolved`.
+    /// The order in which the services are deployed, as indexes into `resolved`.
     order: Vec<usize>,
     /// Updates that free ports before any other service is changed.
     port_releases: Vec<ServiceSpec>,
@@ -305,7 +306,8 @@ impl<'a> Deployment<'a> {
             for object in objects {
                 let existing = find_secret_or_config(self.ctx, kind, &object.name).await?;
                 if let Some(existing) = existing.as_ref().filter(|existing| !self.owns(&existing.spec.labels)) {
-                    // Detect a rejected update before changing anything that depends on it.
+                    // The object belongs to something other than this stack. Dry-run the update, so that a rejection is
+                    // found before anything changes.
                     self.check_secret_or_config_update(kind, object, existing).await?;
                 }
                 files.push((kind, object, existing));
@@ -379,8 +381,9 @@ impl<'a> Deployment<'a> {
             self.update_service(&self.existing[&spec.name].id, &spec, &[]).await?;
         }
         for (service, resolved) in order.into_iter().map(|at| (&stack.services[at], &resolved[at])) {
-            // New secret or config data is rolled out with the service update. If that update must wait for a
-            // dependency, the data is updated second, so that it waits too.
+            // A secret or config is updated together with the first service that uses it, normally just before it. If
+            // the service must wait for a changed dependency, update the service first, so that the rollout of the new
+            // data waits too.
             let waits = service.depends_on.keys().any(|name| self.changed.contains(name));
             let own = to_update.extract_if(.., |(kind, object, _)| uses(&service.spec, kind, &object.name)).collect();
             if waits {
@@ -543,8 +546,8 @@ impl<'a> Deployment<'a> {
         created.map(drop).map_err(|error| CliError::text(format!("failed to create {kind} {}: {error}", desired.name)))
     }
 
-    /// Updates secrets and configs, given as (kind, desired, existing). Services that use them follow according to
-    /// their update settings.
+    /// Updates secrets and configs, given as (kind, desired, existing). The swarm then rolls out the new data to each
+    /// service that uses it, according to that service's update settings.
     async fn update_secrets_and_configs(
         &self,
         files: Vec<(&str, &SecretOrConfigSpec, SecretOrConfig)>,
@@ -601,7 +604,7 @@ impl<'a> Deployment<'a> {
     ) -> Result<bool, CliError> {
         let mut conflicts = 0;
         loop {
-            // Fetch it again, because another client or the swarm may have changed it.
+            // Fetch the service again, because another client or the swarm may have changed it.
             let existing = self.ctx.client.get::<Service>(&format!("/services/{id}"), &[]).await?;
             let mut spec = spec.clone();
             spec.task_template.force_update = existing.spec.task_template.force_update;

@@ -74,7 +74,8 @@ async fn load(
     let options = LoadOptions { profiles: &flags.profile, stack_name };
     let loaded = stack::load_with(&sources, options, files).map_err(to_cli_error)?;
     print_notes(ctx, &loaded.notes);
-    // The loader skips optional files such as `.env`, whatever the reason. A directory named `.env` is usually Python's.
+    // The loader silently skips an optional file such as `.env` if it cannot be read, so report that here. A directory
+    // counts as absent, because one named `.env` is usually a Python virtual environment.
     let is_absent = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory);
     for (path, result) in files.0.borrow().iter() {
         if let Some(error) = result.as_ref().err().filter(|error| !is_absent(error.kind())) {

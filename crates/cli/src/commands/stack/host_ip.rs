@@ -1,4 +1,5 @@
-//! Deploys ports with a host IP to a swarm that cannot bind them: Docker's, or one with nodes of an earlier release.
+//! Handles ports with a host IP when the swarm may not support host IPs: Docker Swarm, or a swarm with nodes on an
+//! earlier release.
 
 use super::validate::validate_on_daemon;
 use crate::context::Context;
@@ -10,10 +11,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 const ALL_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// Adapts the services that bind a port for the first time. `existing` has the stack's current services.
+/// Adapts the services that use a host IP for the first time to what the swarm supports. `existing` holds the stack's
+/// current services.
 ///
-/// Earlier releases publish a port on all IPv4 addresses, so `0.0.0.0` is omitted for them. Any other address fails the deployment
-/// before it changes anything. Docker ignores the addresses, which gets a note.
+/// Earlier releases publish a port on all IPv4 addresses, so `0.0.0.0` is omitted for them. Any other address fails the
+/// deployment before it changes anything. Docker ignores host IPs, so for a Docker daemon this only prints a note.
 pub(super) async fn adapt(
     ctx: &Context,
     stack: &mut Stack,
@@ -55,14 +57,14 @@ pub(super) async fn adapt(
                     "service {name}: cannot bind {ports}: the manager runs an older release; upgrade all nodes, or remove the host IP to open the port at all addresses\nNothing was changed."
                 )));
             }
-            // The validation of the deployment names the node to upgrade.
+            // The deployment fails later, in validation, with an error that names the node to upgrade.
             Some(_) => {}
         }
     }
     Ok(())
 }
 
-/// Returns a change that is valid if the swarm can bind ports.
+/// Returns a validation request that passes only if the swarm supports host IPs.
 fn probe() -> ValidateRequest {
     let mut spec = ServiceSpec { name: "swarmlite-host-ip-probe".into(), ..Default::default() };
     spec.task_template.container_spec = Some(ContainerSpec { image: "probe".into(), ..Default::default() });

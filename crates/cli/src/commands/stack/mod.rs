@@ -83,7 +83,7 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
         StackCommand::Services(args) => {
             let filter = with_stack(&args.stack, &args.flags.filter);
             if is_empty(ctx, "/services", &filter).await? {
-                // As in Docker, this succeeds here but is an error for `ps`.
+                // As in Docker, an empty stack is an error for `stack ps` but not for `stack services`.
                 ctx.note(format_args!("Nothing found in stack: {}", args.stack));
                 return Ok(());
             }

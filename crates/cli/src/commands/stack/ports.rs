@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) fn order(desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
     let positions: BTreeMap<&str, usize> = desired.iter().map(|spec| spec.name.as_str()).zip(0..).collect();
     let holders = PortHolders::of(desired.iter().filter_map(|spec| existing.get(&spec.name)));
-    // For each service, how many dependencies and port holders are still to come; and the reverse edges.
+    // `waits[i]` counts the services that must precede service `i`, as [dependencies, port holders]. `unblocks[i]`
+    // lists the services that wait for `i`, each with the index of the counter to decrement.
     let (mut waits, mut unblocks) = (vec![[0_usize; 2]; desired.len()], vec![Vec::new(); desired.len()]);
     for (at, spec) in desired.iter().enumerate() {
         let conflicting = holders.in_conflict_with(spec).into_iter().map(|holder| (1, holder.spec.name.as_str()));
@@ -119,7 +120,8 @@ impl PortSet {
         PortSet(ports.map(|port| (port.published_port, port.protocol.clone(), port.publish_mode == "host")).collect())
     }
 
-    /// Whether another service cannot have this port. Two in host mode do not conflict: the scheduler keeps their tasks apart.
+    /// Returns whether `port` conflicts with a port in the set. Two host-mode ports do not conflict, because the
+    /// scheduler puts their tasks on different nodes.
     fn conflicts(&self, port: &PortConfig) -> bool {
         let has = |is_host| self.0.contains(&(port.published_port, port.protocol.clone(), is_host));
         has(false) || port.publish_mode != "host" && has(true)

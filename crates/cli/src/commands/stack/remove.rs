@@ -54,7 +54,7 @@ async fn remove(ctx: &Context, stack: &str, detach: bool) -> Result<(), CliError
     removed
 }
 
-/// Whether a task may still have a container that runs.
+/// Returns whether a task in this state may still have a running container.
 fn is_alive(state: &str) -> bool {
     !["complete", "shutdown", "failed", "rejected", "remove", "orphaned"].contains(&state)
 }

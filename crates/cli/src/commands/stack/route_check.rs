@@ -9,7 +9,8 @@ use std::time::Duration;
 /// Interval between two checks while a task may still be starting.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the service's routes have no fault. Fails as soon as a starting task cannot explain one.
+/// Waits until the service's routes have no faults. Fails immediately on a fault that cannot be caused by a task that
+/// is still starting.
 pub(super) async fn wait(ctx: &Context, name: &str, id: &str) -> Result<(), CliError> {
     let mut printed = String::new();
     loop {

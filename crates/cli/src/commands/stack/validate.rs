@@ -22,9 +22,12 @@ pub(super) fn validate_offline(ctx: &Context, stack: &Stack) -> Vec<Diagnostic> 
     offline(changes, ctx.now()).into_iter().map(|error| to_diagnostic(stack, "invalid", error)).collect()
 }
 
-/// Fails if the swarm would reject one of `changes`. `exists` tells, by kind and name, whether an object is updated or created.
+/// Fails if the swarm would reject one of `changes`. `exists` returns whether an object of a given kind and name
+/// already exists.
 ///
-/// If the daemon predates the route, or the stack does not fit into one request, only the checks that need no swarm apply.
+/// If the daemon is too old to have the validation endpoint, only the offline checks run. If the stack does not fit
+/// into one request, the offline checks run first, and the daemon then checks it without secret and config data, if
+/// that fits.
 pub(super) async fn against_swarm(
     ctx: &Context,
     stack: &Stack,
@@ -35,7 +38,7 @@ pub(super) async fn against_swarm(
     if changes == ValidateRequest::default() || !ctx.client.is_swarmlite().await? {
         return Ok(());
     }
-    // The daemon decides where it can: it may be newer than this client, and accept more.
+    // Prefer the daemon's validation to the offline checks: the daemon may be newer than this client and accept more.
     let fits = fits_in_request(&changes);
     let daemon_errors = if fits { validate_on_daemon(ctx, &changes).await? } else { None };
     let mut errors = daemon_errors.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.now()));
@@ -57,7 +60,7 @@ pub(super) async fn against_swarm(
     Err(CliError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
 }
 
-/// Returns the daemon's errors, or `None` if it predates the route.
+/// Returns the daemon's validation errors, or `None` if the daemon is too old to have the endpoint.
 pub(super) async fn validate_on_daemon(
     ctx: &Context,
     changes: &ValidateRequest,

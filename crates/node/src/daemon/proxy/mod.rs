@@ -32,9 +32,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// How long a newly started proxy may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay between attempts to connect to it.
+/// The delay between attempts to connect to a newly started proxy.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The minimum interval between two starts.
+/// The minimum interval between two starts of the proxy.
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for polling the request counts.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
@@ -174,8 +174,8 @@ fn certificates(secrets: &BTreeSet<SecretId>, payloads: &BTreeMap<PayloadId, Dat
     newest.into_values().map(|data| Pem(String::from_utf8_lossy(data.expose()).into_owned())).collect()
 }
 
-/// Returns the message that updates a proxy from `sent` to `config`, if they differ. Containers change constantly and
-/// the rest is large, so they can be sent alone.
+/// Returns the message that updates a proxy from `sent` to `config`, if they differ. The container addresses change
+/// constantly and the rest of the configuration is large, so the addresses are sent alone if nothing else changed.
 fn next_update(sent: &mut Option<Config>, config: Config) -> Option<ProxyCommand> {
     let before = sent.as_mut().map(|sent| std::mem::replace(&mut sent.containers, config.containers.clone()));
     if sent.as_ref() != Some(&config) {

@@ -95,8 +95,8 @@ impl BoundProxy {
     }
 }
 
-/// Acquires the lock that serializes proxy starts. The running proxy hands its ports to the first new one, and the next
-/// new one then finds that one.
+/// Acquires the lock that serializes proxy starts. If several proxies start together, each then finds its predecessor
+/// running and takes the ports over from it.
 async fn acquire_lock(layout: &Layout) -> Result<File, DaemonError> {
     let (file, since) = (lock_file(layout.root(), &layout.proxy_lock())?, Instant::now());
     let failed = |source| DaemonError::DataDir { path: layout.root().to_owned(), source };
@@ -161,7 +161,8 @@ mod tests {
         let second = Tasks::new().spawn_graceful("the second one", serving);
         let (mut third, _) = handshake(&socket).await.unwrap();
         take_over(&mut third).await.unwrap();
-        // Longer than any stall. If the first proxy did not exit, the second would stay twice as long.
+        // The limit outlasts any scheduling delay, but is only half the time that the second proxy would keep running
+        // if it missed the first one's exit.
         let limit = TAKEOVER_DRAIN_TIMEOUT / 2;
         // The second proxy is idle, so it would exit before the last update unless it stayed for the first.
         for number in 1..=100 {

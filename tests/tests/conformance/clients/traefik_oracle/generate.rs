@@ -1,11 +1,12 @@
-//! Seeded label sets and requests. The vocabulary is small, so that routers overlap often.
+//! Generates service labels and requests from a seed. The sets of hosts and paths are small, so that routers overlap
+//! often.
 
 use routes::Labels;
 use std::collections::BTreeSet;
 
 const HOSTS: [&str; 3] = ["a.test", "x.a.test", "x1.a.test"];
 const PATHS: [&str; 5] = ["/admin", "/admin/public", "/app", "/app/admin", "/."];
-/// Conditions that close a route, and rules that Traefik rejects or that only Traefik accepts.
+/// Conditions that make the proxy block a route, and rules that Traefik rejects or that only Traefik accepts.
 const UNSUPPORTED: [&str; 12] = [
     "ClientIP(`127.0.0.0/8`)",
     "!ClientIP(`198.51.100.0/24`)",
@@ -20,7 +21,8 @@ const UNSUPPORTED: [&str; 12] = [
     "PathPrefix(`admin`)",
     "Hots(`a.test`)",
 ];
-/// The middlewares that all routers can use, each as `name.option=value`. `PORT` stands for the port of the authenticator.
+/// The middlewares that all routers can use, each as `name.option=value`. `PORT` stands for the port of the
+/// authenticator, which is the forward-auth service.
 const MIDDLEWARES: [&str; 22] = [
     "login.basicauth.users=ann:{SHA}GpHWL3ymc5liWkNopqtdSjuqYHM=",
     "logout.basicauth.users=ann:{SHA}GpHWL3ymc5liWkNopqtdSjuqYHM=",
@@ -63,7 +65,7 @@ const SUPPORTED_NAMES: [&str; 15] = [
     "both",
 ];
 
-/// One request, which goes to both ports.
+/// A request that is sent to both the HTTP and the HTTPS port.
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) method: &'static str,
@@ -72,16 +74,16 @@ pub(super) struct Probe {
     pub(super) headers: Vec<(&'static str, &'static str)>,
 }
 
-/// Generates everything for one seed.
+/// Generates the labels and requests for one seed.
 pub(super) struct Generator {
     state: u64,
-    /// Whether labels that close a route are generated.
+    /// Whether to generate invalid or unsupported labels, which make the proxy block a route.
     has_errors: bool,
     /// Traefik does not define the order of routers with equal priority, so each priority is used once.
     priorities: BTreeSet<usize>,
 }
 
-/// The labels of the authenticator, which defines the middlewares.
+/// Returns the labels of the forward-auth service, which also define all middlewares.
 pub(super) fn authenticator(port: u16) -> Labels {
     let definitions = MIDDLEWARES.iter().filter_map(|line| line.split_once('='));
     let label = |(name, value): (&str, &str)| {
@@ -99,7 +101,7 @@ impl Generator {
         Generator { state: seed, has_errors: seed.is_multiple_of(2), priorities: BTreeSet::new() }
     }
 
-    /// SplitMix64.
+    /// Returns a random number below `bound` (SplitMix64).
     fn below(&mut self, bound: usize) -> usize {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -115,7 +117,7 @@ impl Generator {
         self.has_errors && self.below(one_in) == 0
     }
 
-    /// The labels of a service whose tasks listen on `port`.
+    /// Generates the labels of a service whose tasks listen on `port`.
     pub(super) fn service(&mut self, name: &str, port: u16) -> Labels {
         let mut labels = Labels::from([port_label(name, port)]);
         let has_tls = self.below(2) == 0;
@@ -154,8 +156,9 @@ impl Generator {
         if self.injects_error(10) {
             names.push(self.pick(&["digest", "zip@file", "missing"]));
         }
-        // Next to a router with `tls`, one without entry points is meant for port 80, unless it restricts access.
-        // Traefik would need different settings for that.
+        // If a service has a router with `tls`, the proxy assumes that a router without entry points is meant for port
+        // 80, unless that router restricts access. Traefik would need different settings to match this, so always
+        // restrict access.
         if has_tls && tls.is_empty() && entry_points.is_empty() {
             names.push("login");
         }
@@ -183,7 +186,7 @@ impl Generator {
         let host = match self.below(8) {
             0 => format!("(Host(`{one}`) || Host(`a.test`))"),
             1 => "HostRegexp(`^[a-z]+\\.a\\.test$`)".to_owned(),
-            // The syntax of version 2.
+            // Traefik 2 rule syntax.
             2 => {
                 return format!(
                     "{} && PathPrefix(`{path}`)",

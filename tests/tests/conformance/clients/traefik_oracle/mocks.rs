@@ -1,4 +1,5 @@
-//! The servers behind both proxies, the Docker API that Traefik reads labels from, and the client. All are on the loopback interface.
+//! Mocks for the comparison with Traefik: the servers behind both proxies, the Docker API that Traefik reads labels
+//! from, and the client. All are on the loopback interface.
 
 use super::generate::Probe;
 use bytes::Bytes;
@@ -42,7 +43,7 @@ fn header<'a>(request: &'a Request<Incoming>, name: &str) -> &'a str {
     request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// A task that reports the request that it receives.
+/// Starts a backend that describes each request in the `x-served` response header, and returns its port.
 pub(super) async fn task(name: &'static str) -> Fallible<u16> {
     serve(move |request| {
         let path = routes::normal_path(request.uri().path()).unwrap_or_default();
@@ -54,7 +55,7 @@ pub(super) async fn task(name: &'static str) -> Fallible<u16> {
     .await
 }
 
-/// An authenticator that approves requests with a token, except those for `/admin`.
+/// Starts a forward-auth service that approves requests with a token, except those for `/admin`. Returns its port.
 pub(super) async fn authenticator() -> Fallible<u16> {
     serve(|request| {
         let approves = header(request, "x-token") == "ok" && !header(request, "x-forwarded-uri").starts_with("/admin");
@@ -63,7 +64,8 @@ pub(super) async fn authenticator() -> Fallible<u16> {
     .await
 }
 
-/// The part of the Docker API that Traefik's Swarm provider uses. Each service has one task at 127.0.0.1.
+/// Serves the part of the Docker API that Traefik's Swarm provider uses, and returns the port. Each service has one
+/// task at 127.0.0.1.
 pub(super) async fn docker_api(services: watch::Receiver<Vec<(&'static str, Labels)>>) -> Fallible<u16> {
     serve(move |request| {
         let service = |(name, labels): &(&str, Labels)| {
@@ -91,7 +93,7 @@ pub(super) async fn docker_api(services: watch::Receiver<Vec<(&'static str, Labe
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reply {
     pub(super) status: u16,
-    /// The report of the task, if the request reached one.
+    /// The backend's `x-served` header, if the request reached a backend.
     pub(super) served: Option<String>,
 }
 
@@ -132,7 +134,8 @@ impl Client {
     }
 }
 
-/// Both proxies present a certificate that they generate at startup.
+/// A verifier that accepts any certificate, because both proxies present a self-signed one that is generated at
+/// startup.
 #[derive(Debug)]
 struct AnyCertificate;
 

@@ -88,7 +88,8 @@ async fn proxy_never_blocks_less_than_traefik() -> Fallible<()> {
     Ok(())
 }
 
-/// Describes how the proxy's reply violates the rule, if it does.
+/// Returns a description of the problem if the proxy serves a request that Traefik blocks, serves it differently, or
+/// blocks it although `may_block` is false.
 fn compare(own: &Reply, traefik: &Reply, may_block: bool) -> Option<&'static str> {
     match (&own.served, &traefik.served) {
         (Some(_), None) => Some("the proxy serves a request that Traefik blocks"),
@@ -98,7 +99,8 @@ fn compare(own: &Reply, traefik: &Reply, may_block: bool) -> Option<&'static str
     }
 }
 
-/// Returns true for the two responses that need no warning: 400 for an ambiguous path, and the redirect of a router without entry points.
+/// Returns true for the two documented cases in which the proxy blocks a request without a warning: 400 for an
+/// ambiguous path, and the HTTPS redirect of a router without entry points.
 fn is_documented(table: &RouteTable, probe: &Probe, own: &Reply) -> bool {
     let (host, path) =
         (probe.host.split(':').next().unwrap_or_default(), probe.target.split('?').next().unwrap_or_default());
@@ -136,7 +138,7 @@ fn config(services: &[(&str, Labels)]) -> Config {
     Config { services: services.iter().map(service).collect(), ..Config::default() }
 }
 
-/// A service whose response shows which seed's labels Traefik has loaded.
+/// Returns a service whose response shows which seed's labels Traefik has loaded.
 fn marker(seed: u64) -> (&'static str, Labels) {
     let mut labels = Labels::from([port_label("marker", 1)]);
     labels.insert("traefik.http.middlewares.marker.headers.customresponseheaders.X-Served".into(), seed.to_string());
@@ -154,7 +156,8 @@ impl Traefik {
     fn start(program: &Path, dir: &Path, api: u16, authenticator: u16) -> Fallible<Traefik> {
         let ports = [crate::free_port()?, crate::free_port()?, crate::free_port()?];
         let mut command = Command::new(program);
-        // The host `gate` has no DNS entry, so the authenticator poses as the HTTP proxy. Go never uses that for 127.0.0.1.
+        // The host `gate` has no DNS entry, so Traefik reaches the authenticator as its HTTP proxy instead. Other
+        // traffic is unaffected, because Go never uses the HTTP proxy for 127.0.0.1.
         command.env_clear().env("HTTP_PROXY", format!("http://127.0.0.1:{authenticator}"));
         for (name, port) in ["web", "websecure", "office"].into_iter().zip(ports) {
             command.arg(format!("--entrypoints.{name}.address=127.0.0.1:{port}"));

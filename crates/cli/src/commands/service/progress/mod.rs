@@ -29,11 +29,11 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 const MAX_ERROR_CHARS: usize = 75;
 /// The name of the line that explains a lack of progress.
 const WHY_LINE: &str = "why";
-/// The maximum length of that line when there is no terminal width to limit it.
+/// The maximum length of the [`WHY_LINE`] text when there is no terminal width to limit it.
 const MAX_WHY_CHARS: usize = 1000;
 
-/// Marks the status message of a completed update in which some new tasks failed to replace old ones. It also matches
-/// the wording of earlier releases.
+/// Text that identifies the status message of an update that completed but kept some old tasks, because their
+/// replacements failed. It also matches the wording of earlier releases.
 const OLD_TASKS_KEPT_MARKER: &str = ", but for ";
 
 /// The watcher's conclusion from one poll.
@@ -231,7 +231,7 @@ impl ProgressWatcher {
         let status = service.update_status.as_ref()?;
         match status.state.as_str() {
             "updating" => self.rolling_back = false,
-            // An update that continues after failures can complete without all tasks running.
+            // An update whose failure action is `continue` can complete without all tasks running.
             "completed" if self.converged_at.is_none() => return Some(Outcome::Converged),
             "paused" => return Some(Outcome::Failed(format!("service update paused: {}", status.message))),
             "rollback_paused" => return Some(Outcome::Failed(format!("service rollback paused: {}", status.message))),
@@ -264,7 +264,8 @@ impl ProgressWatcher {
         if self.tracker.started { STALL_TIMEOUT } else { SETTLE_TIME }
     }
 
-    /// Processes the daemon's explanation. A service for which no node is eligible has converged.
+    /// Processes the daemon's explanation. A global service or global job with no eligible node is treated as
+    /// converged.
     fn apply_explanation(&mut self, explanation: Option<&Diagnosis>) -> Outcome {
         let Some(excluded) = explanation.filter(|_| !self.tracker.started).and_then(why::permanent_exclusions) else {
             self.explain(explanation.and_then(why::summary));
@@ -282,7 +283,8 @@ impl ProgressWatcher {
                 // Leave space for the line's name and for the last column, at which some terminals wrap.
                 let width = self.columns.map_or(MAX_WHY_CHARS, |columns| columns.saturating_sub(WHY_LINE.len() + 3));
                 let text = truncate(&reason, width);
-                // Without a terminal, lines are not overwritten, so print a countdown only once.
+                // Without a terminal, every change prints a new line, so ignore changes that affect only numbers, such
+                // as a countdown.
                 let has_changed = |line: &ProgressLine| {
                     self.columns.is_some() || without_numbers(&line.text) != without_numbers(&text)
                 };

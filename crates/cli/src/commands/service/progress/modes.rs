@@ -136,8 +136,8 @@ impl ProgressTracker {
         self.overall_until_done(lines, running + ended, replicas, poll.rolling_back)
     }
 
-    /// The client does not know how many nodes are eligible, but all tasks are created together, so the existing tasks
-    /// are the full set.
+    /// Updates the progress of a global service. The client does not know how many nodes are eligible, but all tasks
+    /// are created together, so the existing tasks are the full set.
     fn global(&mut self, lines: &mut ProgressLines, poll: &PollState<'_>) -> bool {
         let on_active = poll.tasks.iter().filter(|t| t.node_id.is_empty() || poll.active.contains(t.node_id.as_str()));
         let current = current_by_key(on_active.copied(), node_key);
@@ -229,7 +229,7 @@ fn show_job_overall(lines: &mut ProgressLines, complete: u64, total: u64) {
     lines.set("job progress", format!("{complete:width$} out of {total} complete"), Some((complete, total)));
 }
 
-/// Pads both numbers, because the desired concurrency shrinks toward the end of the job.
+/// Shows the active task count. Both numbers are padded, because the desired count shrinks toward the end of the job.
 fn show_job_active(lines: &mut ProgressLines, active: u64, desired: u64, max_concurrent: u64) {
     let width = max_concurrent.to_string().len();
     lines.set("active tasks", format!("{active:width$} out of {desired:width$} tasks"), None);

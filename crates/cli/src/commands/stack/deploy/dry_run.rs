@@ -23,7 +23,7 @@ impl Deployment<'_> {
             plan::merge(&mut merged, plan::request(self.ctx, &path, &[("version", version)], object, &[]).await?);
         }
         let mut changed = BTreeSet::new();
-        // The deployment does not touch other services.
+        // Only services that are deployed or removed can release a port.
         let affected = &names(stack.services.iter().map(|service| &service.spec)) | &self.to_remove;
         let holders = ports::PortHolders::of(self.existing.values().filter(|s| affected.contains(&s.spec.name)));
         for (service, ResolvedService { mut spec, auth, warning, .. }) in stack.services.iter().zip(steps.resolved) {
