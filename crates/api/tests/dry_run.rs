@@ -104,6 +104,10 @@ async fn only_state_changes_support_dry_run() {
         ("POST", "/swarm/leave?plan=1&force=1"),
         ("POST", "/swarmlite/gossip/rotate?plan=1"),
         ("POST", "/swarmlite/tokens?plan=true"),
+        ("POST", "/networks/create?plan=1"),
+        ("POST", "/networks/prune?plan=1"),
+        ("DELETE", "/networks/ingress?plan=1"),
+        ("DELETE", "/containers/web?plan=1"),
     ] {
         let reply = world.call(method, path, Some(&json!({}))).await.ok(400);
         assert!(reply.message().starts_with("this request does not support a dry run"), "{path}: {}", reply.message());

@@ -72,12 +72,17 @@ fn admit(
 
 /// Runs the route's handler. `name` is the value of the route's first path parameter.
 async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name: String) -> Result<Reply, Failure> {
+    // A handler that ignored `plan` would apply a change that the client only wanted to preview.
+    let may_write = matches!(route.handler, Handler::Write(_)) || !matches!(request.method, Method::GET | Method::HEAD);
+    if may_write && !route.plannable && request.query.is_on("plan") {
+        return Err(dry_run::not_plannable());
+    }
     match route.handler {
         Handler::Read(read) => {
             let reply = read(api, &request, &name).await?;
             Ok(with_permit(reply, request.stream_permit.take()))
         }
-        Handler::Write(write) => run_to_completion(api, route, write, request, name).await,
+        Handler::Write(write) => run_to_completion(api, write, request, name).await,
         Handler::Engine => api.proxy(&mut request).await,
         Handler::Both(handler) => {
             let api = api.on_behalf_of(&request.caller);
@@ -87,19 +92,12 @@ async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name:
 }
 
 /// Runs a write handler in a separate task, so that it completes even if the client disconnects.
-async fn run_to_completion(
-    api: &Api,
-    route: &'static ApiRoute,
-    write: WriteFn,
-    request: Request,
-    name: String,
-) -> Result<Reply, Failure> {
+async fn run_to_completion(api: &Api, write: WriteFn, request: Request, name: String) -> Result<Reply, Failure> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let api = api.on_behalf_of(&request.caller);
     api.deps().tasks.clone().spawn_graceful("api request", async move {
         let reply = match request.query.is_on("plan") {
-            true if route.plannable => dry_run::respond(&api, write, request, &name).await,
-            true => Err(dry_run::not_plannable()),
+            true => dry_run::respond(&api, write, request, &name).await,
             false => write(&api, request, &name).await,
         };
         let _client_is_gone = sender.send(reply);
