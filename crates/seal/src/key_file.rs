@@ -212,7 +212,7 @@ mod tests {
             (String::new(), "damaged"),
             ("{}".into(), "damaged"),
             (r#"{"Format":2,"New":1}"#.into(), "format 2"),
-            (r#"{"Format":1}"#.into(), "neither"),
+            (r#"{"Format":1}"#.into(), "exactly one of the fields"),
             (r#"{"Format":1,"Keys":[]}"#.into(), "1 to 16 keys"),
             (good.replace("\"Id\":2", "\"Id\":1"), "order of their ids"),
             (good.replace("\"Key\":\"", "\"Key\":\"AAAA"), "32 bytes of base64"),

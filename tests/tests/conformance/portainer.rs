@@ -8,7 +8,7 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::engine::{Engine, TASK_LABEL};
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Outcome, image, wait};
 
-/// An agent exits if it finds no others within three seconds, and tasks start one after the other.
+/// Allows for restarts: tasks start one at a time, and an agent exits if it finds no peer within three seconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const PORT: &str = "9001";
 
