@@ -44,10 +44,12 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("deny", "sources of dependencies, and banned crates", Foreground, 5, |_| Ok(Outcome::of(deny::check_lock()))),
     step("pages", "type check of the dashboard's scripts", Foreground, 5, pages),
     step("browser", "the dashboard in a real browser", Foreground, 8, browser),
-    step("conformance", "the unmodified docker CLI, Traefik and others", Foreground, 21, |c| {
-        end_to_end(c, "conformance")
+    step("conformance", "the unmodified docker CLI against a cluster", Foreground, 21, |c| {
+        end_to_end(c, "conformance", &skip(CLIENT_TESTS))
     }),
-    step("chaos", "faults in real processes on a real Docker Engine", Foreground, 15, |c| end_to_end(c, "chaos")),
+    step("chaos", "faults in real processes on a real Docker Engine", Foreground, 15, |c| {
+        end_to_end(c, "chaos", &skip(SLOW_CHAOS_TESTS))
+    }),
     step("unit", "unit and integration tests of all crates", Foreground, 35, unit),
     step("power-cut", "no acknowledged write is lost in 20 power cuts", Foreground, 10, power_cut),
     step("sim-fleet", "a manager with 50 simulated nodes loses a zone", Foreground, 3, simulation::fleet),
@@ -63,6 +65,12 @@ pub(crate) const DEFAULT: &[Step] = &[
 /// The steps that `--all` adds. They are slow, or their result depends on chance or on third-party releases.
 pub(crate) const EXTENDED: &[Step] = &[
     step("advisories", "cargo-deny, with the RustSec advisory database", Foreground, 20, advisories),
+    step("clients", "Traefik, Portainer, the examples and the manual", Foreground, 21, |c| {
+        end_to_end(c, "conformance", CLIENT_TESTS)
+    }),
+    step("chaos-slow", "faults under traffic and during key rotations", Foreground, 15, |c| {
+        end_to_end(c, "chaos", SLOW_CHAOS_TESTS)
+    }),
     step("newer-engine", "the newest Docker Engine in Debian", Foreground, 10, newer_engine),
     step("compare", "the same commands against a real Docker Swarm", Foreground, 21, compare),
     step("package", "the Debian package on a new Debian system", Foreground, 12, package),
@@ -72,6 +80,11 @@ pub(crate) const EXTENDED: &[Step] = &[
 
 /// Former names of steps that still work, each with its current name.
 pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bugs")];
+
+/// The conformance tests of the extended tier. The default tier runs all others.
+const CLIENT_TESTS: &[&str] = &["clients::", "portainer::"];
+/// The chaos tests of the extended tier. The default tier runs all others.
+const SLOW_CHAOS_TESTS: &[&str] = &["networks::", "routes::", "key_rotations"];
 
 /// The test modules of `engine` and `agent` that use a real Docker Engine.
 const ENGINE_TEST_MODULES: [&str; 5] =
@@ -121,10 +134,16 @@ fn browser(context: Context) -> StepResult {
 }
 
 /// Runs a test target that starts real processes on the shared engine.
-fn end_to_end(context: Context, target: &str) -> StepResult {
+fn end_to_end(context: Context, target: &str, filters: &[&str]) -> StepResult {
     let host = context.resources.docker_host()?;
     let mut command = context.test_command(target)?;
-    Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args(target)), Some(host), false)))
+    command.args(end_to_end::test_args(target)).args(filters);
+    Ok(context.tests(end_to_end::set_test_env(&mut command, Some(host), false)))
+}
+
+/// Returns the libtest arguments that select every test that `filters` do not select.
+fn skip<'a>(filters: &[&'a str]) -> Vec<&'a str> {
+    filters.iter().flat_map(|filter| ["--skip", filter]).collect()
 }
 
 fn unit(context: Context) -> StepResult {
