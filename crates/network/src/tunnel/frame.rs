@@ -90,7 +90,7 @@ impl Offload {
     }
 
     /// Encodes the offload header for this frame.
-    fn to_virtio_header(&self, frame: &[u8]) -> [u8; OFFLOAD_BYTES] {
+    fn to_virtio_header(self, frame: &[u8]) -> [u8; OFFLOAD_BYTES] {
         let is_v6 = frame.get(12..14) == Some(&IPV6);
         let (kind, size) = match self.segmentation {
             Segmentation::Unsegmented => (0, 0),
