@@ -125,7 +125,7 @@ fn missed_run_starts_only_within_its_window() {
         world.run_for(SECOND * 300);
         assert_eq!((runs(&world, &id), state(&world, &id).left_out), (expected, skipped), "{window} {leaderless}");
     }
-    // Many times are missed, and only one is within the window.
+    // Many scheduled runs are missed, and only the last one is within the window.
     let mut world = World::with_nodes(1);
     let id = create(&mut world, image("done"), cron("* * * * *"));
     world.control();

@@ -4,9 +4,9 @@
 //! request on it. The request then waits until the agent responds with a new call. If the agent listens to another
 //! manager, that manager relays the request.
 //!
-//! A [`RelayProtocol`] defines the messages: task logs (`logs`) or exec calls (`exec`). A simple request and response
-//! is an exec call, and needs only new variants of `Call` and `AgentMessage` in `proto/exec.proto`, which the relay
-//! does not interpret.
+//! A [`RelayProtocol`] defines the messages: task logs (`logs`) or exec calls (`exec`). To add a simple request with
+//! one response, reuse the exec protocol: add variants to `Call` and `AgentMessage` in `proto/exec.proto`. The relay
+//! does not interpret them.
 
 mod exec;
 mod logs;

@@ -345,7 +345,7 @@ async fn demoted_manager_ends_sessions_immediately() {
     *manager.leader_client.denied.lock() = true;
     let demoted = Instant::now();
     while let Ok(Some(_)) = session.messages.message().await {}
-    // This happens at the next heartbeat that it cannot forward, before the node times out.
+    // The manager ends the session when the leader rejects the next forwarded heartbeat, before the node times out.
     assert!(demoted.elapsed() < Duration::from_secs(2), "{:?}", demoted.elapsed());
     assert!(Session::open(&mut client).await.is_err(), "new sessions are rejected too");
 

@@ -303,7 +303,7 @@ impl ContainerSpec {
             }
             for mount in &self.mounts {
                 let target = mount.target.trim_end_matches('/');
-                // A mount at or below one of these files or the secrets directory would hide it or have no mount point.
+                // A mount at the protected path would hide the file, and a mount below it would have no mount point.
                 let protected = if is_below(path, SECRETS_DIR) { SECRETS_DIR } else { path };
                 if target == protected || is_below(target, protected) {
                     return Err(file.overlap_error(format!("the mount at '{}'", mount.target)));

@@ -262,7 +262,7 @@ async fn lagging_member_catches_up_over_a_slow_link() {
 // Promise: raft-slow-link
 #[tokio::test(start_paused = true)]
 async fn writes_complete_after_a_link_recovers() {
-    // The link is dead, too slow for a ping behind any data, or just slow enough to delay a response.
+    // Three rates: a dead link, one where pings time out behind queued data, and one that only delays responses.
     for slow in [0, MBIT / 50, 2 * MBIT] {
         for release in [Release::Current, Release::Previous] {
             let group = Group::new(&RaftConfig::default(), release).await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The time limit of each of the two builds.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 
-/// Resources that the first step to need them creates. Concurrent steps wait for the same result.
+/// Shared resources, each created on first use. Concurrent steps wait for the same result.
 #[derive(Default)]
 pub(crate) struct Resources {
     end_to_end_build: OnceLock<Result<Vec<TestExecutable>, Outcome>>,

@@ -110,7 +110,8 @@ pub const FAULT_KINDS: [FaultKind; 18] = [
     FaultKind::PartialPartition,
 ];
 
-/// The hosts that are currently affected by a fault. No other fault may target them at the same time.
+/// The hosts that a fault is crashing, pausing or replacing. Only one such fault may target a host at a time.
+/// Network, clock and slow-disk faults take no lock.
 #[derive(Default)]
 pub(super) struct FaultLocks(Mutex<BTreeSet<Addr>>);
 
@@ -210,7 +211,7 @@ pub(super) async fn inject_faults(world: Arc<World>, seed: u64) {
     }
 }
 
-/// Returns every manager to the Raft group, as the node crate's leader does. A removed manager joins as a new member.
+/// Adds every manager back to the Raft group, as a real leader does. A removed manager joins as a new member.
 pub(super) async fn restore_membership(world: Arc<World>, seed: u64) {
     let rand = SeededRand::new(seed, "regroup");
     let fault = FaultInjector { rand, world: world.clone(), locks: Arc::default() };

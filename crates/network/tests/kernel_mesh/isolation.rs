@@ -6,7 +6,8 @@ const DATABASE: &str = "172.30.0.2";
 const NEIGHBOR: &str = "172.31.0.2";
 
 impl MeshFixture {
-    /// Adds a bridge `.1` to the first node, with a server at `.2` behind the bridge port `port`.
+    /// Adds a bridge to the first node, and a server with the address `at` (`x.y.0.2`) behind the bridge port `port`.
+    /// The bridge gets the address `x.y.0.1`.
     fn add_bridge(&mut self, bridge: &str, port: &str, at: &'static str) {
         let (node, host, gateway) = (self.lab.host(NODES[0]), self.lab.add(at), at.replace(".0.2", ".0.1"));
         for command in [
@@ -36,7 +37,7 @@ impl MeshFixture {
 #[ignore = "requires root"]
 fn kernel_task_reaches_only_published_ports_on_bridges() {
     let mut fixture = MeshFixture::new("ib");
-    // No firewall protects these networks, and they are newer than the rules.
+    // These bridges have no firewall rules of their own, and are created after the mesh installed its rules.
     fixture.add_bridge("custom-name", "veth1a2b3c4", DATABASE);
     fixture.add_bridge("br-lan", "enp1s0", NEIGHBOR);
     fixture.iptables(&["-t nat -A PREROUTING -p tcp --dport 5432 -j DNAT --to-destination 172.30.0.2:80"]);

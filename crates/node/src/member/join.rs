@@ -68,7 +68,7 @@ pub(crate) struct UnfinishedJoin {
 // === impl UnfinishedJoin ===
 
 impl UnfinishedJoin {
-    /// Has the manager remove the node. If that fails, logs and returns the instructions for the operator.
+    /// Asks the manager to remove the node. If that fails, logs and returns the instructions for the operator.
     pub(crate) async fn withdraw(&self, context: &NodeContext) -> Result<(), String> {
         identity::withdraw(&context.env, self.admitted_by, &self.plan.joiner).await.map_err(|error| {
             let id = &self.node_id;
