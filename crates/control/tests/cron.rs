@@ -140,7 +140,7 @@ fn missed_run_starts_only_within_its_window() {
 fn no_duplicate_runs_across_leaders_and_clocks() {
     let mut world = World::with_nodes(2);
     let id = create(&mut world, image("done/2s"), cron("* * * * *"));
-    let mut stale_plan = None;
+    let (mut stale_plan, mut late_proposals) = (None, 0);
     for step in 0..2_000_u64 {
         world.change_leader();
         if step % 7 == 0 {
@@ -148,8 +148,9 @@ fn no_duplicate_runs_across_leaders_and_clocks() {
         }
         world.control();
         world.agents();
-        if let Some(plan) = stale_plan.take().filter(|p| step % 7 == 3 && !p.is_empty()) {
+        if let Some(plan) = stale_plan.take_if(|p| step % 7 == 3 && !p.is_empty()) {
             assert!(world.apply(&plan).is_err(), "a former leader's late proposal conflicts");
+            late_proposals += 1;
         }
         match step % 100 {
             50 => world.now = Timestamp(world.now.0 - 45_000_000_000),
@@ -160,6 +161,7 @@ fn no_duplicate_runs_across_leaders_and_clocks() {
     world.control();
     let runs = runs(&world, &id);
     let elapsed = world.now.0 / 1_000_000_000 - BEGIN;
+    assert!(late_proposals > 0, "the test made no late proposal");
     // Each minute runs once, even if the clock is set back and reaches it again.
     let mut minutes: Vec<u64> = runs.iter().map(|at| (at + BEGIN) / 60).collect();
     minutes.dedup();
