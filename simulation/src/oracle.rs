@@ -1,4 +1,5 @@
-//! The oracles that check the managers' Raft views and commits, shared by layers 2 and 3.
+//! Test oracles that check the managers' Raft views and commits, shared by layers 2 and 3. IDs such as S1 refer to
+//! `docs/internals/specification.md`.
 
 use invariants::{
     AddressReuseChecker, HistoryChecker, StateHash, Violation, VolumeChecker, check_commit, check_state, state_hash,

@@ -1,4 +1,4 @@
-//! The conditions that must hold after the faults have ended.
+//! Checks that a test cluster has recovered after its faults have ended, and helpers that wait for running tasks.
 
 use crate::cluster::{READY_TIMEOUT, log_step};
 use crate::engine::Container;

@@ -135,7 +135,7 @@ pub async fn fetch_with_host(
     path: &str,
 ) -> Outcome<String> {
     let (host, path) = (host.map(String::from), path.to_owned());
-    // Use a new thread, because it stays in the namespace afterward.
+    // Use a dedicated thread, because entering the namespace changes the calling thread for the rest of its life.
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let spawned = std::thread::Builder::new().name("fetch".into()).spawn(move || {
         let response = enter_namespace(&namespace).and_then(|()| http_get(address, host.as_deref(), &path));

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// The delay between a writer's requests, which keeps the load moderate.
 const WRITE_INTERVAL: Duration = Duration::from_millis(15);
-/// After this timeout, a writer moves on from a paused manager to the next one.
+/// The timeout for one request, so that a writer moves on to the next manager if this one is paused.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The label that holds a register's value. A register is a service that one writer uses as a counter, to detect stale
 /// reads and lost updates.

@@ -13,8 +13,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The prefix of the cgroup for an engine's containers. Each engine has a separate one, which must be removed
 /// afterward.
 const CGROUP_PREFIX: &str = "slt-engine";
-/// The directories that each host gets its own tmpfs for. `INITIAL_DIRS` are then created in them, because any Docker
-/// host has those.
+/// Each host mounts its own tmpfs on these directories. It then creates `INITIAL_DIRS` in them, because those exist on
+/// every Docker host.
 const PRIVATE_DIRS: &str = "/run /var/lib/docker";
 const INITIAL_DIRS: &str = "/run/docker /run/netns /run/lock /var/lib/docker/volumes";
 /// The default socket path, which containers that mount the engine's socket expect.

@@ -35,7 +35,7 @@ pub fn from_debian(package: &str) -> Outcome<PathBuf> {
 /// Returns the cached directory for `name`, and calls `download` first if it does not exist.
 fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
     let test = std::env::current_exe().map_err(|error| error.to_string())?;
-    // target/debug/deps/conformance-…, or target/debug/swarmlite-ansible
+    // The executable's path looks like `target/debug/deps/conformance-…` or `target/debug/swarmlite-ansible`.
     let build = test.ancestors().find(|dir| dir.ends_with("debug") || dir.ends_with("release"));
     let target = build.and_then(Path::parent).ok_or("the test binary is not in a build directory")?;
     let dir = target.join("programs").join(name);

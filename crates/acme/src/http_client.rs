@@ -24,7 +24,7 @@ const TRUST_STORE_PATHS: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// An HTTPS client that uses the node's network I/O trait.
+/// An HTTPS client for `instant-acme` that connects through [`Net`].
 pub(crate) struct AcmeHttpClient {
     net: Arc<dyn Net>,
     tls: Arc<ClientConfig>,

@@ -81,8 +81,9 @@ impl From<instant_acme::Error> for OrderError {
     }
 }
 
-/// Returns true if an order can continue, given the result of fetching it. It may have completed despite an earlier
-/// error (RFC 8555, 7.4). A permanent error means that the server no longer knows the order or the account.
+/// Returns true if an order can continue, given the result of fetching it again after an error. The order may have
+/// completed despite that error (RFC 8555, 7.4). If the fetch fails permanently, the server no longer knows the order
+/// or the account.
 fn can_continue(result: &Result<&OrderState, instant_acme::Error>) -> bool {
     match result {
         Ok(state) => state.status != OrderStatus::Invalid,

@@ -58,11 +58,11 @@ struct ServerState {
     /// The number of orders rejected as `alreadyReplaced`.
     rejected: usize,
     outage: Option<Outage>,
-    /// The times of the requests for the outage's path, in seconds.
+    /// The times, in seconds, at which the path with the outage was requested.
     attempts: Vec<u64>,
 }
 
-/// Error responses to the first requests for a path.
+/// An outage: the server responds with an error to the first `responses` requests for `path`.
 #[derive(Debug, Clone, Copy)]
 struct Outage {
     path: &'static str,

@@ -1,8 +1,8 @@
 //! The kinds of assignment that managers send to a node, and how each is decoded.
 //!
-//! A new kind needs an [`Assignment`] variant and its message fields. Sets, positions and the state file are
-//! unaffected: only tasks are persisted, and the manager resends everything else unless the agent reports that it has
-//! it.
+//! To add a kind, add an [`Assignment`] variant and its message fields. Assignment sets, their versions and the state
+//! file need no change: only tasks are persisted, and the manager resends any other assignment that the agent does not
+//! report having.
 //!
 //! Network state can be large and changes often, so it has its own format and file (`networks`).
 

@@ -68,8 +68,9 @@ impl From<Position> for proto::Position {
 }
 
 impl Position {
-    /// Returns whether a set at this position may replace one at `have`. Both fields are compared: a manager that knows
-    /// a new leader but has not caught up has a higher term and a lower index, and must not take tasks away.
+    /// Returns whether a set at this position may replace one at `have`. Neither the term nor the index may decrease: a
+    /// manager that knows of a new leader but has not caught up has a higher term and a lower index, and its stale set
+    /// must not remove tasks.
     pub fn may_replace(self, have: Position) -> bool {
         self.term >= have.term && self.index >= have.index
     }
@@ -305,7 +306,7 @@ mod tests {
             parse(M { position, put: vec![vec![0xff, 1].into()], ..M::default() }),
             Err(InvalidUpdate::BadTask(_))
         ));
-        // {"id": "correct horse"}
+        // MessagePack for `{"id": "correct horse"}`, which is not a valid payload.
         let bad = b"\x81\xa2id\xadcorrect horse".to_vec();
         let bad = parse(M { position, grant: vec![bad.into()], ..M::default() }).unwrap_err();
         assert!(bad == InvalidUpdate::BadData && !bad.to_string().contains("horse"));

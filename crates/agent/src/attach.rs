@@ -1,4 +1,6 @@
-//! Creates a task's networks on the engine before its container, and removes them when no task on the node needs them.
+//! Manages swarm networks on the engine: creates a task's networks before its container, and removes them when no task
+//! on the node needs them. Also defines [`NodeNetworks`], the networking state that the agent shares with the data path
+//! and the proxy.
 
 use crate::names::TaskEndpoint;
 use crate::{AgentConfig, AgentContext, NODE_LABEL, OutwardAddresses, StandaloneContainers};
@@ -262,7 +264,8 @@ fn endpoints(
     Ok(endpoints)
 }
 
-/// Narrows a network to the subnets that the engine needs for a task's addresses.
+/// Returns the network as the engine should see it for this attachment: with only the IPv4 subnet that holds the task's
+/// address, plus any IPv6 subnets. A network that cannot gain subnets is returned unchanged.
 ///
 /// An engine cannot add a subnet to a network that is in use, and rejects addresses outside a network's subnets. So
 /// each subnet that the swarm adds to the ingress network gets a separate engine network. The driver treats them all as
@@ -367,9 +370,9 @@ async fn create_if_missing(
         NetworkAction::Create => {}
         NetworkAction::Replace(id) => {
             let removed = match try_remove(&**engine, &id).await {
-                // Its containers may take minutes to exit, so use another name where possible. That is not possible for
-                // attachable networks, which standalone containers find by name, or for ingress, where both networks
-                // would have the same addresses.
+                // The old network's containers may take minutes to exit, so give the new network another name where
+                // possible. That is not possible for attachable networks, which standalone containers find by name, or
+                // for ingress, where both networks would have the same addresses.
                 Err(EngineError::Busy(_)) if !network.spec.attachable && !network.spec.ingress => false,
                 removed => removed?,
             };
@@ -433,7 +436,8 @@ async fn is_created_by_other_node(context: &AgentContext, network: &Network) -> 
 /// Removes the engine networks that no task on this node needs. One that still has a container is left for the next
 /// sweep.
 pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<NetworkId>) -> Result<(), EngineError> {
-    // On a shared engine, the other nodes' needs are unknown. The networks are removed together with the cluster.
+    // On a shared engine, this agent cannot tell which networks the other nodes need. They are removed when the cluster
+    // is torn down.
     if context.config.shares_engine() || !context.networks.may_have_networks.load(Ordering::Relaxed) {
         return Ok(());
     }

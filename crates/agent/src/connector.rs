@@ -33,8 +33,8 @@ pub trait ManagerConnector: Send + Sync + 'static {
     async fn probe(&self, _request: ProbeRequest) -> Option<ProbeReport> {
         None
     }
-    /// Resolves when the last channel should be replaced although it has not failed, because its certificate is about
-    /// to become invalid. The agent then immediately opens a session on a new channel.
+    /// Resolves when the last channel still works but should be replaced, because its certificate is about to become
+    /// invalid. The agent then immediately opens a session on a new channel.
     async fn outdated(&self) {
         std::future::pending().await
     }
@@ -60,7 +60,7 @@ pub struct SessionInfo {
     pub desired_role: Option<Role>,
     /// The gossip encryption keys, primary key first.
     pub gossip_keys: Vec<SharedKey>,
-    /// The trusted root CAs in PEM format, of which the last one signs. Empty if the manager sent none.
+    /// The trusted root CA certificates in PEM format. The last one is the signing CA. Empty if the manager sent none.
     pub root_certificate_pem: String,
     /// The validity period of node certificates; zero if the manager did not send it.
     pub node_cert_expiry: Duration,

@@ -1,5 +1,5 @@
-//! Handles managers' inspect and exec calls for the containers of this node's tasks. Any other container is reported as
-//! not found, even if the engine has it.
+//! Handles managers' inspect and exec calls for the containers of this node's tasks, and their network probe requests.
+//! Any other container is reported as not found, even if the engine has it.
 //!
 //! Commands and their input and output are never logged.
 
@@ -23,12 +23,13 @@ use tonic::Streaming;
 
 /// Maximum number of concurrent calls.
 const MAX_CALLS: usize = 64;
-/// Maximum number of concurrent rejections of calls over that limit.
+/// Maximum number of calls beyond `MAX_CALLS` that can be sent an error response concurrently. Further calls are
+/// ignored.
 const MAX_REJECTIONS: usize = 16;
 /// Messages buffered between the engine and the manager. A slow manager applies backpressure to the engine's stream.
 const MESSAGE_BUFFER: usize = 4;
-/// A command's streams are closed after this long without traffic. Docker has no such limit, but there an abandoned
-/// terminal holds no cluster resources.
+/// A command's streams are closed after this long without traffic. Docker needs no such limit, but here an abandoned
+/// terminal would hold cluster resources.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 /// How long to wait for the engine to record a command's exit after its output ends.
 const EXIT_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,8 +51,8 @@ pub(crate) fn new_limiter() -> RequestLimiter {
 /// Serves calls for as long as the manager sends them.
 ///
 /// Running calls survive a session change while their connection lasts, so that renewing a certificate does not close a
-/// user's terminal. They end when the root CA changes, because CA rotation is how a compromised manager is locked out,
-/// and it would never close a terminal voluntarily.
+/// user's terminal. They end when the root CA changes: CA rotation must lock out a compromised manager, which would
+/// never close its terminals voluntarily.
 pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
     let mut client = rpc::exec_client(node.channel.clone());
     let calls = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();

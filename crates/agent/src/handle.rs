@@ -147,8 +147,8 @@ impl WorkerHandle {
     }
 }
 
-/// Returns whether `other` is active and newer than `task`, which belongs to the same service. Timestamps only break
-/// ties between spec versions, because the clocks of successive leaders may differ.
+/// Returns whether `other` is active and newer than `task`, which belongs to the same service. The spec version
+/// decides, and the creation time only breaks ties, because the clocks of successive leaders may differ.
 pub(crate) fn is_newer(other: &Task, task: &Task) -> bool {
     let age = |t: &Task| (t.spec_version, t.meta.created_at, t.id.clone());
     other.is_active() && age(other) > age(task)

@@ -75,13 +75,14 @@ pub struct AgentConfig {
     pub state_file: PathBuf,
     /// The hostname to report instead of the engine's. Required when several nodes share one engine.
     pub hostname: Option<String>,
-    /// The address at which this node receives overlay traffic. The cluster's port replaces this one once a manager
-    /// reports it. If `None`, the node receives no network state and its containers cannot join swarm networks.
+    /// The address at which this node receives overlay traffic. Its port is replaced by the cluster's data path port
+    /// once a manager reports that. If `None`, the node receives no network state and its containers cannot join swarm
+    /// networks.
     pub data_path: Option<SocketAddr>,
     /// The reason why this node's containers cannot join swarm networks.
     pub no_networks: Option<String>,
-    /// This node's API socket, at a path that the engine can mount. It replaces Docker's socket in containers that
-    /// mount that. If `None`, they get the engine's socket.
+    /// This node's API socket, at a path that the engine can mount. Containers that mount Docker's socket get this one
+    /// instead. If `None`, they get the engine's socket.
     pub api_socket: Option<PathBuf>,
     /// How often to compare the engine's containers with the agent's state, in case an event was lost.
     pub resync_period: Duration,
@@ -94,7 +95,7 @@ pub struct AgentConfig {
 pub struct AgentBugs {
     /// Ignore existing containers after a restart.
     pub adopt_nothing: BugSwitch,
-    /// Let a lower position replace a higher one.
+    /// Accept an assignment set that is older than the current one.
     pub accept_stale_assignments: BugSwitch,
 }
 
@@ -151,7 +152,8 @@ impl AgentConfig {
         if let Some(hostname) = &self.hostname {
             node.hostname.clone_from(hostname);
         }
-        // The driver is an implementation detail of overlay networks, so users must not select it.
+        // Hide Swarmlite's own network driver. It is an implementation detail of overlay networks, so users must not
+        // select it.
         node.engine.plugins.retain(|(kind, name)| (kind.as_str(), name.as_str()) != ("Network", driver::DRIVER));
         if self.data_path.is_none() {
             node.engine.plugins.retain(|(kind, name)| (kind.as_str(), name.as_str()) != ("Network", "overlay"));
@@ -238,8 +240,8 @@ impl Agent {
         self.networks.clone()
     }
 
-    /// Returns the IDs of the secret and config payloads in memory, so that tests can check that there are no unneeded
-    /// ones.
+    /// Returns the IDs of the secret and config payloads in memory. Tests use this to check that unneeded payloads are
+    /// dropped.
     pub fn payload_ids(&self) -> Vec<PayloadId> {
         self.handle.payload_ids()
     }
@@ -258,8 +260,9 @@ impl Agent {
 /// Returns the first engine error, after removing as much as possible.
 pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Engine) -> Result<(), EngineError> {
     let (disk, file) = (&*env.disk, config.state_file.as_path());
-    // Only the state file records the installed plugins, so keep them in it until they are removed, which lets an
-    // interrupted cleanup be repeated. An unreadable file was already reported when the agent started.
+    // Only the state file records which plugins the agent installed. Keep those records until the plugins are removed,
+    // so that an interrupted cleanup can be repeated. Read errors are ignored, because they were already reported when
+    // the agent started.
     let plugins = state_file::read(disk, file).await.map(|saved| saved.plugins).unwrap_or_default();
     let cleared = if plugins.0.is_empty() {
         disk.remove(file).await

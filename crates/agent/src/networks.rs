@@ -21,8 +21,8 @@ use tokio::time::Instant;
 
 /// The file is written immediately after a change, and then at most once per this interval.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval is also at least this multiple of the last write's duration, because the file is tens of megabytes for
-/// a large network.
+/// The interval between writes is also at least this many times the duration of the last write, because the file is
+/// tens of megabytes for a large network.
 const SAVE_INTERVAL_FACTOR: u32 = 20;
 
 /// The file format version. Fields are only ever added, each with a default. A file from a newer release is ignored,
@@ -190,7 +190,8 @@ impl ReceivedNetworks {
                 remove_network(&mut desired, &id);
             }
             for gone in &change.removed {
-                // IDs are unique across kinds, so try all of them.
+                // A removed ID does not say whether it names a service, a task or a node. IDs are unique across kinds,
+                // so try all three.
                 if let (Ok(service), Ok(task), Ok(node)) = (gone.parse(), gone.parse(), gone.parse()) {
                     desired.services.remove(&(id.clone(), service));
                     desired.endpoints.remove(&(id.clone(), task));

@@ -21,8 +21,8 @@ use std::time::Duration;
 use step::{Action, NextStep, ObservedPlugin, StepInput, name_taken};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
-/// Poll interval for a plugin that should be running. The engine reports plugin changes only through a separate event
-/// stream.
+/// Poll interval for a plugin that should be running. Polling is needed because the container event stream does not
+/// report plugin changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Per-plugin locks that serialize disabling, upgrading and removing.

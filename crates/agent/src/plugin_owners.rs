@@ -98,11 +98,13 @@ impl OwnedPlugins {
 // === impl OwnedPlugin ===
 
 impl OwnedPlugin {
-    /// Returns whether the installed plugin can be this one. `None` means that no plugin has its name.
+    /// Returns whether `found`, the plugin now installed under this name, is consistent with this record. `None`
+    /// (nothing is installed) always matches.
     pub(crate) fn matches(&self, found: Option<&PluginState>) -> bool {
         match (&self.id, found) {
             (Some(own), Some(found)) => *own == found.id,
-            // The install call's response was lost. A plugin from another remote cannot be its result.
+            // The ID is unknown because the install call's response was lost. Assume that the call installed `found` if
+            // the remote matches.
             (None, Some(found)) => found.is_from(&self.remote),
             (_, None) => true,
         }

@@ -29,7 +29,8 @@ pub(crate) struct RequestLimiter {
 // === impl RequestLimiter ===
 
 impl RequestLimiter {
-    /// Allows `max_requests` concurrent requests, and `max_rejections` concurrent rejections beyond that.
+    /// Allows `max_requests` concurrent requests. Up to `max_rejections` further requests are handled concurrently only
+    /// to send an error response.
     pub(crate) fn new(max_requests: usize, max_rejections: usize) -> RequestLimiter {
         RequestLimiter {
             requests: Arc::new(Semaphore::new(max_requests)),
@@ -59,8 +60,8 @@ impl RequestLimiter {
                 }
                 continue;
             };
-            // Even a rejection needs a stream. If no permit is left, the manager reports that this node did not
-            // respond.
+            // Sending an error response also takes a stream, and therefore a permit. If none is left, drop the request:
+            // the manager then reports that this node did not respond.
             let Some((permit, over_limit)) = self.try_acquire() else { continue };
             let response = handler(request, over_limit);
             let task = group.spawn(name, async move {
@@ -73,7 +74,7 @@ impl RequestLimiter {
         Ok(())
     }
 
-    /// Acquires a permit, and returns whether it only allows a rejection.
+    /// Acquires a request permit, or else a rejection permit. The flag is `true` for a rejection permit.
     fn try_acquire(&self) -> Option<(OwnedSemaphorePermit, bool)> {
         let permit = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).try_acquire_owned().ok();
         let rejection = || permit(&self.rejections).map(|permit| (permit, true));

@@ -34,8 +34,8 @@ pub(crate) use files::TaskPayloads;
 /// Maximum number of concurrent container creations and starts per node. The engine serializes much of that work
 /// anyway.
 pub(crate) const MAX_CONCURRENT_CHANGES: usize = 16;
-/// A call releases its permit after this long. It is then waiting for something, such as a mount or a volume copy, and
-/// must not block other tasks.
+/// A create or start call releases its concurrency permit after this long. A call that slow is waiting for something,
+/// such as a mount or a volume copy, and must not block other tasks.
 const PERMIT_HOLD_LIMIT: Duration = Duration::from_secs(10);
 /// After this long, the task's status reports that the engine is still working.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(60);
@@ -269,8 +269,9 @@ impl Runner {
     async fn inspect(&mut self, task: &Task) -> Result<ObservedContainer, EngineError> {
         if let Some(id) = &self.container {
             let known = self.context.engine.inspect(id).await?;
-            // A tool such as Watchtower may have recreated the container, from any image. The task does not continue in
-            // the replacement, and once the task has ended, no container may run under its name.
+            // A tool such as Watchtower may have replaced the container with one of the same name, possibly from
+            // another image. A live task does not adopt the replacement. An ended task looks for it in order to stop
+            // it, because no container may run under that task's name.
             let is_running = known.as_ref().is_some_and(|container| container.phase == ContainerPhase::Running);
             if is_running || !self.status.state.is_terminal() {
                 return Ok(known.map_or(ObservedContainer::Absent, ObservedContainer::Present));
@@ -356,7 +357,7 @@ impl Runner {
             }
             // The container was created by an attempt whose response was lost, or before this agent lost its disk.
             Err(conflict @ EngineError::Conflict(_)) => self.find(&directive.task).await?.ok_or(conflict)?,
-            // The image or a network was pruned during this attempt. The next attempt restores it.
+            // The image or a network was pruned during this attempt. The next attempt pulls or creates it again.
             Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => return Ok(()),
             Err(e) => return Err(e),
         };
@@ -387,7 +388,7 @@ impl Runner {
                 tokio::select! {
                     biased;
                     changed = self.directives.changed() => self.park_if_orphaned(changed.is_err()).await,
-                    // For example, the engine is reachable again.
+                    // A wakeup ends the backoff early, for example when the engine is reachable again.
                     () = self.wakeup.notified() => {}
                     () = tokio::time::sleep(after + jitter) => {}
                 }

@@ -24,8 +24,8 @@ use tonic::transport::Channel;
 
 /// Timeout for connecting and for the first response of every call (SwarmKit's dispatcher RPC timeout).
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Backoff before trying another manager. SwarmKit's grows to 8 s, but a node that reconnects sooner is down for less
-/// time.
+/// Backoff before trying another manager. SwarmKit's backoff grows to 8 s; this one is shorter to reduce the time for
+/// which the node is down.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(2) };
 /// A session that stays open this long resets the backoff. Time spent connecting does not count, because overloaded
 /// managers need the backoff most.
@@ -219,7 +219,7 @@ impl Session {
         Err(ended)
     }
 
-    /// Waits until the engine's long-term unavailability flag equals `unavailable`.
+    /// Waits until `engine_unavailable` equals `unavailable`. The watcher sets that flag after a long engine outage.
     async fn wait_for_engine_state(&self, unavailable: bool) {
         // The context owns the sender, so this cannot fail.
         let _ = self.context.engine_unavailable.subscribe().wait_for(|current| *current == unavailable).await;
@@ -291,7 +291,8 @@ impl Session {
     async fn send_heartbeats(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> SessionEnd {
         let mut info = self.info.subscribe();
         loop {
-            // Time out if the manager stops reading, because it would not notice a blocked heartbeat.
+            // Sending blocks if the manager stops reading. Time out, because the manager would then receive no more
+            // heartbeats.
             match timeout(RPC_TIMEOUT, requests.send(request(Body::Heartbeat(proto::Heartbeat {})))).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return SessionEnd::Closed("session"),
@@ -308,7 +309,8 @@ impl Session {
         let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
         loop {
             let sent = self.description.lock().clone();
-            // A change from before this loop subscribed is sent immediately.
+            // Wait only if the TLS information is unchanged. A change made before this loop subscribed must be sent
+            // immediately.
             if tls.as_mut().is_none_or(|t| *t.borrow_and_update() == sent.tls) {
                 // If the engine has not described itself yet, retry soon.
                 let wait =

@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// An allocated address that no container uses after this long is released, because the container failed to start.
 const UNUSED_ADDRESS_TTL: Duration = Duration::from_secs(60);
-/// The same limit while no manager can allocate another address.
+/// Replaces `UNUSED_ADDRESS_TTL` when `spare_address` looks for an address to reuse because no manager is reachable.
 const SPARE_ADDRESS_TTL: Duration = Duration::from_secs(5);
 /// Interval of reports to the managers when nothing has changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -52,8 +52,8 @@ pub struct StandaloneContainers {
     sources: OnceLock<StateSources>,
     /// Allocated addresses that no container is known to use yet.
     pending: Mutex<BTreeMap<(NetworkId, IpAddr), Instant>>,
-    /// All addresses allocated here that containers use or may soon use. A task's container has one if a user connected
-    /// it to a network manually.
+    /// All addresses allocated through this allocator that containers use or may soon use. This includes the address of
+    /// a task's container that a user connected to a network manually.
     allocated_here: Mutex<BTreeMap<(NetworkId, IpAddr), Instant>>,
     /// Whether the engine is unreachable. There may then be no manager session, and the engine itself may be waiting
     /// for an address.
@@ -63,8 +63,8 @@ pub struct StandaloneContainers {
     outward: watch::Sender<OutwardAddresses>,
 }
 
-/// The addresses on internal networks of containers that are also on a non-internal engine network, which only the
-/// engine knows. The values are the engine's endpoint IDs.
+/// The addresses, on internal swarm networks, of standalone containers that have outside connectivity through another,
+/// non-internal network. Only the engine knows about those other networks. The values are the engine's endpoint IDs.
 pub(crate) type OutwardAddresses = BTreeMap<(NetworkId, IpAddr), String>;
 
 /// The desired network state from the managers, and the network driver's state.
@@ -138,13 +138,13 @@ impl StandaloneContainers {
         pending.keys().cloned().collect()
     }
 
-    /// Returns an address that one of this node's containers used and none uses now. The managers still reserve it for
-    /// this node, because they do not know yet that the container is gone.
+    /// Returns an address that one of this node's standalone containers used earlier and that is now free. The managers
+    /// still reserve it for this node, because they do not know yet that the container is gone.
     fn spare_address(&self, network: &NetworkId, is_ipv6: bool) -> Option<IpNet> {
         let desired = self.desired()?;
         let in_use = addresses_in_use(&self.driver());
         let mut pending = self.pending.lock();
-        // The engine uses an address immediately or never.
+        // The engine uses an allocated address immediately or never, so a short TTL is enough.
         pending.retain(|at, since| since.elapsed() < SPARE_ADDRESS_TTL && !in_use.contains(at));
         let own = desired.endpoints_on(network).filter(|e| is_local_standalone(e, &desired));
         let is_free = |a: &&IpAddr| {
@@ -211,7 +211,7 @@ impl AddressAllocator for StandaloneContainers {
             return Ok(address);
         }
         let fallback = || match address_request.address {
-            // The container has a static address, so it had this address before.
+            // The container requests a static address, so assume that it had this address before and grant it again.
             Some(address) => {
                 self.desired().and_then(|desired| with_prefix(&desired, &address_request.network, address))
             }
@@ -385,7 +385,7 @@ impl Reporter {
         Ok(())
     }
 
-    /// Updates the outward addresses. Queries the engine only if a container is on an internal network.
+    /// Updates the [`OutwardAddresses`]. Queries the engine only if a container is on an internal network.
     async fn refresh_outward(&self, desired: &DesiredNetworks, driver: &DriverState) -> Result<(), String> {
         let found = match on_internal(desired, driver).next() {
             None => OutwardAddresses::new(),
@@ -450,9 +450,9 @@ fn outward(
         .collect()
 }
 
-/// Builds the report, and returns it with a flag for whether it is complete. It is incomplete while the container of a
-/// new address has not been identified. Returns `None` if the unidentified address is one that the managers already
-/// know.
+/// Builds the report, and returns it with a flag that is `false` while the container of a new address has not been
+/// identified. Returns `None` if an address that the managers already know has no identified container, because the
+/// report would drop that container's name.
 fn build_report(
     desired: &DesiredNetworks,
     driver: &DriverState,
@@ -467,7 +467,8 @@ fn build_report(
         let is_known = |e: &&Arc<EndpointRecord>| {
             is_local_standalone(e, desired) && e.is_ready && e.addresses.iter().any(|a| addresses.contains(a))
         };
-        // The managers may not have announced a starting task yet.
+        // A task's container is reported only if a user connected it manually. A missing task record does not prove
+        // that, because the managers may not have announced a starting task yet.
         let is_allocated_here = || addresses.iter().any(|a| allocated_here.contains(&(network.clone(), *a)));
         let is_known_to_managers = || desired.endpoints_on(network).any(|e| is_known(&e));
         match member {

@@ -11,10 +11,11 @@ use model::{ContainerStatus, PortConfig, PortStatus, Task, TaskState, TaskStatus
 use seams::Backoff;
 use std::time::Duration;
 
-/// Maximum attempts to prepare a task when the engine reports a failure. After that, another node may do better.
+/// Maximum attempts to prepare a task when the engine reports a failure. After that the task is rejected, so that it
+/// can be tried on another node.
 pub const MAX_PREPARE_ATTEMPTS: u32 = 5;
-/// Maximum attempts (about an hour) to create a container whose name the engine has reserved for one that is not
-/// visible yet.
+/// Maximum attempts (about an hour) to create a container while the engine is still creating another with the same
+/// name.
 pub const MAX_BUSY_ATTEMPTS: u32 = 720;
 /// The unit in which users usually specify memory limits.
 const MIB: i64 = 1 << 20;
@@ -218,7 +219,7 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
         }),
         (Accepted, _) => NextStep::SetStatus(new_status(input, Preparing, "preparing", now)),
         (Preparing, ObservedContainer::Present(_)) => NextStep::SetStatus(new_status(input, Ready, "prepared", now)),
-        // A ready task without a container: a user removed it before it started, so it is safe to create another.
+        // If a `Ready` task has no container, a user removed it before it started, so it is safe to create another.
         (Preparing | Ready, _) => {
             if matches!(input.observed, ObservedContainer::Absent) {
                 NextStep::Do(Action::Prepare)
@@ -319,8 +320,8 @@ fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timest
     TaskStatus { state, at: now, message: message.to_owned(), running_at, container, ports, ..TaskStatus::default() }
 }
 
-/// Returns the container's host-mode ports. The engine does not list those that the network driver publishes for a task
-/// that also has ingress ports.
+/// Returns the container's host-mode ports. If the task also has ingress ports, the network driver publishes them and
+/// the engine lists none, so they are taken from the task.
 fn ports(task: &Task, container: &ContainerState) -> Vec<PortStatus> {
     if !container.ports.is_empty() || task.attachments.is_empty() {
         return container.ports.clone();

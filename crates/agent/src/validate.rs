@@ -13,8 +13,8 @@ pub(crate) fn validate_task(task: &Task) -> Result<(), String> {
     let id = task.node_id.as_ref().map(ToString::to_string).unwrap_or_default();
     let (node, mut uses_engine_info) = (TemplateContext { id, ..TemplateContext::default() }, false);
     let expanded = container.expanded(|value| {
-        // Engine values are still empty here, so a template condition on one may select the wrong branch. Errors are
-        // ignored in that case.
+        // Values from the engine (hostname, OS, architecture) are still empty here, so a condition on one may select
+        // the wrong branch. Errors are therefore ignored if the template uses any of them.
         uses_engine_info |= needs_engine_info(value);
         node.value(task, value)
     });

@@ -1,5 +1,5 @@
 //! Follows the engine's events, lists all containers periodically in case an event was lost, and reports when the
-//! engine has been unavailable for long.
+//! engine has been unavailable for `UNAVAILABLE_AFTER`.
 
 use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::{AgentContext, names};
@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 /// Backoff after an engine failure.
 const RETRY: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(2) };
-/// The engine is considered unavailable after this long without a response. Its node can then neither start nor stop
-/// tasks, and other nodes would wait for it in vain. An engine restart or upgrade takes less time.
+/// The engine is considered unavailable after this long without a response. The agent then ends its session so that the
+/// node is marked down, because it can neither start nor stop tasks. An engine restart or upgrade takes less time.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Watches the engine. Never returns.

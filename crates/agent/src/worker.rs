@@ -161,8 +161,8 @@ impl Worker {
                 let has_container = |r: &&RunnerHandle| runner::container_of(&r.status) == Some(event.id.as_str());
                 match self.runners.values().find(has_container) {
                     Some(runner_handle) => runner_handle.wakeup.notify_one(),
-                    // The agent knows its own containers before they start, so an unknown one may have replaced the
-                    // container of any task.
+                    // The agent knows the IDs of its own containers before they start. An unknown container may have
+                    // replaced that of any task, so wake all runners.
                     None if event.action == "start" => self.runners.values().for_each(|r| r.wakeup.notify_one()),
                     None => {}
                 }
@@ -195,7 +195,7 @@ impl Worker {
             WorkerMessage::PluginRemovalDone { name, removed: true } => {
                 effects.dirty |= self.plugins.0.remove(&name).is_some()
             }
-            // Retried after the next container listing.
+            // The removal failed. Clear the flag so that it is retried after the next container listing.
             WorkerMessage::PluginRemovalDone { name, removed: false } => {
                 self.plugins.0.get_mut(&name).into_iter().for_each(|o| o.removing = false);
             }
@@ -311,7 +311,8 @@ impl Worker {
     fn resend_newer_statuses(&self, put: Vec<TaskId>) {
         for id in put {
             let (Some(runner_handle), Some(task)) = (self.runners.get(&id), self.set.task(&id)) else { continue };
-            // Also resend a status that the manager has without its listeners, which managers of earlier releases drop.
+            // Also resend the status if the manager's copy lacks its listeners (listening ports), because managers of
+            // earlier releases drop that field.
             let lacks_listeners = runner_handle.status.listeners.is_some() && task.status.listeners.is_none();
             let is_newer = (runner_handle.status.state, lacks_listeners) > (task.status.state, false);
             if is_newer && !self.handle.outbox.has(&id) {

@@ -133,7 +133,7 @@ async fn recreated_container_is_stopped_with_its_task() {
     recreate_container(&fixture, &task(1, "web")).await;
     fixture.until_state(1, TaskState::Failed).await;
     fixture.until("only the other task runs", |w| w.running() == [task(2, "web").name()]).await;
-    // The same while the agent is stopped.
+    // Repeat with a container that is recreated while the agent is stopped.
     fixture.stop().await;
     recreate_container(&fixture, &task(2, "web")).await;
     fixture.start().await;

@@ -402,7 +402,7 @@ async fn engine_restart_fails_only_killed_tasks() {
 async fn engine_shutdown_does_not_complete_a_task() {
     let mut fixture = Fixture::started(1).await;
     let job = |n| with_desired(Task { job_iteration: Some(0), ..task(n, "web") }, TaskState::Complete);
-    // First the engine restarts, then the whole host, where the agent starts last.
+    // The first round restarts only the engine. The second reboots the host, so the agent starts after the engine.
     for (first, is_reboot) in [(1, false), (3, true)] {
         fixture.manager().assign(1, vec![task(first, "web"), job(first + 1)]);
         fixture.until_state(first, TaskState::Running).await;
@@ -452,7 +452,7 @@ async fn transient_engine_failures_are_retried() {
     fixture.until_state(1, TaskState::Running).await;
     assert_eq!((fixture.engine.containers().len(), fixture.engine.starts().len()), (1, 1));
     assert_in_order(&fixture.manager().states(&task_id(1)));
-    // The same while stopping.
+    // Failures are also retried while the task is being stopped.
     for call in [EngineCall::Stop, EngineCall::Remove, EngineCall::Inspect] {
         faults.fail_next(call, 2, boom());
     }

@@ -57,7 +57,7 @@ async fn networks_are_created_first_and_removed_last() {
     assert_eq!(endpoints, [("front", "10.0.1.7".to_owned()), ("back", "10.0.2.7".to_owned())]);
     assert_eq!(container.spec.dns.unwrap().nameservers, ["10.0.1.1"]);
 
-    // One of the networks is still needed.
+    // Task 2 still needs the network `back`, so only `front` is removed.
     fixture.manager().assign(1, vec![with_desired(task, TaskState::Shutdown), on_networks(2, &[2])]);
     fixture.until_state(2, TaskState::Running).await;
     fixture.until("only that one is left", |fixture| networks(fixture) == ["back"]).await;
@@ -125,7 +125,7 @@ async fn recreated_network_waits_only_if_attachable() {
         fixture.networks.desired.send_replace(Some(Arc::new(desired_networks)));
         fixture.manager().assign(1, vec![old.clone(), new.clone()]);
         if attachable {
-            // Standalone containers find the network by name, so it cannot use a different one.
+            // Standalone containers find an attachable network by name, so the new one cannot use a different name.
             let waits = |w: &Fixture| w.manager().status(&common::task_id(2)).err.contains("active endpoints");
             fixture.until("the new task waits", waits).await;
         } else {
@@ -160,7 +160,8 @@ async fn unremovable_network_forces_a_suffixed_name() {
     assert_eq!(fixture.engine.created(&new.name()).unwrap().networks[0].network, name);
 }
 
-/// Returns a node where task 1 runs on network 1, after the swarm has reused that network's name `front` for network 2.
+/// Returns a fixture in which task 1 still runs on network 1 (`front`), while the swarm has reused the name `front` for
+/// network 2.
 async fn with_front_recreated() -> (Fixture, Task) {
     let (fixture, old) = (Fixture::started(1).await, on_networks(1, &[1]));
     set_networks(&fixture, &[(1, "front")]);
@@ -228,14 +229,14 @@ async fn recreated_ingress_waits_for_the_old_one() {
 /// The settings of the task's service on network 1.
 #[derive(Default)]
 struct ServiceSetup {
-    /// Whether each of its other containers is ready.
+    /// One entry for each of the service's other containers: whether it is ready.
     others: &'static [bool],
     shutdown_delay: Option<Duration>,
     published_port: Option<u16>,
     is_removed: bool,
 }
 
-/// Returns a node that is assigned a task of this service.
+/// Returns a fixture whose node is assigned one task of this service, and that task.
 async fn assigned(service: ServiceSetup) -> (Fixture, Task) {
     let (fixture, task) = (Fixture::started(1).await, on_networks(1, &[1]));
     let mut desired = no_networks();

@@ -40,7 +40,8 @@ fn on_networks(n: u8, endpoints: &[(usize, &str)], script: &str) -> Task {
     task
 }
 
-/// Runs a node with the network state of two services, one of which serves a page.
+/// Runs the body of the test inside the test host: starts an agent and a data path, then checks that a client task can
+/// fetch a page from a web service by name.
 #[tokio::main]
 async fn run_node(dir: &Path) {
     let host = format!("unix://{}", dir.join("docker.sock").display());

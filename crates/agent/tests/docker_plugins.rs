@@ -36,7 +36,7 @@ async fn plugin_is_installed_upgraded_and_removed() {
     let one = || {
         plugin(1, &name, &first, |p| {
             p.env = vec!["LEVEL=high".into()];
-            // {"username":"u","password":"hunter2"}
+            // Base64 of `{"username":"u","password":"hunter2"}`.
             p.registry_auth = Some(RegistryAuth("eyJ1c2VybmFtZSI6InUiLCJwYXNzd29yZCI6Imh1bnRlcjIifQ==".into()));
         })
     };
@@ -62,7 +62,7 @@ async fn plugin_is_installed_upgraded_and_removed() {
     assert!(err.starts_with("incorrect privileges"), "{err}");
     assert!(engine.plugin(&name).await.unwrap().unwrap().enabled);
 
-    // With the privilege granted, it replaces the first, which stops before it starts.
+    // With the privilege granted, the second version replaces the first. The old task stops before the new one starts.
     let privilege = PluginPrivilege { name: "network".into(), description: String::new(), value: vec!["host".into()] };
     let two = || plugin(3, &name, &second, |p| p.privileges = vec![privilege.clone()]);
     fixture.manager().assign(1, vec![with_desired(one(), TaskState::Shutdown), two()]);

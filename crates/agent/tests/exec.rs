@@ -153,7 +153,7 @@ async fn attack_07_foreign_containers_are_not_found() {
 #[tokio::test(start_paused = true)]
 async fn manager_disconnect_releases_the_permit() {
     let (fixture, container) = running().await;
-    // More calls than a node serves concurrently.
+    // Make more calls than a node serves concurrently (64), so that a leaked permit would fail the test.
     for _ in 0..100 {
         let exec = created(&fixture, &container, &["cat"]).await;
         let ExecCall { input: to, output: mut replies } = fixture.manager().call(start(&exec)).await;

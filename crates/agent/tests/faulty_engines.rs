@@ -132,7 +132,7 @@ async fn long_engine_outage_suspends_the_session() {
     }
     let (_, first) = session(&fixture);
     let faults = fixture.engine.faults();
-    // Repeated outages as long as a restart or upgrade do not add up.
+    // Several short outages, each about as long as an engine restart or upgrade, do not add up to end the session.
     for _ in 0..3 {
         faults.stop_engine(false);
         tokio::time::sleep(Duration::from_secs(30)).await;

@@ -199,7 +199,8 @@ async fn attack_24_files_of_deleted_tasks_are_removed() {
     fixture.until_state(1, TaskState::Running).await;
     fixture.until_state(2, TaskState::Running).await;
     fixture.stop().await;
-    // Another node shares this host. This node loses its disk while one task is removed.
+    // Another node on this host has files too. While the agent is stopped, this node loses its disk and task 2 is
+    // removed.
     let other = engine::FileSetId::new(node_id(2).as_str(), task_id(1).as_str()).unwrap();
     fixture.engine.files().set_note(&other, "theirs").await.unwrap();
     fixture.disk.files.lock().clear();

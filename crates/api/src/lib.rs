@@ -1,11 +1,12 @@
 //! The Docker Engine HTTP API of one node.
 //!
-//! **Owns** the routes, the conversion between Docker's JSON and the model, the proxy to the local engine (including
-//! upgraded connections), events and logs. A route is an entry in [`routes::TABLE`] and the handler that it names.
+//! This crate contains the routes, the conversion between Docker's JSON and the model, the proxy to the local engine
+//! (including upgraded connections), events and logs. A route is an entry in [`routes::TABLE`] and the handler that it
+//! names.
 //!
-//! **Must never** make decisions about the swarm. A handler reads a snapshot, has [`control::change`] turn the request
-//! into a transaction, proposes it, and reports the outcome. The crate knows nothing of Raft, certificates or the
-//! dispatcher; [`Swarm`] defines everything that it needs from the node.
+//! It must never make decisions about the swarm. A handler reads a snapshot, calls [`control::change`] to turn the
+//! request into a transaction, proposes the transaction, and reports the outcome. The crate knows nothing of Raft,
+//! certificates or the dispatcher; [`Swarm`] defines everything that it needs from the node.
 //!
 //! Reads are linearizable on every manager, unless the client sends `?stale=true` or `X-Swarmlite-Read: stale`.
 

@@ -1,8 +1,8 @@
 //! The route table, which specifies the required access level and the handler of every route. A request that matches no
 //! route gets a 404, and reaches neither a handler nor the local engine.
 //!
-//! To add a route, add an entry here and write the handler that it names. `r` is the request, and the last argument is
-//! the value of the first path parameter: an object's ID or name, as the client sent it.
+//! To add a route, add an entry here and write the handler that it names. In an entry's closure, `r` is the request,
+//! and the last argument is the value of the first path parameter: an object's ID or name, as the client sent it.
 
 use crate::handlers::logs::LogTarget;
 use crate::handlers::networks::endpoints;
@@ -247,8 +247,8 @@ impl ApiRoute {
     }
 
     /// Returns the value of the route's first path parameter, or an empty string if it has none. The value is also
-    /// empty if an adjacent slash was percent-encoded: the engine interprets such paths, and no swarm object has an
-    /// empty name.
+    /// empty if a slash next to the parameter was percent-encoded. Only the engine can resolve such a path, and the
+    /// empty name matches no swarm object.
     pub(crate) fn path_param(&self, path: &Path) -> String {
         let pattern: Vec<&str> = self.path.split('/').skip(1).collect();
         let Some(at) = pattern.iter().position(|p| p.starts_with('{')) else { return String::new() };
@@ -315,7 +315,7 @@ mod tests {
             ("DELETE", "/images/a/b/c", Some("/images/{name..}")),
             ("GET", "/images/json", Some("/images/json")),
             ("POST", "/containers/x%2Fattach", Some("/containers/{name..}/attach")),
-            // The name of a link is `container/alias`.
+            // A container link has a name of the form `container/alias`.
             ("DELETE", "/containers/web/db", Some("/containers/{name..}")),
             ("DELETE", "/containers/web/checkpoints/a", Some("/containers/{name..}/checkpoints/{checkpoint}")),
             ("GET", "/containers/web/db/json", Some("/containers/{name..}/json")),

@@ -80,7 +80,7 @@ pub trait Swarm: Send + Sync + 'static {
     /// Streams a task's logs from the node that runs it. The stream ends when it is dropped or, without `follow`, after
     /// the last line.
     async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError>;
-    /// Has a node probe its network paths to other nodes and report the results. This takes several seconds.
+    /// Asks a node to probe its network paths to other nodes and report the results. This takes several seconds.
     async fn probe(&self, node: NodeId, _request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }

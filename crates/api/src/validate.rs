@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Kind, Snapshot, Store, Transaction};
 
-/// The most errors that one validation reports.
+/// The maximum number of errors that one validation reports.
 const ERRORS_MAX: usize = 20;
 
 /// A private copy of the state, to which the changes are applied one by one.
@@ -46,7 +46,8 @@ pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, F
     Ok(json(&ValidateResponse { errors }))
 }
 
-/// Returns the changes that every swarm would reject. Networks, secrets and configs that `changes` only refers to are assumed to exist.
+/// Validates `changes` without a swarm, and returns the errors that any swarm would report. Networks, secrets and
+/// configs that are referenced but not defined in `changes` are assumed to exist.
 pub fn offline(changes: ValidateRequest, unix_now: Duration) -> Vec<ValidationError> {
     DryRun::new(Snapshot::default(), false, Timestamp::from_unix(unix_now)).run(changes)
 }
@@ -127,9 +128,10 @@ impl DryRun {
         Ok(())
     }
 
-    /// Rejects a subnet that overlaps an earlier one. The reserved subnets are disjoint, so only its two neighbors can overlap it.
+    /// Reserves a subnet, or rejects it if it overlaps an earlier one. The reserved subnets are disjoint, so it is
+    /// enough to check the two that are adjacent in sort order.
     fn reserve_subnet(&mut self, subnet: IpNet, network: &str) -> Result<(), Failure> {
-        // An unspecified address requests only a size.
+        // A subnet such as `0.0.0.0/24` specifies only a size, so it cannot overlap another.
         if subnet.addr().is_unspecified() {
             return Ok(());
         }

@@ -138,7 +138,7 @@ async fn attack_14_oversized_or_endless_bodies_are_rejected() {
     let declared = post("/services/create", &format!("Content-Length: {}\r\n", (16 << 20) + 1), "");
     let (status, text) = raw(&world, declared.as_bytes()).await;
     assert_eq!(status, 413, "{text}");
-    // An undeclared oversized body, in chunks that never end.
+    // A chunked body with no declared length, which exceeds the limit and has no final chunk.
     let mut endless = post("/services/create", "Transfer-Encoding: chunked\r\n", "").into_bytes();
     let chunk = format!("10000\r\n{}\r\n", " ".repeat(0x10000));
     (0..100).for_each(|_| endless.extend_from_slice(chunk.as_bytes()));
@@ -219,7 +219,8 @@ async fn attack_17_bodies_are_never_decompressed() {
 async fn attack_18_connections_are_limited_per_source() {
     let world = manager().await;
     let port = Port::open(&world, AccessLevel::Admin);
-    // 1,000 connections from one address never start the handshake. 16 are kept, for 10 s.
+    // Open 1,000 connections from one address that never start the handshake. The server keeps 16 of them, and closes
+    // those after 10 s.
     let start = Instant::now();
     let mut silent: Vec<_> = (0..1000).map(|_| port.connect(1)).collect();
     let (status, _) = port.request(2, "GET", "/_ping").await;
@@ -673,7 +674,7 @@ async fn invalid_and_excess_tokens_are_rejected() {
         let response = world.post("/swarmlite/tokens", &body).await;
         assert!(response.status == 400 && response.message().contains(part), "{body}: {}", response.message());
     }
-    // Exhausted tokens do not count toward the limit.
+    // Fill the token limit, then use up five tokens: used-up tokens do not count toward the limit.
     let last = model::limits::JOIN_TOKENS_MAX;
     for _ in 0..last {
         world.post("/swarmlite/tokens", &json!({"Role": "worker"})).await.ok(201);

@@ -23,7 +23,8 @@ async fn info_reports_autopilot_advice() {
     let advice = async || world.get("/info").await.ok(200).json()["Swarm"]["Autopilot"].clone();
     assert!(advice().await.is_null(), "there is no advice");
     change(&world, &node_id(4), |n| drop(n.spec.labels.insert(SPARE_MANAGER_LABEL.into(), "true".into()))).await;
-    // Down since 1970.
+    // Mark manager 3 as down. Its status time stays at the Unix epoch, so it has been down long enough to count as
+    // lost.
     change(&world, &node_id(3), |n| n.status.state = NodeState::Down).await;
     assert_eq!(
         advice().await,

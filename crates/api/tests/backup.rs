@@ -1,4 +1,4 @@
-//! `/swarmlite/backup` and `/swarmlite/gossip` through HTTP.
+//! Tests of `/swarmlite/backup` and `/swarmlite/gossip`.
 
 use crate::support::{World, manager};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Secrets that hold the certificates of routes.
+//! Tests of secrets that hold the TLS certificates of HTTP routes.
 
 use crate::support::{World, manager, minimal};
 use base64::Engine as _;
@@ -11,7 +11,8 @@ fn certificate(name: &str, host: &str) -> Value {
     json!({"Name": name, "Labels": {"swarmlite.certificate": "yes"}, "Data": base64::engine::general_purpose::STANDARD.encode(pem)})
 }
 
-/// A swarm with the service `web`, which has this label, and the certificate `tls`. Returns the service's ID too.
+/// Creates a swarm with the service `web`, which has the route label `label`, and the secret `tls`, which holds a
+/// certificate for `host`. Returns the swarm and the service's ID.
 async fn site(label: (&str, &str), host: &str) -> (World, Value) {
     let world = manager().await;
     let mut cluster = model::Cluster::clone(world.store.local().cluster().unwrap());

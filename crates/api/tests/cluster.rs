@@ -1,4 +1,4 @@
-//! `/swarm`, `/nodes`, `/tasks`, `/_ping`, `/info`, `/version` through HTTP.
+//! Tests of `/swarm`, `/nodes`, `/tasks`, `/_ping`, `/info` and `/version`.
 
 use crate::support::{self, World, cluster, escape, id, manager, minimal, node_id};
 use model::{NodeState, Role, TaskState, Timestamp};

@@ -55,7 +55,7 @@ async fn pending_task_lists_rejected_nodes() {
     world.get("/swarmlite/tasks/none/why").await.is(404, "task none not found");
 }
 
-// The CLI waits for a global service until it reads these lines.
+// The CLI depends on this wording to stop waiting for a global service that has no eligible nodes.
 #[tokio::test]
 async fn global_service_reports_no_eligible_nodes() {
     for (mode, first) in [("Global", "it runs on 0 of 0 nodes"), ("GlobalJob", "done on 0 of 0 nodes, 0 running")] {

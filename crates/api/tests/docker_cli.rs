@@ -1,4 +1,5 @@
-//! The unmodified `docker` CLI against the API. (With a real engine behind it: `tests/tests/conformance.rs`.)
+//! Tests that run the unmodified `docker` CLI against the API. For tests with a real engine behind the API, see
+//! `tests/tests/conformance.rs`.
 
 use crate::support;
 use crate::support::docker::DockerCli;
@@ -255,7 +256,7 @@ async fn nodes_services_and_tasks_are_listed_and_filtered() {
         for (filter, expected) in filters {
             let listed =
                 DockerCli::expect_success(cli.run(&format!("{list} --format {format} --filter {filter}")).await);
-            // The history of a slot is drawn as a tree.
+            // Drop the `\_` markers with which the CLI indents the earlier tasks of a slot.
             let mut names: Vec<&str> = listed.split_whitespace().filter(|word| !word.contains('\\')).collect();
             names.sort_unstable();
             assert_eq!(names.join(" "), expected, "{list} --filter {filter}");

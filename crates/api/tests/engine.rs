@@ -38,8 +38,8 @@ fn event(name: &str, at_unix_ns: u64) -> String {
     format!("{event}\n")
 }
 
-/// Serves past events, or one live event and then nothing until a restart. The live event contains the requested API
-/// version.
+/// Serves `/events`. A request with `until` gets two past events. Any other gets one live event, which contains the
+/// requested API version, and its stream then stays open until `restarts` is notified.
 fn events(tasks: &Tasks, restarts: &Arc<Notify>, uri: &str) -> Response<Body> {
     if uri.contains("until=") {
         // One event precedes the swarm's events in this test, and one follows them.
@@ -73,7 +73,7 @@ async fn handle(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incomi
         "/version" => json(
             json!({"ApiVersion": "1.44", "MinAPIVersion": "1.41", "Version": "27.0", "Components": [{"Name": "Engine", "Version": "27.0"}]}),
         ),
-        // A test requests API version 1.42 to simulate an engine that is in swarm mode.
+        // Requests for API version 1.42 simulate an engine that is in swarm mode.
         "/v1.42/info" => json(json!({"Swarm": {"LocalNodeState": "active"}})),
         p if p.ends_with("/info") => {
             json(json!({"Name": "real", "NCPU": 2, "Asked": p, "Swarm": {"LocalNodeState": "inactive"}}))

@@ -139,7 +139,8 @@ async fn remote_inspect_shows_swarm_network_ids() {
     task.attachments = networks.iter().map(attachment).collect();
     let inspect_json = json!({
         "Config": {"Labels": {"com.docker.swarm.task.id": task.id.as_str()}},
-        // On that node, one network's name was taken, and another network is local.
+        // The remote engine calls `back` by the name `back.backxx`, because the plain name was taken there. `own` is a
+        // local network of that engine.
         "NetworkSettings": {"Networks": {
             "front": {"NetworkID": "1"}, "back.backxx": {"NetworkID": "2"}, "own": {"NetworkID": "3"}, "odd": "4"
         }}
@@ -230,7 +231,8 @@ async fn invalid_exec_requests_return_docker_errors() {
     world.swarm.engines.lock().remove(&node_id(3));
     let unavailable = format!("node {} is not available", node_id(3));
     world.post(&path(&two), &attached(&["true"])).await.is(503, &unavailable);
-    // Container IDs start with the node's number times 16 (20…, 30…), so two on one node share a prefix.
+    // The test's random number generator starts at 16 times the node's number, so container IDs on node 2 start with
+    // `2` and share a prefix.
     let (other, _) = container(&world, 3, 2).await;
     let shared: String = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
     world

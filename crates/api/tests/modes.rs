@@ -56,7 +56,8 @@ async fn task_counts_depend_on_the_mode() {
             &[(Running, Running), (Pending, Running), (Failed, Shutdown)][..],
             counts(1, 3, 0),
         ),
-        // A global service counts its tasks that should run. A pending restart does not count yet.
+        // For a global service, the desired count is the number of tasks whose desired state is `Running`. A
+        // replacement that is still waiting in `Ready` is not counted.
         (
             "global",
             json!({"Global": {}}),

@@ -129,8 +129,8 @@ async fn put_agent(world: &World) {
     }
 }
 
-/// Returns the stable part of a real manager's output. Docker's load balancer endpoint is omitted, because Swarmlite
-/// has none.
+/// Returns the output of `network inspect` on a real Docker manager, without the fields that vary between runs.
+/// Docker's load balancer endpoint is omitted, because Swarmlite has none.
 fn golden() -> Value {
     let here = format!("portainer_agent.{MANAGER}.{AGENT_HERE}");
     json!({

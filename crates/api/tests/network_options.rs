@@ -1,4 +1,5 @@
-//! Options and query parameters of networks and endpoints: each takes effect or is rejected.
+//! Tests that every option and query parameter of networks and endpoints takes effect, is rejected, or produces a
+//! warning.
 
 use crate::networks::{change, on, with_networks};
 use crate::support::{World, escape};
@@ -105,7 +106,7 @@ async fn service_attachment_options_without_effect_are_reported() {
     let sysctls = json!({"com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.log_martians=1"});
     world.post("/services/create", &on("web", json!([{"Target": "private", "DriverOpts": sysctls}]))).await.ok(201);
 
-    // An earlier release accepted the option, and that service can still be scaled.
+    // Simulate a service that an earlier release stored with the `IFNAME` option. It can still be scaled.
     let mut service = Service::clone(world.store.local().services().next().expect("the service"));
     Arc::make_mut(&mut service.spec.task).networks[0].options.insert(IFNAME.into(), "lan0".into());
     change(&world, |tx| _ = tx.update(service)).await;
@@ -139,7 +140,8 @@ async fn inspect_and_list_apply_or_reject_their_parameters() {
     let id = world.get("/networks/private").await.ok(200).json()["Id"].as_str().expect("an id").to_owned();
     world.get("/networks/private?scope=local").await.is(404, "network private not found");
     world.get(&format!("/networks/{id}?scope=local")).await.ok(200);
-    // Docker accepts only Go's booleans here, but earlier releases accepted any value.
+    // Docker accepts only the values of Go's `ParseBool` here. Swarmlite accepts any value, as its earlier releases
+    // did.
     world.get("/networks/private?verbose=yes").await.ok(200);
     for filters in [json!({"type": ["strange"]}), json!({"dangling": ["maybe"]})] {
         world.get(&format!("/networks?filters={}", escape(&filters.to_string()))).await.ok(400);
@@ -159,7 +161,7 @@ async fn prune_with_an_invalid_filter_removes_nothing() {
 // Promise: api-filters
 #[tokio::test]
 async fn prune_until_removes_only_older_networks() {
-    /// The day of the tests' fixed clock, since the Unix epoch.
+    /// The date of the tests' fixed clock, in days since the Unix epoch.
     const TODAY: u64 = 1_700_000_000 / 86_400;
     let world = crate::support::manager().await;
     for (n, name, days) in [(1, "first", 1), (2, "second", 3), (3, "third", 5), (4, "new", TODAY)] {

@@ -145,7 +145,7 @@ async fn concurrent_user_update_is_out_of_sequence() {
         let lost = Conflict::Changed { id: (&service.id).into(), expected: version, actual: version + 1 };
         store.proposals.lock().push(lost.into());
     };
-    // A conflict with the swarm's own status write is retried, because the user's part is unchanged.
+    // A conflict with the swarm's own status write is retried, because the service's spec is unchanged.
     lost();
     write_status(&world, |s| s.progress.joins_considered = Timestamp(1)).await;
     let update = format!("/services/web/update?version={version}");

@@ -1,4 +1,4 @@
-//! Broken routes and failing certificate orders, as the API reports them.
+//! Tests of how the API reports broken HTTP routes and failing ACME certificate orders.
 
 use crate::support::{World, manager, minimal, node_id, task};
 use crate::watch::{next_update, watch};

@@ -458,7 +458,7 @@ async fn referenced_objects_cannot_be_removed() {
         world.delete("/services/api").await.ok(200);
         let expected = format!("{RPC} {one} 'db' is in use by the following service: web");
         world.delete(&format!("/{kind}/{id}")).await.is(400, &expected);
-        // Once no service references the object, it can be removed, and a rollback to it fails.
+        // Once no service references the object, it can be removed. A rollback to a spec that references it then fails.
         let version = world.version_of("/services/web").await;
         world.post(&format!("/services/web/update?version={version}"), &minimal("web", 1)).await.ok(200);
         assert!(world.delete(&format!("/{kind}/db")).await.ok(204).body.is_empty());

@@ -1,4 +1,4 @@
-//! `/services` through HTTP.
+//! Tests of the `/services` endpoints.
 
 use crate::support::{self, World, escape, manager, minimal};
 use serde_json::{Value, json};
@@ -352,7 +352,7 @@ async fn credentials_are_stored_but_hidden() {
         service.spec.task.container().unwrap().registry_auth.clone()
     };
     assert_eq!(kept(), Some(RegistryAuth(auth.clone())));
-    // The stored credentials are kept without a header, and with an empty object (`{}`).
+    // An update keeps the stored credentials if `X-Registry-Auth` is empty or encodes an empty object (`e30=` is `{}`).
     for header in ["", "e30="] {
         let version = world.version_of("/services/web").await;
         send(&format!("/services/web/update?version={version}"), header).await.ok(200);
@@ -505,8 +505,9 @@ async fn resubmitted_spec_leaves_task_spec_unchanged() {
     }
 }
 
-/// Older releases stored the condition `any` and unlimited attempts only if they were explicit. Scaling such a service
-/// must not restart its tasks in either form.
+/// Older releases stored a restart policy's defaults (condition `any`, unlimited attempts) in two forms: explicit if
+/// the client sent them, and `None` otherwise. Scaling such a service must not restart its tasks, whichever form is
+/// stored.
 // Promise: api-unchanged
 #[tokio::test]
 async fn legacy_restart_policy_forms_are_equivalent() {

@@ -149,7 +149,8 @@ async fn follow_logs_includes_new_tasks() {
     let mut body = follow(&world, "/services/web/logs?stdout=1&follow=1&tail=1").await;
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stdout, "first\n".to_owned())]);
     add_task(&world, 2, true).await;
-    // The first task's stream is also reopened, because it ended while the task runs. Wait for the second task's line.
+    // The first task's line may be repeated: its fake stream ends while the task is running, so the server reopens it.
+    // Skip lines until the second task's arrives.
     loop {
         let received = frames(&next(&mut body).await);
         if received == [(Stream::Stdout, "second\n".to_owned())] {
@@ -245,7 +246,7 @@ async fn follow_resumes_after_each_tasks_last_line() {
     assert_eq!((of(&one, false), of(&one, true)), ((Some(1), 999_999_999), (None, 4_000_000_000)));
     // This task's line was outside the tail, and is not sent later either.
     assert_eq!(of(&two, true), (None, 2_000_000_000));
-    // The tail of an unresponsive node is requested again.
+    // The task whose node did not respond is requested again with the original `tail` and `since`.
     assert_eq!(of(&unreachable, true), (Some(1), 999_999_999));
 }
 
@@ -266,7 +267,7 @@ async fn follow_logs_ends_with_its_task_or_service() {
         let reply = world.get(&format!("/tasks/{task}/logs?stdout=1&follow=1&tail={tail}")).await.ok(200);
         assert_eq!(frames(&reply.body), [(Stream::Stdout, "a1\n".to_owned())]);
     }
-    // The service can get another task at any time until it is removed.
+    // The service's stream stays open until the service is removed, because it can get another task at any time.
     let later = add_task(&world, 2, true).await;
     world.swarm.logs.lock().insert(later, Ok(vec![at(2, "b2\n")]));
     while frames(&next(&mut service_stream).await) != [(Stream::Stdout, "b2\n".to_owned())] {}

@@ -26,7 +26,7 @@ async fn update(world: &World, change: impl FnOnce(&mut Value)) -> support::Test
 async fn only_increased_force_rotate_starts_a_rotation() {
     let world = manager().await;
     assert_eq!(world.get("/swarm").await.json()["RootRotationInProgress"], false);
-    // The unchanged spec omits the field.
+    // Sending the spec back unchanged omits `ForceRotate`, and starts no rotation.
     update(&world, |_| {}).await.ok(200);
     assert!(world.swarm.rotations.lock().is_empty());
 

@@ -1,4 +1,4 @@
-//! The volume labels, and the warnings about volumes in responses.
+//! Tests of the `swarmlite.volume.*` labels, and of the warnings about volumes in API responses.
 
 use crate::support::{manager, minimal};
 use serde_json::{Value, json};

@@ -13,7 +13,8 @@ const PER_POWER_BITS: u32 = PER_POWER.trailing_zeros();
 /// Values up to 7 are exact. Above that, each power of two is split into four buckets. Only the buckets up to the
 /// largest recorded value use memory: 8 bytes each, 320 bytes for values up to 1,024, and 2 KB for any `u64`.
 ///
-/// `T` is the metadata that the published crate attaches to a time slot. This crate has no slots.
+/// `T` is unused. It exists for compatibility with the published `base2histogram` crate, where it is the metadata of a
+/// time slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     /// Counts by bucket. It ends with the bucket of the largest value, so equal contents are equal vectors.

@@ -1,8 +1,8 @@
-//! The attestation that managers put into the certificates that they approve (docs/internals/adr/0009).
+//! Certificate attestations: proof that the swarm's managers approved a certificate (docs/internals/adr/0009).
 //!
-//! With an external CA, a valid chain proves only that the CA signed. An attestation proves that a manager requested
-//! this certificate for this key, node and role, and records the state that approved it. It is a subject alternative
-//! name with a MAC that only managers can compute, so a CA that signs on its own cannot forge it.
+//! With an external CA, a valid chain proves only that the CA signed the certificate. An attestation proves that a
+//! manager requested it for this key, node and role, and records the log index of the cluster state at that time. The
+//! attestation is a subject alternative name with a MAC that only managers can compute, so the CA cannot forge it.
 
 use crate::peer::{InvalidPeer, Peer, parse, role_ou};
 use model::{AttestationKey, ClusterId, NodeId, Role};
@@ -163,11 +163,12 @@ impl IssuanceClaim {
         self.attestation.is_some()
     }
 
-    /// Returns the log index of the approving state, or `None` if the attestation is invalid or is required but
-    /// missing.
+    /// Returns the log index of the state from which the certificate was issued, or `None` if the attestation is
+    /// invalid, or is required but missing.
     ///
-    /// Without a key, every claim is accepted: either the cluster never had an external CA, or this manager has not yet
-    /// applied the state that created the key, and the certificate is newer than its state.
+    /// If `key` is `None`, every claim is accepted. Either the cluster never had an external CA, or this manager has
+    /// not yet applied the change that created the key, in which case the certificate is newer than the manager's
+    /// state.
     pub fn verified_index(&self, key: Option<&AttestationKey>) -> Option<u64> {
         let is_valid = match (key, &self.attestation) {
             (None, _) => true,

@@ -151,11 +151,8 @@ impl LocalCa {
         Ok(LocalCa { chain_pem: root.cert_pem.clone(), cluster_id, issuer, attestation_key: None })
     }
 
-    /// Creates the CA for a cluster's current state. During a rotation, the new root signs, and chains also lead to the
-    /// old root.
-    ///
-    /// # Errors
-    /// Same as [`LocalCa::new`].
+    /// Creates the CA for a cluster's current state. During a rotation, the new root signs, and issued chains include
+    /// the cross-signed certificate, so they also verify against the old root.
     pub fn for_cluster(cluster: &Cluster) -> Result<LocalCa, InvalidRoot> {
         let mut ca = LocalCa::new(cluster.signing_root(), cluster.id.clone())?;
         ca.chain_pem = issuer_chain_pem(cluster).to_owned();

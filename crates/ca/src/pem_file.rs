@@ -37,7 +37,7 @@ impl PemFile {
         if bytes.len() > BYTES_MAX {
             return invalid(format!("it is longer than {} MiB", BYTES_MAX >> 20));
         }
-        // The start of a DER SEQUENCE longer than 127 bytes.
+        // Detect binary DER, which starts with the tag of a SEQUENCE and a length above 127 bytes.
         if matches!(bytes, [0x30, 0x80..=0xff, ..]) {
             return invalid(
                 "it is binary but must be PEM: convert it with `openssl x509 -inform der` (a certificate), `openssl pkey -inform der` (a key) or `openssl pkcs12 -nodes` (a .pfx or .p12)"
@@ -109,8 +109,9 @@ impl PemFile {
     }
 }
 
-/// Puts each `BEGIN` and `END` marker on its own line. `cat` joins two markers if the first file has no final newline,
-/// and text from a variable may have lost its newlines or have them as `\n`.
+/// Puts each `BEGIN` and `END` marker on its own line. This repairs two common cases: `cat` joins two markers if the
+/// first file has no final newline, and text from an environment variable may have no newlines or a literal `\n` in
+/// their place.
 pub(crate) fn normalize_markers(text: &str) -> String {
     let is_marker = |part: &str| (part.starts_with("BEGIN ") || part.starts_with("END ")) && !part.contains('\n');
     let text = text.replace("\\n", "\n");

@@ -3,8 +3,8 @@
 use rcgen::SerialNumber;
 use seams::Rand;
 
-/// The first byte of a node certificate's serial number. It keeps the number positive and differs from the first byte
-/// of a generated root's serial, which is also shorter.
+/// The first byte of a node certificate's serial number. It keeps the number positive. The serial number of a generated
+/// root is shorter and never starts with this byte.
 const INDEXED_SERIAL: u8 = 0x01;
 
 /// Generates the serial number of a node certificate: random bytes that embed the log index of the cluster state from

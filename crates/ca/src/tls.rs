@@ -1,6 +1,8 @@
-//! TLS configurations built from a node's identity. Connections between nodes use only TLS 1.3 (both ends are
-//! Swarmlite), *ring* and HTTP/2, and check validity against [`Clock`]. Session resumption is off, so every connection
-//! verifies the certificate again.
+//! TLS configurations built from a node's identity.
+//!
+//! Both ends of a connection between nodes are Swarmlite, so these connections use only TLS 1.3 and HTTP/2, with *ring*
+//! as the crypto provider. Validity periods are checked against [`Clock`]. Session resumption is off, so every
+//! connection verifies the certificate again.
 
 use crate::attestation::IssuanceClaim;
 use crate::encoding::{certificates, parse_single_block};
@@ -29,7 +31,7 @@ use std::time::Duration;
 pub enum ExpectedServer {
     /// Any manager of the cluster.
     AnyManager,
-    /// This node, and it must be a manager.
+    /// The manager with this node ID.
     Manager(NodeId),
 }
 

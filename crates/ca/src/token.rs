@@ -85,8 +85,8 @@ pub enum TokenRejection {
     UsedUp,
 }
 
-/// Validates a presented token and returns what it grants. The time taken does not depend on whether or where it
-/// differs from a valid token, because its full digest is compared with every token of the cluster.
+/// Validates a presented token and returns what it grants. The token's digest is compared in constant time with that of
+/// every token of the cluster, so the timing reveals nothing about the valid tokens.
 ///
 /// # Errors
 /// Fails if the token is unknown, expired or used up.

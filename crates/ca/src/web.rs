@@ -59,8 +59,8 @@ pub struct InvalidWebCertificate(String);
 pub struct WebServerConfigs {
     /// Follows the client's cipher order, because a phone may lack AES hardware.
     client_order: Arc<ServerConfig>,
-    /// Prefers AES-128 with SHA-256 for clients that want AES. It is as secure, and hardware support makes the
-    /// handshake faster.
+    /// Selects AES-128 with SHA-256 for clients that prefer any AES suite. It is as secure as AES-256 in practice, and
+    /// hardware support makes the handshake faster.
     aes_first: Arc<ServerConfig>,
 }
 

@@ -1,4 +1,5 @@
-//! Attacks on join tokens and on the API's TLS, numbered as in the attack list.
+//! Tests of attacks on join tokens and on the API's TLS. The number in a test's name refers to the attack list in
+//! docs/internals/security.md.
 
 use model::{Cluster, CustomJoinToken, JoinTokens, Role, RootCa, Timestamp, testing};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};

@@ -92,7 +92,7 @@ async fn attack_08_old_root_is_rejected_after_rotation() {
     let after = cluster(during.signing_root().clone());
     let stale = identity_of(&before, 'o', Role::Manager);
     let server = identity_of(&after, 'm', Role::Manager);
-    // The holder of the stale certificate controls its own trusted roots.
+    // The attacker controls the client, and so can make it trust both roots.
     let lenient =
         Identity::new(stale.cert_chain_pem.clone(), stale.key_pem.clone(), during.trusted_roots_pem()).unwrap();
     assert!(!can_connect(&lenient, &server).await);

@@ -322,7 +322,7 @@ impl Client {
         let done = match tokio::time::timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut work).await {
             Ok(done) => done,
             Err(_) => {
-                // With socket activation, the service manager accepts connections even if the daemon fails to start.
+                // With socket activation, systemd accepts the connection even if the daemon fails to start.
                 if std::io::stderr().is_terminal() {
                     eprintln!(
                         "Waiting for the daemon to respond. If it fails to start, check `journalctl -u swarmlite`."
@@ -351,7 +351,7 @@ impl Client {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(io).await.map_err(|e| broken(e.to_string()))?;
         self.tasks.spawn("http connection", async move {
-            // The pending request receives the same error.
+            // A connection error can be ignored here, because the pending request also receives it.
             let _ = connection.await;
         });
         let mut request = http::Request::builder()
@@ -486,8 +486,9 @@ pub(crate) fn without_rpc_prefix(message: &str) -> String {
     }
 }
 
-/// Replaces the `docker` commands in Docker's error texts with `swarmlite`: by default `docker` talks to the engine, where
-/// `docker swarm init` would start a second swarm. Other messages may quote user input, and stay unchanged.
+/// Replaces `docker` with `swarmlite` in the commands that Docker's standard error messages suggest. By default
+/// `docker` talks to the engine, where `docker swarm init` would start a second swarm. All other messages stay
+/// unchanged, because they may quote user input.
 fn with_swarmlite_commands(message: &str) -> String {
     use docker_api::errors::{ALREADY_IN_SWARM, JOIN_TIMEOUT, LOCKED, NO_SWARM};
     let replace = |message: String, text: &&str| message.replace(text, &text.replace("\"docker ", "\"swarmlite "));

@@ -118,9 +118,9 @@ fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {
     })
 }
 
-/// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if there was any. The
-/// exit code of a printed error takes precedence over that of a [`CliError::Silent`], such as the code with which
-/// `--plan` reports changes.
+/// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if any call failed.
+/// The exit code of a printed error takes precedence over that of a [`CliError::Silent`] (which `--plan` returns to
+/// report changes, for example).
 macro_rules! each {
     ($ctx:expr, $names:expr, $one:expr) => {{
         let mut code = 0;

@@ -22,7 +22,8 @@ use std::process::ExitCode;
 
 /// The default configuration file.
 const DEFAULT_CONFIG_PATH: &str = "/etc/swarmlite/daemon.toml";
-/// The exit code of a data path process that is to be replaced by a new binary.
+/// The exit code with which the data path process (the helper that runs this host's swarm networks) asks to be
+/// restarted from a new binary.
 const EXIT_REPLACED: u8 = 3;
 /// The default ports of the HTTP proxy.
 const HTTP_PORT: u16 = 80;
@@ -381,7 +382,8 @@ pub(crate) async fn run(args: DaemonArgs, debug: bool) -> ExitCode {
 /// Runs the host's data path until it is signaled or no longer needed.
 pub(crate) async fn run_data_path(args: DataPathArgs, debug: bool) -> ExitCode {
     match start_data_path(args, debug, || notify_systemd(sd_notify::NotifyState::Ready)).await {
-        // With this code, swarmlite-network.service makes systemd start the new binary.
+        // swarmlite-network.service tells systemd to restart the process on this exit code, which starts the new
+        // binary.
         Ok(DataPathExit::Replaced) => ExitCode::from(EXIT_REPLACED),
         ended => exit_code("data-path", ended.map(drop)),
     }
@@ -392,8 +394,8 @@ pub(crate) fn run_proxy(args: ProxyArgs, debug: bool) -> ExitCode {
     exit_code("proxy", serve_proxy(args, debug))
 }
 
-/// Binds the proxy's ports, drops privileges and serves. Linux privileges are per thread, so they are dropped between
-/// two runtimes, while no other thread exists.
+/// Binds the proxy's ports, drops privileges and serves requests. Linux privileges are per thread, so they are dropped
+/// while no other thread exists: after the setup runtime has stopped and before the serving runtime starts.
 fn serve_proxy(args: ProxyArgs, debug: bool) -> Result<(), Box<dyn std::error::Error>> {
     let setup_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let open = setup_runtime.block_on(open_proxy(args, debug))?;
@@ -421,7 +423,8 @@ async fn start_data_path(
 ) -> Result<DataPathExit, Box<dyn std::error::Error>> {
     let resolved = set_up(args.daemon, debug).await?;
     let Some((driver_socket, dir)) = resolved.data_path else {
-        // systemd treats a service that exits before it is ready as failed.
+        // Swarm networks are disabled. Report readiness anyway, because systemd treats a service that exits before it
+        // is ready as failed.
         ready();
         return Ok(DataPathExit::Done);
     };
@@ -447,7 +450,7 @@ async fn open_proxy(args: ProxyArgs, debug: bool) -> Result<Option<BoundProxy>, 
 async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::Error>> {
     let activated = activated_socket()?;
     let resolved = set_up(args, debug).await?;
-    // This fails only if a provider is already installed, which works equally well.
+    // This fails only if a crypto provider is already installed, and that one works equally well.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let stop = shutdown_signal()?;
     let socket = resolved.node.socket.clone();
@@ -507,14 +510,15 @@ fn notify_systemd(state: sd_notify::NotifyState<'_>) {
         Some(name) if name.as_bytes().starts_with(b"@") => notify_abstract_socket(&name.as_bytes()[1..], &state),
         _ => sd_notify::notify(&[state]),
     };
-    // Without systemd this is a no-op. With it, a lost notification makes the start hang.
+    // Without systemd, notifying is a no-op and succeeds. Under systemd, a lost notification makes `systemctl start`
+    // hang, so log the failure.
     if let Err(error) = result {
         tracing::warn!(%error, "failed to notify systemd");
     }
 }
 
-/// Notifies an abstract socket (a name starting with `@`, see sd_notify(3)), which the `sd_notify` crate would treat as
-/// a file.
+/// Sends a notification to an abstract socket (a name starting with `@`, see sd_notify(3)). The `sd_notify` crate would
+/// treat such a name as a file path.
 fn notify_abstract_socket(name: &[u8], state: &sd_notify::NotifyState<'_>) -> io::Result<()> {
     let address = SocketAddr::from_abstract_name(name)?;
     UnixDatagram::unbound()?.send_to_addr(state.to_string().as_bytes(), &address).map(drop)

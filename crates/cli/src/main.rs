@@ -2,8 +2,8 @@
 //!
 //! This crate contains argument parsing, tables, templates, progress output and daemon startup.
 //!
-//! The client must talk to a daemon only through the Docker Engine HTTP API, so that `docker` can do everything through
-//! the same socket that this CLI can.
+//! The client must talk to a daemon only through the Docker Engine HTTP API, so that everything this CLI can do is also
+//! available to `docker` through the same socket.
 #![forbid(unsafe_code)]
 
 mod app;

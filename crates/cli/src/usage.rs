@@ -104,7 +104,7 @@ fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Us
         ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument | ErrorKind::TooManyValues => {
             general(format!("'{path}' {}", expected_arguments(target)))
         }
-        // The value is missing rather than empty, because no parser has rejected it.
+        // An empty value that no parser rejected means that the flag was given without a value.
         ErrorKind::InvalidValue | ErrorKind::NoEquals
             if value.is_empty() && std::error::Error::source(error).is_none() =>
         {

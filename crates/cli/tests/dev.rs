@@ -136,7 +136,7 @@ fn up_fails_without_an_engine() {
 #[test]
 fn nodes_ignore_host_configuration() {
     let dev = DevCluster::new("dev-settings");
-    // This replaces /etc/swarmlite/daemon.toml. A daemon that tried to read it would fail to start.
+    // Use a missing file in place of /etc/swarmlite/daemon.toml. A daemon that tried to read it would fail to start.
     let settings = dev.dir.0.join("missing.toml");
     let mut up = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
     up.args(["dev", "--dir"]).arg(&dev.dir.0).args(["up", "--managers", "1", "--workers", "1", "--engine", "embedded"]);

@@ -131,7 +131,7 @@ fn restore_recovers_services_and_secrets() {
     let address = address.expect("its address").to_owned();
     cluster.ok(&["dev", "kill", "manager1"]);
     std::fs::remove_dir_all(&running).expect("wiped");
-    // Leave the files of a daemon that was installed but never joined a swarm.
+    // Create the files that a daemon leaves behind if it was installed but never joined a swarm.
     std::fs::create_dir(cluster.dir.join("new")).expect("created");
     for left in ["lock", "networks.lock", "proxy.lock"] {
         std::fs::write(cluster.dir.join("new").join(left), "").expect("written");

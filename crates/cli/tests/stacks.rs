@@ -272,9 +272,9 @@ async fn digest_is_kept_unless_nodes_can_pull_newer() {
         (unreachable(), None, &config, "keeps its current digest", pinned),
         (unauthorized(), None, &config, "deploy with --with-registry-auth", "nginx:1"),
         (unreachable(), with_login, &config, "keeps its current digest", pinned),
-        // For example, the credentials have expired.
+        // The registry rejects the credentials, for example because they have expired.
         (unauthorized(), with_login, &config, "keeps its current digest; run `docker login`", pinned),
-        // As under sudo, where root has never logged in.
+        // There are no stored credentials, as under sudo when root has never logged in.
         (unauthorized(), with_login, &no_login, "nginx:1", "nginx:1"),
     ] {
         let created = Reply::json(json!({"ID": "n".repeat(25)}));

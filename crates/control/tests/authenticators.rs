@@ -21,7 +21,8 @@ fn world() -> World {
     world
 }
 
-/// Creates a service as `stack deploy` does: `STACK_SHORT` has the alias `SHORT` on each of its networks.
+/// Creates a service as `stack deploy` does. A name such as `shop_web` puts the service in the stack `shop`, with the
+/// alias `web` on each of its networks.
 fn deploy(world: &mut World, name: &str, networks: &str, change: impl FnOnce(&mut ServiceSpec)) -> ServiceId {
     let (state, parts) = (world.snapshot(), name.split_once('_'));
     let request = |network: &str| NetworkRequest {

@@ -8,7 +8,8 @@ use swarmlite_control::autopilot::{AutopilotAction, AutopilotAdvice, advise, tra
 
 const AFTER: Duration = Duration::from_secs(600);
 
-/// Three managers (`m0` to `m2`), two workers (`w3` and `w4`), and a Raft group that follows the roles one step later.
+/// Three managers (`m0` to `m2`), two workers (`w3` and `w4`), and a Raft group that reflects role changes only after
+/// `sync_raft_group`.
 struct Swarm {
     world: World,
     nodes: Vec<NodeId>,
@@ -176,7 +177,7 @@ fn replaces_one_at_a_time_longest_lost_first() {
 // Promise: autopilot-spare
 #[test]
 fn replacement_adapts_to_concurrent_events() {
-    /// The event, the expected action, and the managers afterward.
+    /// A case's name, the event, the expected action, and the managers afterward.
     type Case = (&'static str, fn(&mut Swarm), Option<fn(&Swarm) -> AutopilotAction>, &'static [&'static str]);
     let cases: [Case; 6] = [
         (

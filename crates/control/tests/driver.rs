@@ -287,7 +287,8 @@ async fn driver_stops_when_its_term_ends() {
         let before = cluster.client.local().index();
         cluster.fail_next(&ProposeError::Deposed { term: 3 }, 1);
         if unknown_first {
-            // The driver must not wait for that proposal's outcome, because the barrier is rejected too.
+            // After an unknown outcome, the driver proposes an empty transaction as a barrier. That one fails with
+            // `Deposed`, so the driver must stop instead of retrying.
             cluster.fail_next(&ProposeError::Unknown { reason: "the leadership was lost".into() }, 1);
         }
         cluster.create(if unknown_first { "a" } else { "b" }, 1).await;

@@ -253,7 +253,7 @@ fn signal_policy_updates_running_tasks() {
     assert!(world.running(&id).iter().all(|t| t.spec.container().unwrap().secrets[0].given.signal == usr1));
     assert_eq!((world.service(&id).spec_version, world.update_state(&id)), (1, None), "no update");
     assert_eq!(stored_versions(&world, &secret), [2]);
-    // If another secret of the service rolls, the tasks are replaced.
+    // If a second secret of the service has the `roll` policy and changes too, the tasks are replaced.
     let other = create(&mut world, 2, "roll");
     let both = world.create_service("both", 1, using(&[&secret, &other]));
     world.settle();
@@ -574,7 +574,7 @@ proptest! {
             do_op(&mut world, op);
             world.control();
         }
-        // A paused update stays paused, so force a change to resume it.
+        // A paused update does not resume automatically, so force an update of every service.
         let paused: Vec<ServiceId> = world.snapshot().services().map(|s| s.id.clone()).collect();
         world.run_for(SECOND * 100);
         paused.iter().for_each(|id| force(&mut world, id));

@@ -58,7 +58,7 @@ fn pending_global_task_is_deleted_on_drain() {
     assert_eq!((waiting.status.state, &waiting.node_id), (TaskState::Pending, &None));
     assert_eq!(waiting.status.err, "insufficient resources on 1 node");
     let node = world.node_ids()[0].clone();
-    // The invariant checker detects if the ID of a task that never ran is reused.
+    // Each round deletes the pending task and creates another. The invariant checker fails the test if an ID is reused.
     for _ in 0..3 {
         world.set_availability(&node, Availability::Drain);
         world.run();

@@ -59,7 +59,7 @@ fn drain_stops_tasks_before_replacements_run() {
     world.settle();
     assert_eq!(world.running(&id).len(), 2);
     assert_eq!(world.snapshot().tasks_on_node(&node).filter(|t| t.is_active()).count(), 0);
-    // Once active again, the node takes new tasks but gets none back.
+    // Once active again, the node takes new tasks, but existing tasks do not move back to it.
     world.set_availability(&node, Availability::Active);
     world.settle();
     assert_eq!(world.snapshot().tasks_on_node(&node).filter(|t| t.is_active()).count(), 0);
@@ -82,12 +82,12 @@ fn replacement_waits_out_grace_on_down_node() {
     world.set_availability(&node, Availability::Drain);
     world.run_for(SECOND * 600);
     assert!(world.running(&id).is_empty());
-    // The node is marked down long after it must have killed the task.
+    // The node is marked down long after the stop grace period ended, so the replacement starts immediately.
     world.node_down(&node);
     world.run();
     assert_eq!(world.running(&id).len(), 1);
 
-    // Another node goes down just after the stop request.
+    // The next node goes down just after the stop request, so the replacement waits out the grace period.
     let node = world.running(&id)[0].node_id.clone().unwrap();
     world.add_node();
     world.offline.insert(node.clone());

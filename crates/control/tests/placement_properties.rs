@@ -218,8 +218,9 @@ proptest! {
                 n.spec.availability = Availability::Active;
             });
         }
-        // A pending task's reason is not rewritten each time another service places a task. A new leader's full pass
-        // rewrites it, and that pass's placements can change earlier reasons again, so repeat it a few times.
+        // A pending task's reason is not rewritten each time another service places a task, but a new leader's full
+        // pass rewrites it. That pass can place tasks and so make other reasons stale again, so change the leader
+        // several times.
         for _ in 0..4 {
             world.run_for(SECOND * 600);
             world.change_leader();

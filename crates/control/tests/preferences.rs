@@ -156,7 +156,7 @@ proptest! {
                     prop_assert!(of_zone().max().unwrap() - of_zone().min().unwrap() <= 1, "{racks:?}");
                 }
             }
-            // Within the innermost branch, nodes are even.
+            // Within each innermost branch, the nodes' task counts differ by at most one.
             let keys = if two_levels { &["zone", "rack"][..] } else { &["zone"] };
             let snapshot = world.snapshot();
             let mut nodes: BTreeMap<Vec<Option<&String>>, Vec<usize>> = BTreeMap::new();

@@ -12,7 +12,7 @@ enum Op {
     Image(u8),
     /// Forces an update without other changes.
     Force,
-    /// Advances all agents by one step. `Control` runs the control loops.
+    /// Advances all agents by one step.
     Agents,
     Control,
     Pass(u64),

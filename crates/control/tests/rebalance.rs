@@ -382,7 +382,8 @@ fn dry_run_predicts_rebalance() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// From any distribution, rebalancing all services concurrently terminates, evenly and with few moves.
+    /// From any distribution, rebalancing all services concurrently terminates after few moves and spreads the tasks
+    /// evenly.
     // Promise: rebalance-moves
     #[test]
     fn concurrent_rebalances_converge_evenly(

@@ -8,7 +8,8 @@ const GIB: i64 = 1 << 30;
 
 type SpecChange = fn(&mut ServiceSpec);
 
-/// Variants of a service with one replica. Most make the old and the new task compete for something on the only node.
+/// Returns variants of a service with one replica. In most of them, the old and the new task compete for a port, a
+/// reservation or the replica limit of the only node.
 fn variants() -> Vec<(&'static str, SpecChange)> {
     vec![
         ("plain", |_| {}),

@@ -99,8 +99,8 @@ fn host_port_change_replaces_tasks() {
 
 #[test]
 fn failing_update_pauses() {
-    // A rejected task leaves all four old tasks running. A task that ends after it ran has replaced one, and pauses the
-    // update while the next replacement is still being prepared.
+    // Each case is (bad image, old tasks left running). A rejected task leaves all four running. A task that runs and
+    // then ends has already replaced one, and its failure pauses the update before the next old task is stopped.
     for (bad, left) in [("crash", 3), ("reject", 4), ("done", 3)] {
         let mut world = World::with_nodes(3);
         let id = world.create_service("web", 4, image("v1"));

@@ -44,7 +44,8 @@ fn only_on(hostname: &str, mut spec: TaskSpec) -> TaskSpec {
     spec
 }
 
-/// Runs `db` with the volume `rows` on node `a`, then makes `a` the scheduler's last choice.
+/// Runs `db` with the volume `rows` on node `a`, then adds other tasks to `a` so that the scheduler would prefer any
+/// other node.
 fn database() -> (World, ServiceId, NodeId) {
     let mut world = world();
     let db = world.create_service("db", 1, mounting(&["rows"]));

@@ -40,7 +40,7 @@ enum Op {
         node: usize,
         ssd: bool,
     },
-    /// Requests a rebalance of all services. `Policy` sets the cluster's rebalance policy.
+    /// Requests a rebalance of all services.
     Rebalance,
     Policy {
         on_join: bool,
@@ -306,8 +306,9 @@ impl Run {
         }
     }
 
-    /// A stale plan must conflict or be harmless. Two plans for *different* services could together overcommit a node,
-    /// but rejecting a deposed leader's proposals is the job of the log, not of the loops.
+    /// Commits the saved plan, which must conflict or be harmless. It is skipped if any service reserves resources or
+    /// ports, because two plans for *different* services could then overcommit a node. In production, the Raft log
+    /// prevents that by rejecting a deposed leader's proposals.
     fn apply_stale_plan(&mut self, world: &mut World) {
         let Some(transaction) = self.stale_plan.take() else { return };
         let reserves =

@@ -23,7 +23,8 @@ pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
     text(ORIGIN).is_some_and(|origin| !is_same_origin(origin))
 }
 
-/// Returns the request's bearer token. It may be empty but must be present, because another site cannot set the header.
+/// Returns the request's bearer token, which may be empty. The header must be present even then: another site cannot
+/// set it, so it proves that the request came from the dashboard's page.
 pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer").map(str::trim)
 }

@@ -3,7 +3,7 @@
 //! **Owns** the UI's files, their security headers, and the access control between browsers and the API. Requests
 //! without a session token, or from another origin, are rejected.
 //!
-//! **Must never** know the swarm or interpret a request. It forwards requests, and the API authorizes them.
+//! **Must never** read the swarm's state or interpret a request. It forwards requests, and the API authorizes them.
 
 #![forbid(unsafe_code)]
 

@@ -25,7 +25,8 @@ pub(crate) struct Assignments {
 /// An agent's assignments at a position.
 #[derive(Debug)]
 enum AgentState {
-    /// As reported by a resuming agent: its tasks are those at that position, and it lists everything else.
+    /// The state that a resuming agent reported. Its tasks are implied by the position, and the set holds the IDs of
+    /// its other assignments.
     Reported(Position, BTreeSet<AssignmentId>),
     /// As last sent on this stream.
     Sent(Position, NodeAssignments),

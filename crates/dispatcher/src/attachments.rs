@@ -1,4 +1,5 @@
-//! Allocates addresses for standalone containers, and records which containers use them, as their nodes report.
+//! Handles agents' requests for standalone containers on swarm networks: allocates their addresses, and records which
+//! container uses each address.
 
 use control::change::attachment::{allocate, sync_reported};
 use model::{AddressRequest, AttachmentId, NodeId, ReportedAttachment, Timestamp};

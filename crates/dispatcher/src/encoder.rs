@@ -1,12 +1,12 @@
-//! Encodes assignments in their persisted form, once for all agents that need the same one.
+//! Encodes assignments as MessagePack, and caches each encoded secret or config payload so that agents can share it.
 
 use crate::needs::{Assignment, AssignmentId};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// An encoding cache shared by all streams of a manager. A large service's new payload goes to many nodes at the same
-/// moment.
+/// An encoding cache shared by all assignment streams of a manager. It pays off when a large service's new payload goes
+/// to many nodes at the same time.
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {
     shared: Mutex<BTreeMap<AssignmentId, Bytes>>,

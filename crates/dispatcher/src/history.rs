@@ -1,11 +1,12 @@
 //! A bounded history of recent changes by log index, from which an agent can resume.
 //!
-//! Its size is proportional to the number of objects. For an agent that missed several changes per object, the complete
-//! state is cheaper to send, and a small swarm's history does not grow for months to the size of a large one's.
+//! Its size is proportional to the number of objects, for two reasons. If an agent missed several changes per object,
+//! the complete state is cheaper to send. And with a fixed limit, a small swarm's history would keep growing for
+//! months, to the size that a large swarm needs.
 
 use std::collections::VecDeque;
 
-/// Changes kept per object, which is typically created, becomes ready, stops and is removed.
+/// Changes kept per object. A typical object has four: it is created, becomes ready, stops and is removed.
 const CHANGES_PER_OBJECT: usize = 4;
 /// Bounds on the history's size, regardless of the number of objects.
 const MIN_CHANGES: usize = 256;

@@ -1,4 +1,5 @@
-//! The leader's side: it accepts the managers' reports, commits task statuses, and runs failure detection.
+//! The leader's side of the dispatcher: it accepts the managers' reports, commits task statuses, and runs failure
+//! detection.
 
 use crate::liveness::{LivenessInputs, MassFailureGuard, SessionRecords, evaluate_liveness};
 use crate::pace;
@@ -25,7 +26,7 @@ const MAX_STATUSES_PER_COMMIT: usize = 1_000;
 const MAX_CONFLICTS: usize = 20;
 /// Delay after a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// A liveness check that is later than this was delayed by a process stall, not by work.
+/// If a liveness check starts more than this much later than scheduled, the process is assumed to have stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 /// The longest interval between liveness checks.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,8 +67,8 @@ impl LeaderReports {
         Arc::new(LeaderReports { clock, injected_bugs, leader_state, mass_failure_guard, has_warned })
     }
 
-    /// Subscribes to the mass-failure guard. It is set while more than half of the nodes are unresponsive, and no node
-    /// is marked down.
+    /// Subscribes to the mass-failure guard. The guard is active (`Some`) while more than half of the ready nodes are
+    /// unresponsive, and delays marking any of them down.
     pub fn mass_failure_guard(&self) -> watch::Receiver<Option<MassFailureGuard>> {
         self.mass_failure_guard.subscribe()
     }
@@ -95,8 +96,8 @@ impl LeaderReports {
     /// Acts as the leader until the returned future is dropped. Run it for exactly as long as this manager leads.
     ///
     /// `suspects` are the nodes that gossip's failure detector suspects. `store` must accept proposals only in this
-    /// leadership term: a deposed leader receives no more heartbeats, and its decision that all nodes are down must not
-    /// reach its successor.
+    /// leadership term: a deposed leader receives no more heartbeats and would conclude that all nodes are down, so its
+    /// proposals must not be forwarded to the new leader.
     pub async fn lead(&self, store: Arc<dyn StoreClient>, suspects: watch::Receiver<BTreeSet<NodeId>>) {
         let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
         let leader_state =
@@ -260,11 +261,12 @@ impl LeaderReports {
             };
             evaluate_liveness(&snapshot, inputs)
         };
-        // A new leader expects unresponsive nodes until it has had time to hear from all of them.
+        // Unresponsive nodes are normal until a new leader has had time to hear from all nodes, so do not warn yet.
         let period = snapshot.cluster().map_or(Duration::ZERO, |c| c.spec.heartbeat_period);
         let is_new_leader = now.saturating_duration_since(*leader_since) < period * GRACE_PERIODS;
         if self.publish_guard(decision.mass_failure_guard, is_new_leader) && decision.mass_failure_guard.is_none() {
-            // Nodes return one after another, so restart the timeout of those that are still missing.
+            // The guard was just released. Nodes return one after another, so restart the timeout of those that are
+            // still missing.
             *leader_since = now;
             leader_state.sessions.lock().extend_deadlines(Duration::MAX);
             return now;

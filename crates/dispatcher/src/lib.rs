@@ -94,8 +94,8 @@ pub struct DispatcherBugs {
 /// A session expires after this many heartbeat periods without a heartbeat (SwarmKit's grace multiplier).
 pub const GRACE_PERIODS: u32 = 3;
 /// A node is marked down after this many missed periods even if gossip still sees it. It is also how long a new leader
-/// waits for a node's first heartbeat before it acts on gossip's suspicion (SwarmKit doubles the grace after a leader
-/// change).
+/// waits for a node's first heartbeat before marking down a node that gossip suspects (SwarmKit doubles the grace
+/// period after a leader change).
 pub const LONG_GRACE_PERIODS: u32 = 6;
 /// A manager that has not reached the leader for this many periods sends its agents to other managers. That is early
 /// enough for them to reconnect within [`LONG_GRACE_PERIODS`], and late enough for a normal election.
@@ -104,9 +104,9 @@ pub const CUT_OFF_PERIODS: u32 = 3;
 pub const MASS_FAILURE_PERIODS: u32 = 30;
 /// How long a new node may take to open its first session before it is marked down.
 pub const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of sessions that one node may open on one manager per [`REGISTRATION_WINDOW`]. SwarmKit allows 3 in
-/// 8 s, but during a failover an agent's backoff (doubling from 100 ms) makes 7 attempts in that time, and must not
-/// lock it out.
+/// Maximum number of sessions that one node may open on one manager per [`REGISTRATION_WINDOW`]. SwarmKit allows 3 in 8
+/// s. The limit is higher here because, during a failover, an agent makes 7 attempts in that time (its backoff doubles
+/// from 100 ms) and must not be locked out.
 pub const MAX_REGISTRATIONS: usize = 8;
 /// The window of [`MAX_REGISTRATIONS`] (SwarmKit manager/dispatcher/nodes.go).
 pub const REGISTRATION_WINDOW: Duration = Duration::from_secs(8);
@@ -120,7 +120,8 @@ pub const MAX_PENDING_STATUSES: usize = 10_000;
 /// How long a status report waits for a leader before the agent has to retry. Shorter than the agent's RPC timeout
 /// (5 s).
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a manager that is behind an agent waits to catch up before it sends the agent to another manager.
+/// How long a manager whose state is older than an agent's assignments waits to catch up, before it sends the agent to
+/// another manager.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Size limit for a node description.
 pub const MAX_DESCRIPTION_BYTES: usize = 64 << 10;

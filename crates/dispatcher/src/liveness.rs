@@ -18,18 +18,19 @@ const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
 /// This many address changes in quick succession mean that two hosts use the node's identity. A node that moves changes
 /// its address once, or a few times if reports of its old session arrive late.
 const CLONE_ADDRESS_CHANGES: u32 = 6;
-/// The longest interval between address changes that counts as quick. Two hosts with one certificate end each other's
-/// sessions every few seconds, or use different managers.
+/// The longest interval between address changes that counts as quick. Two hosts with one certificate alternate faster
+/// than this: on one manager they end each other's sessions every few seconds, and on different managers both are
+/// reported.
 const CLONE_CHANGE_WINDOW: Duration = Duration::from_secs(30);
 /// Interval between warnings about a cloned node.
 const CLONE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Up to this many nodes, all take part in gossip. In a larger swarm about this many do, including all managers. Each
-/// gossip message lists every node that its sender knows (a restarted node twice for a while), and has space for twice
-/// this number.
+/// Up to this many nodes, all take part in gossip. In a larger swarm about this many do, including all managers. The
+/// limit exists because each gossip message lists every node that its sender knows. A message has space for twice this
+/// number, because a restarted node is listed twice for a while.
 pub const MAX_GOSSIP_NODES: usize = 400;
-/// The number of trailing ID characters that determine a node's rank for gossip, and the number of ranks. IDs are
-/// random, in base 36.
+/// The number of trailing ID characters that determine a node's rank, and the number of possible ranks. In a large
+/// swarm, the nodes with the lowest ranks take part in gossip. IDs are random, in base 36.
 const RANK_CHARS: usize = 8;
 const RANKS: u64 = 36_u64.pow(RANK_CHARS as u32);
 
@@ -145,7 +146,7 @@ impl SessionRecords {
                 let from = std::mem::replace(&mut session.addr, report.addr.clone());
                 session.address_changes.add(from, now);
             }
-            // Do not request an undecodable description again.
+            // Record the digest even if the description cannot be decoded, so that it is not requested again.
             if description.is_some() || !report.description.is_empty() {
                 session.description_digest = report.description_mark;
             }
@@ -158,8 +159,9 @@ impl SessionRecords {
         description.is_none()
     }
 
-    /// Returns the addresses of two hosts that both claim to be this node, if a warning is due. One of them was cloned
-    /// while it was a member. Cloned managers are not detected, because their address comes from the store.
+    /// Returns the addresses of two hosts that both claim to be this node, if a warning is due. This happens when a
+    /// host is cloned while it is a member. Cloned managers are not detected, because their address comes from the
+    /// store.
     pub fn detect_clone(&mut self, node: &NodeId, now: Instant) -> Option<[String; 2]> {
         let session = self.0.get_mut(node)?;
         let within = |at: Option<Instant>, time| at.is_some_and(|at| now.saturating_duration_since(at) < time);
@@ -368,9 +370,9 @@ fn apply_decision(
 /// Returns the mass-failure guard if more than half of the ready nodes are unresponsive.
 ///
 /// Nodes that fail together time out up to a heartbeat period apart, so each would appear to fail alone. The guard
-/// therefore counts a node earlier: after more than a period plus a report's delay, but before the grace period ends. A
-/// node that a new leader has not heard from counts immediately, because until the reports arrive (within a period) the
-/// leader cannot tell which nodes have failed.
+/// therefore counts a node as unresponsive 1.25 periods before its grace period ends, which is still later than a
+/// healthy node's next report would arrive. A node that a new leader has not heard from counts immediately, because
+/// until the reports arrive (within a period) the leader cannot tell which nodes have failed.
 fn mass_failure_guard(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: Duration) -> Option<MassFailureGuard> {
     if inputs.injected_bugs.disable_mass_failure_guard.is_on() {
         return None;

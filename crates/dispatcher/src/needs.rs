@@ -1,8 +1,8 @@
 //! Defines what each node must receive. This module does no I/O.
 //!
-//! A new kind of data needs an [`Assignment`] variant. [`required_assignments`] decides which node needs it,
-//! [`affected_nodes`] which nodes a change affects, and `assign` which message fields carry it. Tracking, sending and
-//! revoking it then follow automatically.
+//! To add a kind of data, add an [`Assignment`] variant and extend three places: [`required_assignments`] (which nodes
+//! need it), [`affected_nodes`] (which nodes a change affects) and the `assign` module (which message fields carry it).
+//! Tracking, sending and revoking it then follow automatically.
 //!
 //! **The content behind an ID never changes**, so agents can report by ID what they have, and many nodes can be sent
 //! the same bytes. Data that changes has its version in its ID, as payloads do. Only tasks change under the same ID,
@@ -112,8 +112,8 @@ pub(crate) fn task_node(object: Option<&Object>) -> Option<(&NodeId, &TaskId)> {
     }
 }
 
-/// Returns whether a task has changed in a way that its agent must be sent. Every field that is not excluded here
-/// counts, including future ones.
+/// Returns whether a task has changed enough to be resent to its agent. Any field counts, including fields added later,
+/// unless it is excluded here.
 pub(crate) fn needs_resend(sent: &Arc<Task>, now: &Arc<Task>) -> bool {
     if Arc::ptr_eq(sent, now) {
         return false;
@@ -156,9 +156,9 @@ const SHORT_ID_LEN: usize = 12;
 
 /// Builds a task's endpoint record, or `None` if the task is not on the network.
 ///
-/// The record exists from the task's assignment until it ends or its node is down, so that clients stop waiting for it.
-/// The endpoint is ready while the task is running, which implies healthy, and stops being ready with the commit that
-/// shuts the task down.
+/// The record exists from the task's assignment until the task ends or its node is down. Removing it then keeps clients
+/// from waiting for the task. The endpoint is ready while the task is running, which implies healthy, and stops being
+/// ready with the commit that shuts the task down.
 pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let attachment = task.attachments.iter().find(|a| a.network == network.id)?;
     let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID_LEN));
@@ -220,8 +220,8 @@ pub(crate) fn node_record(node: &Node, network: &Network) -> Option<NodeRecord> 
     Some(NodeRecord { network: network.id.clone(), node: node.id.clone(), data_path })
 }
 
-/// Builds a network's key record, or `None` if it is not encrypted. The keys are derived from the cluster's key ring,
-/// and decrypt no other network.
+/// Builds a network's key record, or `None` if it is not encrypted. The keys are derived from the cluster's key ring
+/// and the network's ID, so they cannot decrypt another network's traffic.
 pub(crate) fn keys_record(cluster: &Cluster, network: &Network) -> Option<KeysRecord> {
     let own = |key: &SharedKey| {
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.key), network.id.as_str().as_bytes());

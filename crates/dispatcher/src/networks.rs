@@ -37,9 +37,10 @@ struct NetworkMembers {
     digest: u64,
     /// The IDs of recently added, changed or removed records. An agent that is further behind gets all records.
     changes: ChangeHistory<ObjectId>,
-    /// Up to this log index, other managers may have sent changes that this one never saw.
+    /// Up to this log index, the history may lack changes that other managers sent to their agents. An agent that got
+    /// an older version from another manager needs all records.
     incomplete_up_to: u64,
-    /// The nodes to notify, with the number of records that each has.
+    /// The nodes to notify of changes, each with the number of this network's records that are on it.
     nodes: BTreeMap<NodeId, usize>,
 }
 
@@ -83,8 +84,9 @@ impl NetworkMembership {
 
     /// Applies a commit and returns the nodes to notify. `snapshot` must be at least as new as the commit.
     pub(crate) fn commit(&mut self, commit: &Commit, snapshot: &Snapshot) -> BTreeSet<NodeId> {
-        // Records are built from the snapshot. If that is newer than the commit, an object may have been added and
-        // removed in between, and other managers may have sent it to their agents.
+        // Records are built from the snapshot. If that is newer than the commit (`is_late`), an object may have been
+        // added and removed in between, and other managers may have sent it to their agents. It is then recorded as
+        // changed even if its record here is unchanged.
         let at = snapshot.index();
         let is_late = at > commit.index;
         let (mut changed, mut affects_all) = (BTreeSet::new(), false);
@@ -180,7 +182,8 @@ impl NetworkMembership {
             let encrypted = snapshot.networks().filter(|network| network.spec.is_encrypted());
             found.extend(encrypted.map(|network| (network.id.clone(), delta.id())));
         }
-        // An endpoint record includes its node's address, and its hostname may be a template of node values.
+        // An endpoint record includes its node's address, and a hostname that may be a template using node values. A
+        // change to either affects all endpoints on the node.
         let record_inputs = |node: &Node| (reachable_data_path(node), TemplateContext::from(node));
         if let (Some(Object::Node(before)), Some(Object::Node(after))) = (&delta.before, &delta.after)
             && record_inputs(before) != record_inputs(after)

@@ -1,4 +1,4 @@
-//! Reads the store's changes once for all streams of a manager.
+//! Reads the store's changes once, on behalf of all session and assignment streams of a manager.
 //!
 //! It wakes the streams of the nodes that a change affects. It also records task removals and network membership, so
 //! that a stream can resume from an agent's position.
@@ -102,7 +102,8 @@ impl ChangeNotifier {
         self.processed_index.subscribe()
     }
 
-    /// Requests that the processed index catch up with log entries that changed nothing.
+    /// Asks the notifier to advance the processed index to the store's index. Log entries that changed nothing produce
+    /// no event, so they do not advance it.
     pub(crate) fn request_catch_up(&self) {
         self.wakeup.notify_one();
     }

@@ -1,5 +1,5 @@
 //! Throttles work that iterates over all nodes: session reports, failure detection and status commits. With thousands
-//! of nodes, there is always a reason to run it again.
+//! of nodes, triggers arrive constantly, so these loops would otherwise never be idle.
 
 use std::time::Duration;
 

@@ -64,7 +64,7 @@ pub trait RelayProtocol: Clone + Send + Sync + 'static {
     const TOO_MANY: RelayError;
     /// How long the agent may take to acknowledge a request.
     const ACK_TIMEOUT: Duration;
-    /// The error text, following "node ID", for an agent that takes longer.
+    /// The error text for an agent that misses `ACK_TIMEOUT`. It completes the sentence `node ID …`.
     const TIMEOUT_TEXT: &'static str;
 
     /// Builds the notification that announces a request.
@@ -72,7 +72,7 @@ pub trait RelayProtocol: Clone + Send + Sync + 'static {
     /// Builds the notification that cancels a request, or `None` if the agent detects the cancellation without one.
     fn close(id: &str) -> Option<Self::Notification>;
     /// Builds the argument of a `Relay` call to another manager, and an optional first input message. Several managers
-    /// may claim to have the agent, and only the first to respond is sent that message.
+    /// may claim to have the agent, so that message is held back and sent only to the first manager that responds.
     fn relayed(
         node: &NodeId,
         request: Self::Request,
@@ -201,7 +201,8 @@ impl<P: RelayProtocol> Drop for InFlightGuard<P> {
 }
 
 impl<P: RelayProtocol> InFlightGuard<P> {
-    /// Returns the stream of the agent's responses, with timeouts until the first one.
+    /// Returns the stream of the agent's responses. The acknowledgment and the first response each have a timeout, and
+    /// later responses have none.
     fn output(self, responses: mpsc::Receiver<Result<P::Output, Status>>) -> ResponseStream<P::Output> {
         let ack_deadline = Some(Instant::now() + P::ACK_TIMEOUT);
         futures::stream::unfold(Some((self, responses, ack_deadline)), |state| async move {

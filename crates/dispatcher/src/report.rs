@@ -130,8 +130,9 @@ async fn send(leader: &dyn LeaderClient, request: ReportRequest, deadline: Insta
 /// Reports this manager's sessions to the leader: immediately when one opens, closes or changes, and four times per
 /// period for heartbeats. A new leader receives everything again.
 ///
-/// If the leader is unreachable for long, agents are sent to other managers, and empty reports probe for its return. If
-/// the leader rejects this manager, they are sent away immediately.
+/// If the leader is unreachable for [`CUT_OFF_PERIODS`] periods, all sessions are closed so that the agents move to
+/// other managers, and empty reports probe for the leader's return. If the leader rejects this manager, the sessions
+/// are closed immediately.
 pub(crate) async fn send_sessions(
     leader: Arc<dyn LeaderClient>,
     sessions: Arc<Mutex<Sessions>>,

@@ -125,8 +125,9 @@ impl Dispatcher {
 
 /// Returns the address at which others reach a node.
 ///
-/// A manager's address comes from the store. A worker's is its source address, which it cannot forge. Only if that is a
-/// loopback address, which is of no use to others, is the advertised address used.
+/// A manager's address comes from the store. For a worker it is the connection's source address, which the worker
+/// cannot forge. The advertised address is used only if the source is a loopback address, which other nodes cannot
+/// reach.
 fn node_address(state: &Snapshot, node: &NodeId, source: String, advertised: &str) -> String {
     let manager = state.node(node).and_then(|n| n.manager.as_ref()?.addr.parse::<SocketAddr>().ok());
     let is_loopback = source.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
@@ -406,7 +407,7 @@ impl Shared {
         sender: &Sender<AssignmentsMessage>,
     ) -> Option<Result<Instant, Status>> {
         // Read the position, then the removals, then the snapshot. Each is then at least as new as the one before, so
-        // the position never claims more than was examined.
+        // the position sent to the agent is never ahead of the data sent with it.
         let position = Position { term: *self.term.borrow(), index: *self.notifier.processed_index().borrow() };
         let removals = self.notifier.removals(node, assignments.since());
         let snapshot = self.store.local();

@@ -30,8 +30,7 @@ struct Session {
     description: NodeDescription,
     /// The digest of the description.
     digest: u64,
-    /// The last heartbeat that the leader has acknowledged. `description_reported` is whether it also has the
-    /// description.
+    /// The last heartbeat that the leader has acknowledged.
     reported_heartbeat: Option<Instant>,
     description_reported: bool,
     ended: CancellationToken,
@@ -43,7 +42,7 @@ pub(crate) enum OpenSessionError {
     /// The node opens sessions faster than a well-behaved agent would. The message is SwarmKit's.
     #[error("node {0} exceeded rate limit count of registrations")]
     RateLimited(NodeId),
-    /// This manager could not forward the session's heartbeats.
+    /// This manager cannot reach the leader, so it could not forward the session's heartbeats.
     #[error("this manager cannot reach the leader; try another one")]
     CutOff,
 }
@@ -226,7 +225,7 @@ fn encode(description: &NodeDescription) -> Vec<u8> {
     rmp_serde::to_vec_named(description).expect("a description is plain data, which always encodes")
 }
 
-/// Returns the digest of a description. It is never 0, which means none.
+/// Returns the digest of a description. It is never 0, because 0 in a report means that there is no digest.
 fn digest(description: &NodeDescription) -> u64 {
     let mut hasher = DefaultHasher::new();
     encode(description).hash(&mut hasher);

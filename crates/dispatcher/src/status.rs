@@ -83,7 +83,8 @@ fn decode(bytes: &[u8], task: &TaskId) -> Result<TaskStatus, InvalidStatus> {
 }
 
 /// Returns whether this is a valid container ID. Clients pass reported IDs to a manager's engine, which also accepts
-/// container names. Allowing only hexadecimal IDs keeps a node from referring to a container there by name.
+/// container names. Allowing only hexadecimal IDs keeps a malicious node from naming one of the manager's own
+/// containers.
 fn is_engine_id(id: &str) -> bool {
     id.len() <= limits::CONTAINER_ID_BYTES_MAX && id.bytes().all(|b| b.is_ascii_hexdigit())
 }

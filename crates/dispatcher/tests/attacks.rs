@@ -42,7 +42,7 @@ async fn attack_07_stolen_session_grants_nothing() {
             status: rmp_serde::to_vec_named(&failed).expect("encodes"),
         }],
     };
-    // The other node's task in its own session, and both tasks in the other node's session.
+    // Node 1 reports node 2's task in its own session, and then each node's task in node 2's session.
     for (case, request) in [
         ("another's task", status_request(&own, 20)),
         ("another's task in another's session", status_request(&stolen, 20)),

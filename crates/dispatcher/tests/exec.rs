@@ -144,7 +144,7 @@ async fn relayed_call_is_delivered_once() {
     let theirs = new_relay(&far, Others::default());
     let calls = listen(&theirs, 2, &session).await;
     let unresponsive = new_relay(&near, Others::default());
-    // One manager has two addresses, so both claim to have the agent.
+    // The agent's manager is listed under two addresses, so two `Relay` calls claim to have the agent.
     let others =
         Others(vec![("a:1".into(), unresponsive), ("b:1".into(), theirs.clone()), ("c:1".into(), theirs.clone())]);
     let ours = new_relay(&near, others);

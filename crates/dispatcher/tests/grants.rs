@@ -113,7 +113,8 @@ async fn node_gets_only_payloads_of_its_active_tasks() {
     assert_eq!((first[0].kind(), granted(&first)), (Kind::Complete, vec![secret(50, 1), config(53)]));
     tokio::time::sleep(Duration::from_secs(1)).await;
 
-    // A new task brings the payloads that the node lacks. An in-place update is a change of the task.
+    // A new task is sent with the payloads that the node lacks. An in-place secret update resends the task with the new
+    // version.
     manager.put([with_payloads(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)])]).await;
     let second = next(&mut stream).await;
     assert_eq!((granted(&second), revoked(&second)), (vec![secret(51, 1)], vec![]));
@@ -143,7 +144,7 @@ async fn resuming_agent_gets_missing_payloads() {
     let index = manager.put([with_payloads(task(10, 1, TaskState::Running), &[secret(50, 1), secret(51, 1)])]).await;
     let (mut client, session) = node_1(&manager).await;
     let have = Some(Position { term: 1, index });
-    // The agent was only disconnected, and has one payload too many.
+    // The agent reconnects without having restarted. It lacks one payload, and has one that it no longer needs.
     let mut stream = follow(&mut client, &session, have, &[secret(50, 1), secret(52, 1)]).await;
     let first = next(&mut stream).await;
     assert_eq!((first[0].kind(), first[0].put.len()), (Kind::Incremental, 0));

@@ -49,8 +49,9 @@ fn running(task: u64) -> ReportRequest {
     ReportRequest { statuses: vec![report], sessions: Vec::new() }
 }
 
-/// A deposed leader receives no heartbeats, so it considers all nodes down, and a status that it accepted may be older
-/// than its successor's. Both decisions rest on its own memory, so neither may be committed.
+/// A deposed leader receives no heartbeats, so it considers all nodes down. A task status that it accepted may also be
+/// older than one that the new leader has committed. Both writes are based on its stale in-memory state, so neither may
+/// be committed.
 // Promise: S31
 #[tokio::test(start_paused = true)]
 async fn deposed_leader_writes_no_states_or_statuses() {

@@ -34,7 +34,8 @@ fn snapshot(cases: &[Case], created_at: Timestamp) -> Snapshot {
     store.snapshot()
 }
 
-/// Returns the states written by node number, the mass-failure guard, and the delay until the next check.
+/// Runs one failure detection pass. Returns the (node number, new state) pairs that it writes, the mass-failure guard,
+/// and the delay until the next check.
 fn evaluate(
     cases: &[Case],
     led_for: Duration,
@@ -223,7 +224,8 @@ async fn overwritten_description_is_requested_again() {
     let report = |description_mark| SessionReport { description_mark, ..Default::default() };
     let mut sessions = SessionRecords::default();
     assert!(sessions.record(&id(1), &report(2), named("new"), now));
-    // The old session's report was delayed by an unknown time.
+    // A delayed report of the old session arrives and overwrites the description, because the leader cannot tell that
+    // it is old.
     let later = now + Duration::from_secs(1);
     assert!(sessions.record(&id(1), &report(1), named("old"), later));
     let later = later + Duration::from_secs(1);

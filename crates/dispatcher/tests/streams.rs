@@ -168,7 +168,7 @@ async fn stale_manager_waits_then_rejects_the_stream() {
     let status = stream.message().await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("behind"), "{status}");
-    // A term that this manager does not know yet.
+    // The agent's position has a term that this manager does not know yet, so the stream waits until it does.
     let mut stream = assignments(&mut client, &session, Some(Position { term: 7, index })).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     manager.term.send_replace(7);
@@ -349,7 +349,7 @@ async fn demoted_manager_ends_sessions_immediately() {
     assert!(demoted.elapsed() < Duration::from_secs(2), "{:?}", demoted.elapsed());
     assert!(Session::open(&mut client).await.is_err(), "new sessions are rejected too");
 
-    // The rejection was temporary, or the manager was promoted again.
+    // Sessions are accepted again once the leader stops rejecting this manager, for example after a new promotion.
     *manager.leader_client.denied.lock() = false;
     while Session::open(&mut client).await.is_err() {
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -1,5 +1,5 @@
-//! Addresses that clients decode strictly. From version 29 on, Docker's Go client reads them as `netip.Addr`, and one invalid value fails
-//! the whole response that contains it.
+//! Validation of the IP addresses that the API returns. From version 29 on, Docker's Go client parses them as
+//! `netip.Addr`, and one invalid value makes it reject the whole response.
 
 use std::net::{IpAddr, Ipv6Addr};
 

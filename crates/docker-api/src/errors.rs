@@ -16,7 +16,8 @@ pub const LEAVING: &str =
 /// `init` or `join` was called on a node that is already in a swarm.
 pub const ALREADY_IN_SWARM: &str =
     "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
-/// The local engine is a member of a Docker Swarm. This text is Swarmlite's own, and its `docker` commands are meant for the engine.
+/// The local engine is a member of a Docker Swarm. Docker has no such message. The `docker` command in it must be run
+/// against the engine, not against Swarmlite.
 pub const ENGINE_IN_SWARM_MODE: &str = "The Docker Engine on this node is in Docker's own swarm mode, which conflicts with Swarmlite's ports and networks. Move the engine's services elsewhere, then run `docker swarm leave` against the engine (with --force on its last manager, which deletes that swarm's services and secrets).";
 /// `leave` was called on a node that is not in a swarm.
 pub const NOT_IN_SWARM: &str = "This node is not part of a swarm";
@@ -239,7 +240,7 @@ impl Failure {
         Failure::new(400, "must specify at least one of 'stdout' or 'stderr'")
     }
 
-    /// 503: a manager that leaves without `force`.
+    /// 503: a manager tries to leave without `force`.
     pub fn leave_needs_force(risk: LeaveRisk) -> Failure {
         let mut text =
             String::from("You are attempting to leave the swarm on a node that is participating as a manager. ");

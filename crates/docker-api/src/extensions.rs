@@ -223,7 +223,8 @@ bodies! {
         "Scale" scale: BTreeMap<String, u64>;
     }
 
-    /// The body of `POST /swarmlite/rebalance`, which moves tasks to nodes that have fewer, one at a time per service.
+    /// The body of `POST /swarmlite/rebalance`, which moves tasks to less loaded nodes. Each service moves one task at
+    /// a time.
     pub struct RebalanceRequest {
         /// The services, by name or ID. Empty selects all.
         "Services" services: Vec<String>, "omit";

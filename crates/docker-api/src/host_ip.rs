@@ -153,7 +153,8 @@ impl ServiceSpec {
         Err(InvalidHostIp { entry: entries[at].chars().take(64).collect(), reason })
     }
 
-    /// Moves the `host_ips` of the ports into [`HOST_IP_LABEL`], which every client preserves and older managers reject.
+    /// Moves the `host_ips` of the ports into [`HOST_IP_LABEL`]. A label is used because every client preserves it, and
+    /// because older managers reject it instead of publishing the ports on all addresses.
     pub fn store_host_ips(&mut self) {
         let Some(endpoint) = &mut self.endpoint_spec else { return };
         merge_bound(&mut endpoint.ports);

@@ -287,7 +287,7 @@ bodies! {
 
     /// A node that participates in a network.
     pub struct NetworkPeer {
-        /// A prefix of an ID of the node.
+        /// A short ID that identifies the node.
         "Name" name: String;
         /// The IP address.
         "IP" ip: String;

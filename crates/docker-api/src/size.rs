@@ -5,8 +5,8 @@
 #[error("invalid size: '{0}'")]
 pub struct InvalidSize(pub String);
 
-/// Reads `64m`, `1.5GiB` or `1024` as bytes: units are powers of 1024, with or without `b` or `ib`, in either case
-/// (`RAMInBytes`).
+/// Parses a size such as `64m`, `1.5GiB` or `1024` into bytes, like Docker's `RAMInBytes`. Units are case-insensitive
+/// powers of 1024, with an optional `b` or `ib` suffix.
 pub fn ram_in_bytes(text: &str) -> Result<u64, InvalidSize> {
     let invalid = || InvalidSize(text.chars().take(64).collect());
     let end = text.bytes().take_while(|b| b.is_ascii_digit() || *b == b'.').count();

@@ -20,7 +20,8 @@ bodies! {
 
     /// The result of a [`ValidateRequest`].
     pub struct ValidateResponse {
-        /// The first changes that would be rejected; empty if all are valid.
+        /// The changes that would be rejected, starting with the first. The list may be truncated, and is empty if all
+        /// changes are valid.
         "Errors" errors: Vec<ValidationError>;
     }
 

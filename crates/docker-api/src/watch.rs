@@ -82,7 +82,7 @@ bodies! {
         "Ports" ports: Vec<String>, "omit";
         /// The HTTP routes defined by `swarmlite.route`.
         "Routes" routes: Vec<String>, "omit";
-        /// The first fault of its routes, if they have one.
+        /// The first reason why requests for the service's routes fail, or empty.
         "RouteFault" route_fault: String, "omit";
     }
 

@@ -85,7 +85,7 @@ where
 bodies! {
     /// The version of an object, which an update must specify.
     pub struct ObjectVersion {
-        /// Index of the last change in the log.
+        /// The Raft log index of the object's last change.
         "Index" index: u64, "omit";
     }
 

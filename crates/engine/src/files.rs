@@ -16,7 +16,7 @@ pub struct FileSetId {
 /// A file to mount into a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostFile {
-    /// The absolute path in the container; a [`model::TargetPath`] that was made absolute.
+    /// The absolute path in the container, resolved from a [`model::TargetPath`].
     pub path: String,
     /// The owner's user ID inside the container.
     pub uid: u32,
@@ -43,7 +43,7 @@ pub trait HostFiles: Send + Sync + 'static {
     /// Writes the files and returns the mounts for them. Unchanged files are left alone, and changed ones are updated
     /// so that running containers see the new content. A file set must always have the same paths.
     async fn put(&self, id: &FileSetId, files: &[HostFile]) -> Result<Vec<FileMount>, EngineError>;
-    /// Stores a note with the file set. Containers cannot see it.
+    /// Stores a note (free-form metadata for the caller) with the file set. Containers cannot see it.
     async fn set_note(&self, id: &FileSetId, note: &str) -> Result<(), EngineError>;
     /// Returns the file set's note, if any.
     async fn note(&self, id: &FileSetId) -> Result<Option<String>, EngineError>;

@@ -43,7 +43,7 @@ use std::time::Duration;
 pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
     /// Describes the engine and its host. Also serves as the reachability check.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;
-    /// Returns whether the engine takes part in a swarm of Docker's own swarm mode.
+    /// Returns whether the engine's built-in swarm mode is active, that is, whether it belongs to a Docker swarm.
     async fn is_in_swarm_mode(&self) -> Result<bool, EngineError>;
     /// Pulls the image, falling back to a local copy if the registry is unreachable.
     ///
@@ -67,7 +67,7 @@ pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
     /// Lists all containers with this label (`key` or `key=value`), running or not, sorted by name. A hung container
     /// does not block the call.
     async fn list(&self, label: &str) -> Result<Vec<ContainerSummary>, EngineError>;
-    /// The containers of [`Engine::list`] that mount the named volume writable.
+    /// Like [`Engine::list`], but returns only the containers that mount the named volume read-write.
     async fn volume_writers(&self, label: &str, volume: &str) -> Result<Vec<ContainerSummary>, EngineError>;
     /// Streams future events of containers with this label (`key` or `key=value`). The stream ends when the connection
     /// to the engine is lost; use [`Engine::list`] to catch up.
@@ -83,7 +83,7 @@ pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
     async fn log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError>;
     /// Sends a signal such as `SIGHUP` to the container's main process. Fails if it is not running.
     async fn signal(&self, id: &str, signal: &str) -> Result<(), EngineError>;
-    /// Remounts a host path at every bind mount of it in a running container. A bind mount otherwise keeps showing the
+    /// Refreshes every bind mount of a host path in a running container. Without this, a bind mount keeps showing the
     /// old file after the path is replaced.
     async fn remount(&self, id: &str, path: &Path) -> Result<(), EngineError>;
     /// Returns the in-memory store for files that are mounted into containers.

@@ -53,18 +53,18 @@ struct HelperLogin {
     secret: String,
 }
 
-/// Returns the path of Docker's `config.json` for this process: in `DOCKER_CONFIG`, or in `.docker` of the home directory. systemd
-/// sets no `HOME` for system services, so the user database is the last resort.
+/// Returns the path of Docker's `config.json` for this process: in `$DOCKER_CONFIG`, or else in `~/.docker`. If `HOME`
+/// is unset, as it is for systemd system services, the home directory comes from the user database.
 pub fn config_path() -> Option<PathBuf> {
     let directory = std::env::var_os("DOCKER_CONFIG").filter(|d| !d.is_empty()).map(PathBuf::from);
     Some(directory.or_else(|| Some(std::env::home_dir()?.join(".docker")))?.join("config.json"))
 }
 
-/// Returns the value of `X-Registry-Auth` for an image, from the `config.json` at `path` or the credential helper that it names.
-/// Without a login for the image's registry it is an empty login, as in Docker.
+/// Returns the value of `X-Registry-Auth` for an image, from the `config.json` at `path` or the credential helper that
+/// it names. If there is no login for the image's registry, the value encodes an empty login (`{}`), as in Docker.
 ///
 /// # Errors
-/// The file or the login in it is invalid, or the helper fails.
+/// Fails if the file or the login in it is invalid, or if the helper fails.
 pub async fn header(disk: &dyn Disk, path: &Path, image: &str) -> Result<String, LoginError> {
     let registry = registry_of(image);
     let contents = disk.read(path).await.map_err(|e| LoginError(format!("failed to read {}: {e}", path.display())))?;

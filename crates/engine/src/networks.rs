@@ -86,8 +86,8 @@ pub trait Networks: Send + Sync + 'static {
     async fn sockets(&self, container: &ContainerState) -> Option<Sockets>;
     /// Returns the listening TCP ports of a container that has its own network namespace, or `None` if they cannot be seen.
     async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners>;
-    /// Returns the engine's containers directory if the engine writes addresses from IPAM plugins to hosts files as
-    /// `::ffff:10.0.1.5`. Known after the first call to `describe`.
+    /// Returns the directory that holds the containers' hosts files, if this engine version writes addresses from IPAM
+    /// plugins to them in IPv4-mapped form (`::ffff:10.0.1.5`). Always `None` before the first call to `describe`.
     fn mapped_hosts_dir(&self) -> Option<std::path::PathBuf> {
         None
     }

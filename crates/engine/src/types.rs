@@ -80,7 +80,8 @@ pub struct ContainerSummary {
     pub labels: BTreeMap<String, String>,
     /// Its lifecycle phase.
     pub phase: ContainerPhase,
-    /// Whether it is listed as unhealthy. Only its [`ContainerState`] can confirm that.
+    /// Whether the list shows it as unhealthy. A paused container can be listed that way too, so confirm with its
+    /// [`ContainerState`].
     pub maybe_unhealthy: bool,
     /// Published ports.
     pub ports: Vec<PortStatus>,
@@ -98,8 +99,8 @@ pub enum ContainerPhase {
     Exited,
 }
 
-/// The result of a container's health check. A container that the engine has stopped checking (paused or exited) is not
-/// considered unhealthy for that reason.
+/// The result of a container's health check. Docker reports `unhealthy` for any container that it has stopped checking
+/// (paused or exited), but here only failed checks count as unhealthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Health {
     /// It has no health check.

@@ -129,7 +129,7 @@ async fn health_check_results_are_reported() {
         let bad = b.engine.create(&bad).await.unwrap();
         b.engine.start(&bad).await.unwrap();
         b.wait_until(&bad, |s| s.health == Health::Unhealthy).await;
-        // The agent needs this to report why it stopped the container.
+        // The agent relies on the stopped container's state to report why it stopped the container.
         b.engine.stop(&bad, Duration::ZERO).await.unwrap();
         assert_eq!(b.engine.inspect(&bad).await.unwrap().unwrap().phase, ContainerPhase::Exited);
     })
@@ -211,7 +211,8 @@ async fn logs_include_stream_and_timestamp() {
         let id =
             b.run(&b.container("echo one; sleep 0.2; echo two >&2; sleep 0.2; echo three; sleep 1; echo four")).await;
         let all = LogOptions { stdout: true, stderr: true, ..LogOptions::default() };
-        // Following returns all output until the container exits, even if it starts early.
+        // With `follow`, the stream returns all output until the container exits, including lines printed after the
+        // request.
         let followed: Vec<_> = b.engine.logs(&id, LogOptions { follow: true, ..all }).await.unwrap().collect().await;
         let followed: Vec<_> = followed.into_iter().map(Result::unwrap).collect();
         let mut texts: Vec<_> =

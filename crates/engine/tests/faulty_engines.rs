@@ -48,7 +48,7 @@ async fn hung_container_does_not_block_others() {
 #[tokio::test(start_paused = true)]
 async fn slow_calls_wait_while_connection_is_open() {
     let engine = mock_engine(|request| match request {
-        // An older local copy exists, and must not be mistaken for the newest.
+        // The node has an older copy of the image. The pull must still run to completion instead of using that copy.
         "GET /v1.51/images/web:1/json" => MockResponse::Json(200, "{}"),
         a if a.starts_with("POST /v1.51/images/create") => {
             let line = |text: &str| format!("{{\"status\":\"{text}\"}}\n").into_bytes();

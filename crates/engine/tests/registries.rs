@@ -43,7 +43,8 @@ async fn image_with_layers_for_another_platform_is_pulled() {
     }
 }
 
-/// Starts an engine without images whose registry accepts only the login `valid` (`None`: only anonymous pulls).
+/// Starts a mock engine that has no images, and returns its address. Its pulls succeed only with the login `valid`, or
+/// only anonymously if `valid` is `None`.
 async fn engine_accepting(valid: Option<String>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host = format!("tcp://{}", listener.local_addr().unwrap());

@@ -75,9 +75,9 @@ pub struct GossipTimings {
     pub phi_threshold: f64,
     /// The assumed heartbeat interval before any is measured. It has the weight of five samples.
     pub initial_interval: Duration,
-    /// The number of samples kept per node. A small window keeps `initial_interval` in the mean as a floor: in a small
-    /// cluster, a node's heartbeats arrive many times per round, and the plain mean would suspect it after a
-    /// half-second stall.
+    /// The number of samples kept per node. The window is small so that `initial_interval` keeps enough weight to act
+    /// as a floor for the mean. In a small cluster, a node's heartbeats arrive many times per round, and without that
+    /// floor a half-second stall would make the node suspected.
     pub sampling_window: usize,
     /// Longer intervals are not sampled.
     pub max_interval: Duration,
@@ -99,8 +99,8 @@ impl Default for GossipTimings {
             initial_interval: Duration::from_millis(500),
             sampling_window: 5,
             max_interval: Duration::from_secs(10),
-            // Each dead node adds up to 78 bytes to every message for half of this time, and occupies a member slot for
-            // all of it.
+            // A dead node adds up to 78 bytes to every message for the first half of this period, and counts toward the
+            // member limit for the whole period.
             dead_node_grace: Duration::from_secs(60),
             tombstone_grace: Duration::from_secs(3600),
             // The number of nodes that fit in a message, times the maximum entries per node.

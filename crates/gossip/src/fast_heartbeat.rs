@@ -22,8 +22,8 @@ const PERIOD: Duration = Duration::from_millis(250);
 const PERIOD_PER_LISTENER: Duration = Duration::from_millis(1);
 /// The number of missed heartbeats after which a node is unresponsive.
 const MISSED_HEARTBEATS_MAX: u32 = 4;
-/// How long a node is reported as unresponsive. By then, either the managers have marked it down, or it is alive and
-/// has only stopped gossiping.
+/// How long a node is reported as unresponsive. After this time, either the managers have marked the node down, or it
+/// is alive and has only stopped gossiping.
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(60);
 /// The maximum number of tracked nodes, the same as chitchat's.
 const TRACKED_MAX: usize = crate::member_limit::KNOWN_MAX;
@@ -145,7 +145,7 @@ impl FastHeartbeat {
 /// increase as a replay, so a clock that was set back would silence this node. Until the clock catches up, each
 /// heartbeat therefore adds one millisecond.
 fn next_timestamp(last: u64, now: u64) -> u64 {
-    // A timestamp beyond the skew limit was never accepted, so it is safe to go back.
+    // If `last` is ahead by more than the skew limit, receivers never accepted it, so it is safe to go back to `now`.
     if last.saturating_sub(now) > SKEW_MS_MAX { now } else { now.max(last.saturating_add(1)) }
 }
 

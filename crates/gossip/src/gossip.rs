@@ -412,9 +412,9 @@ impl Runner {
     }
 }
 
-/// Returns a reason to restart chitchat if its state exceeds what all nodes together should publish. A member holds the
-/// key, so nothing else stops it from flooding the state. Tombstones count, because each is kept for an hour to prevent
-/// resurrection.
+/// Returns a reason to restart chitchat if its state is larger than all nodes together should publish. This is the only
+/// defense against a member that floods the state, because members hold the key. Tombstones are counted too, because
+/// each is kept for an hour so that its deleted entry does not reappear.
 async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option<String> {
     let (entries, bytes) = handle
         .with_chitchat(|chitchat| {

@@ -1,9 +1,9 @@
-//! Limits the number of nodes that chitchat learns about, so that they fit in its messages.
+//! Limits the number of nodes that chitchat (the gossip library) learns about, so that they fit in its messages.
 //!
 //! Each message starts with a digest that has an entry for every node the sender knows, including dead nodes and
-//! earlier generations. chitchat always sends the whole digest, and panics if it leaves no space for anything else.
-//! This module therefore removes the entries of nodes beyond the limit from incoming messages. This node learns nothing
-//! about those nodes, and the others are unaffected.
+//! earlier generations of restarted nodes. chitchat always sends the whole digest, and panics if the digest leaves no
+//! space for anything else. Once the limit is reached, this module therefore removes the entries of further nodes from
+//! incoming messages. This node learns nothing about those nodes, and the others are unaffected.
 
 use chitchat::{ChitchatId, Deserializable as _, Serializable as _};
 use std::collections::BTreeMap;

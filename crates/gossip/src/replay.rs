@@ -32,8 +32,8 @@ impl ReplayWindow {
     /// Records an authentic datagram, or rejects it as stale or replayed.
     pub(crate) fn admit(&mut self, sent_ms: u64, nonce: Nonce, now_ms: u64) -> Result<(), ReplayError> {
         let oldest = now_ms.saturating_sub(SKEW_MS_MAX);
-        // The clock may have jumped back, and entries that are now in the future are still needed. Expire entries only
-        // by age against the current clock.
+        // Expire only entries that are too old. Entries in the future are kept, because the clock may have jumped back
+        // and they are needed again when it catches up.
         while self.seen.first().is_some_and(|(at, _)| *at < oldest) {
             self.seen.pop_first();
         }

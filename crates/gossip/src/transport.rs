@@ -1,4 +1,5 @@
-//! chitchat's transport: encrypted datagrams over the network I/O trait.
+//! The transport for chitchat (the gossip library): it sends messages as encrypted UDP datagrams through
+//! [`seams::Net`], and validates and reassembles the ones it receives.
 
 use crate::config::{GossipConfig, GossipTimings};
 use crate::counters::{GossipCounters, SharedCounters};

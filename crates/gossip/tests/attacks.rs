@@ -1,4 +1,4 @@
-//! Attack 21: datagrams from outsiders or from a malicious member.
+//! Tests of attacks on gossip: datagrams from outsiders or from a malicious member.
 
 use crate::common::{self, TestCluster, addr, key, node_id, wait_for_live, wait_until};
 use model::SharedKey;
@@ -64,7 +64,7 @@ async fn attack_21_old_key_or_version_is_rejected() {
     }
     let before = nodes[0].gossip.counters();
     assert_eq!(before.unknown_key, 0, "all nodes rotated in step");
-    // A recording made under the first key, and the same with a newer key ID or another version.
+    // Replay a datagram recorded under the first key: unchanged, with the new key's ID, and with other versions.
     cluster.net.inject(&old, addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 1, 2), addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 0, 1), addr(1), addr(0));

@@ -190,7 +190,8 @@ async fn key_rotation_keeps_all_nodes_live() {
     let all_nodes: BTreeSet<_> = (0..5).map(node_id).collect();
     let mut live: Vec<_> = nodes.iter().map(|n| n.gossip.live()).collect();
     live.iter_mut().for_each(|l| l.mark_unchanged());
-    // The new key is staged, then primary, then alone. Each step reaches the nodes seconds apart.
+    // The new key is first secondary, then primary, and finally the only key. Each step reaches the nodes seconds
+    // apart.
     for keys in [vec![key(1), key(2)], vec![key(2), key(1)], vec![key(2)]] {
         for node in &nodes {
             node.keys.send_replace(keys.clone());

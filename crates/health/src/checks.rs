@@ -20,7 +20,7 @@ pub enum NodeLifecycle {
     Leaving,
     /// The node needs the unlock key.
     Locked,
-    /// The node is a member according to its disk, but cannot act as one.
+    /// The node's stored state says that it is a member, but it cannot run as one.
     Broken,
     /// The node is a worker.
     Worker,
@@ -45,7 +45,8 @@ pub struct NodeHealth {
     pub has_networks: bool,
 }
 
-/// The reason why a health check fails. Load balancers match the status words, so they must not change.
+/// The reason why a health check fails. Load balancers match on the strings from [`UnhealthyReason::as_str`], so those
+/// must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnhealthyReason {
     /// The daemon is starting.

@@ -1,8 +1,8 @@
-//! Determines a caller's role from the applied state (docs/internals/adr/0003, and 0009 for external CAs).
+//! Determines a caller's role from this manager's applied state (docs/internals/adr/0003, and 0009 for external CAs).
 //!
-//! A certificate carries the log index of the state that approved it. A replica that has applied that index knows
-//! everything the certificate does, so its record of the node is authoritative. A replica cannot evaluate a newer
-//! certificate, because the node may have joined or been promoted since.
+//! A certificate carries the log index of the cluster state from which it was issued. Once this replica has applied
+//! that index, its own record of the node is authoritative. Until then, it cannot evaluate the certificate, because the
+//! node may have joined or been promoted in entries that the replica has not applied yet.
 
 use ca::IssuanceClaim;
 use model::{NodeId, Role};
@@ -47,7 +47,7 @@ fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Rol
         // removal.
         Some(node) if node.manager.is_some() => Some(Role::Manager),
         Some(node) => Some(node.spec.role),
-        // This replica is recent enough to know the node, so it is no longer a member.
+        // This replica has applied the state that issued the certificate, so a missing node must have been removed.
         None if has_applied(state, issued_from) => None,
         // The node may have just joined through another manager. Grant the least privilege, and let each service check
         // again.
@@ -55,9 +55,9 @@ fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Rol
     }
 }
 
-/// Returns true if the holder of a manager certificate may send Raft messages. A lagging replica may know a current
-/// manager as a worker or not at all, and would never catch up if it rejected its messages. The role is therefore
-/// checked only once the replica has applied the state that approved the certificate.
+/// Returns true if the holder of a manager certificate may send Raft messages. A lagging replica may still see a
+/// current manager as a worker, or not know it at all, and would never catch up if it rejected that manager's messages.
+/// The role is therefore checked only once the replica has applied the state that approved the certificate.
 fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     if was_removed(state, node) {
         return false;

@@ -1,8 +1,9 @@
-//! Decides when attestations in certificates become mandatory (docs/internals/adr/0009).
+//! Decides when attestations become mandatory. An attestation is a MAC in a certificate that proves that a manager
+//! approved it (docs/internals/adr/0009).
 //!
-//! Attestations start with the first external CA, and nodes then renew their unattested certificates. Once every node
-//! reports an attested certificate, unattested ones are rejected, regardless of their signer. The rollout waits for
-//! nodes that are down, so a node that will not return must be removed.
+//! Managers start adding attestations when the first external CA is configured, and nodes then renew their unattested
+//! certificates. Once every node reports an attested certificate, unattested ones are rejected, regardless of their
+//! signer. The rollout waits for nodes that are down, so a node that will not return must be removed.
 
 use crate::progress::RolloutProgress;
 use model::{Cluster, Node, NodeState};

@@ -114,7 +114,8 @@ async fn exchange(stream: TlsStream<BoxStream>, request: Request<Full<Bytes>>) -
     }
 }
 
-/// Formats an error with its causes. A server's rejection of the client certificate appears only at this point.
+/// Formats an error with its causes. If the server rejected the client certificate, the rejection surfaces here and not
+/// in the handshake.
 fn describe_error(error: &hyper::Error) -> String {
     let mut text = format!("no response: {error}");
     let mut source = std::error::Error::source(error);

@@ -20,7 +20,7 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The credentials and settings that a joining node presents.
 pub struct JoinCredentials {
     token: JoinToken,
-    /// Determines the node ID, so that retries at any manager yield the same node.
+    /// The join secret. The node ID is derived from it, so that retries at any manager yield the same node.
     secret: String,
     availability: Availability,
 }
@@ -107,7 +107,7 @@ impl JoinCredentials {
     /// Fails if the token is malformed.
     pub fn new(token: &str, secret: String, availability: Availability) -> Result<JoinCredentials, CertificateError> {
         if token.is_empty() {
-            // Docker sends an empty token to the manager, so return the error that its managers return.
+            // Docker does not check for an empty token locally, so return the error that a Docker manager would return.
             return Err(token_rejected(&ca::TokenRejection::Unknown.to_string()));
         }
         let token = token.parse().map_err(|e: InvalidToken| CertificateError::Invalid(e.to_string()))?;
@@ -147,11 +147,12 @@ pub async fn join(
     Err(last)
 }
 
-/// Asks `manager` to remove the node that it created for `credentials`. The manager keeps a node that has had a
-/// session.
+/// Asks `manager` to remove the node that it created for `credentials`. The manager does not remove a node that has
+/// already opened a session.
 ///
 /// # Errors
-/// [`CertificateError::Unavailable`] if the manager does not respond in time or predates withdrawals.
+/// Returns [`CertificateError::Unavailable`] if the manager does not respond in time, or runs a release that does not
+/// support withdrawals.
 pub async fn withdraw(seams: &Env, manager: SocketAddr, credentials: &JoinCredentials) -> Result<(), CertificateError> {
     let (_no_identity, identity) = watch::channel(None);
     let channels = Channels::new(seams.clone(), identity, ChannelTimings::default());

@@ -22,7 +22,7 @@ const RENEWAL_JITTER: Duration = Duration::from_secs(2);
 /// The maximum delay between renewals caused only by clock skew. Each renewal restarts the connections between
 /// managers.
 const CLOCK_SKEW_DELAY_MAX: Duration = Duration::from_secs(3600);
-/// Certificate times are truncated to whole seconds.
+/// The tolerance when comparing validity periods, because certificate times are truncated to whole seconds.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
 /// The timeout for one manager's response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -63,8 +63,8 @@ pub enum RenewalReason {
     /// The certificate is not valid yet, because the issuer's clock was ahead. Members tolerate this, but other peers
     /// may not.
     NotYetValid,
-    /// The certificate's validity starts far in the future. The current clocks may be the wrong ones (as after a power
-    /// failure), and a certificate issued now would then be expired once they are corrected. This renewal is therefore
+    /// The certificate's validity starts far in the future. The clocks may have been right then and be wrong now, as
+    /// after a power failure. A certificate issued now would be expired once they are corrected, so this renewal is
     /// delayed.
     FarInFuture,
 }
@@ -180,9 +180,9 @@ impl RenewalSchedule {
         at.saturating_duration_since(Instant::now())
     }
 
-    /// Handles a renewal that did not remove its reason, and returns the delay until the next check. Either the node's
-    /// session has not yet delivered the manager's latest state, or the clocks differ and another certificate will be
-    /// no better.
+    /// Records that `reason` still applies after a renewal, and returns the delay until the next check. Either the
+    /// node's session has not yet delivered the manager's latest state, or the clocks differ and renewing again would
+    /// not help.
     pub fn renewal_was_ineffective(&mut self, reason: RenewalReason, identity: &Identity, now: Duration) -> Duration {
         let wait = self.failed(reason);
         let problem = match reason {
@@ -204,7 +204,7 @@ impl RenewalSchedule {
 
     /// Records a failed attempt and returns the delay before the next one.
     pub fn failed(&mut self, reason: RenewalReason) -> Duration {
-        // A role change waits for other nodes for at most one election, so it needs no growing backoff.
+        // A role change is delayed by at most one election, so its backoff does not grow.
         self.failures = if reason == RenewalReason::Role { 1 } else { self.failures + 1 };
         let wait = BACKOFF.delay(self.failures);
         self.due = Some((reason, Instant::now() + wait));

@@ -200,8 +200,8 @@ pub(crate) fn begin(
 fn finish(cluster: &Cluster, rand: &dyn Rand) -> Option<Cluster> {
     let mut cluster = cluster.clone();
     let old = std::mem::replace(&mut cluster.root_ca, cluster.security.root_rotation.take()?.new);
-    // An external CA without an explicit root has the old root's key and cannot sign for the new one, so pin it to the
-    // old root.
+    // An external CA without an explicit root certificate follows the current root. It holds only the old root's key,
+    // so pin it to the old root.
     for ca in cluster.spec.external_cas.iter_mut().filter(|ca| ca.ca_cert_pem.trim().is_empty()) {
         ca.ca_cert_pem.clone_from(&old.cert_pem);
     }

@@ -1,5 +1,5 @@
-//! The `NodeCa` service, which issues node certificates. The manager that receives a request decides it from the store
-//! or the token, whether or not it is the leader.
+//! The `NodeCa` service, which issues node certificates. Any manager handles a request itself, whether or not it is the
+//! leader, based on the store or the join token.
 
 use crate::signers::{CertificateSigner, SignError};
 use crate::tokens::{self, JoinTokenVerifier};
@@ -51,7 +51,8 @@ struct AdmissionRollback {
     seams: Env,
     grant: JoinGrant,
     id: NodeId,
-    /// The log index of the admission. If the node has changed since, it belongs to a retried join.
+    /// The log index of the admission. If the node has changed since, a retried join has taken it over, and it must not
+    /// be removed.
     admitted_at: u64,
 }
 
@@ -300,7 +301,8 @@ pub(crate) async fn renew(
     })
 }
 
-/// Returns the unlock key for a manager. Its log contains the whole state, including this key, anyway.
+/// Returns the unlock key if `role` is manager. This reveals nothing new, because a manager's Raft log contains the key
+/// anyway.
 fn unlock_key(cluster: &Cluster, role: Role) -> Option<pb::UnlockKey> {
     let key = cluster.security.unlock_key.as_ref().filter(|_| role == Role::Manager)?;
     Some(pb::UnlockKey { generation: key.generation, key: key.key.to_vec() })
@@ -357,8 +359,8 @@ fn not_committed(e: ProposeError) -> Status {
         ProposeError::NoLeader { .. } | ProposeError::NotManager | ProposeError::Deposed { .. } => {
             Status::unavailable(e.to_string())
         }
-        // The node object may or may not exist. This is reached only for a request without a join secret, whose retry
-        // gets another ID. A node that never connects is harmless.
+        // The node object may or may not exist. This arm is reached only for a request without a join secret, so a
+        // retry gets a new node ID. The leftover node never connects and is harmless.
         ProposeError::Unknown { .. } => Status::unavailable(e.to_string()),
         ProposeError::TooLarge(_) => Status::internal(e.to_string()),
     }

@@ -38,8 +38,8 @@ pub struct CertificateSigner {
     in_flight: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// Marks a node's external signing request as in flight. Each node gets one, so that it cannot flood the CA or starve
-/// other nodes.
+/// Marks a node's external signing request as in flight. A node may have only one such request at a time, so that it
+/// cannot flood the CA or starve other nodes.
 struct InFlightGuard {
     in_flight: Arc<Mutex<BTreeSet<NodeId>>>,
     node: NodeId,

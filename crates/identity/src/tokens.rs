@@ -38,7 +38,8 @@ impl JoinTokenVerifier {
     }
 
     /// Validates a token and returns what it grants. The lock makes the rate check and the recording of a failure
-    /// atomic. An `existing` node has already taken its use of the token.
+    /// atomic. `existing` is the node that an earlier attempt of this join created. That attempt consumed a use, so a
+    /// used-up token is accepted.
     pub(crate) fn admit(
         &self,
         remote: IpAddr,
@@ -123,7 +124,8 @@ pub(crate) fn admission_transaction(
         None => tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version }),
         Some(token) => {
             let mut cluster = cluster.clone();
-            // Prune first, so that a token that this join uses up is still reported as used up to the next one.
+            // Prune before consuming the use. If this join uses up the token, the next join is then told that it is
+            // used up, not that it is unknown.
             cluster.security.prune_tokens(now);
             if let Some(left) = cluster.security.tokens.get_mut(token).and_then(|t| t.uses_left.as_mut()) {
                 *left = left.saturating_sub(1);
@@ -363,7 +365,8 @@ mod tests {
             (fixture.store.local().nodes().len(), fixture.cluster().security.tokens["single"].uses_left),
             (1, Some(0))
         );
-        // Another secret, an invalid token, or a retry after the node became a member gains nothing.
+        // The used-up token is rejected with another secret, or once the node has become a member. An invalid token is
+        // rejected even with the right secret.
         fixture.secret = "k".repeat(25);
         assert!(rejection(fixture.join(1, &single).await).1.contains("has no uses left"));
         fixture.secret = "j".repeat(25);

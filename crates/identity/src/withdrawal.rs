@@ -1,4 +1,5 @@
-//! Removes the node of a join that failed after its certificate was issued, so that no nameless node stays in the swarm.
+//! Withdrawal of a join that failed after its certificate was issued. The node object is removed, so that it does not
+//! stay in the swarm without ever connecting.
 
 use crate::tokens;
 use model::{NodeId, Timestamp};
@@ -15,7 +16,7 @@ use tonic::Status;
 #[derive(Default)]
 pub(crate) struct PendingJoins(Mutex<BTreeMap<NodeId, TokenUse>>);
 
-/// The use of a token that one admission took.
+/// A use of a join token that an admission consumed.
 pub(crate) struct TokenUse {
     pub(crate) token_id: String,
     /// The node's creation time. It distinguishes this admission from a later one of the same node through another

@@ -28,8 +28,8 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     let of_tasks = snapshot.tasks().flat_map(|t| {
         // A stopping task, or one whose service is gone, does not prevent a network's removal.
         let should_run = t.is_active() && snapshot.service(&t.service_id).is_some();
-        // The ingress network can be removed while a task whose service no longer needs it is still attached, until the
-        // updater replaces the task.
+        // A service can stop needing the ingress network while its old tasks are still attached. The network may be
+        // removed before the updater replaces those tasks.
         let needs_ingress = || snapshot.service(&t.service_id).is_some_and(|s| s.needs_ingress());
         let is_needed = |network: &NetworkId| t.spec.swarm_networks().any(|named| named == network) || needs_ingress();
         let is_relevant =
@@ -125,9 +125,10 @@ struct AddressHistory {
 // === impl AddressReuseChecker ===
 
 impl AddressReuseChecker {
-    /// S33: the addresses of a subnet are allocated in rotation, because a peer may still have cached a freed address.
-    /// An address is not reused before most others have been held. The rule says "most" because the planner skips
-    /// addresses that it picked for tasks that were not scheduled. `after` is the state after the commit.
+    /// S33: the addresses of a subnet are allocated round-robin, because a peer may still have a freed address cached.
+    /// An address may be reused only after at least half of the others have been held. The check does not require all
+    /// of them, because the planner skips addresses that it picked for tasks that it then failed to schedule. `after`
+    /// is the state after the commit.
     // Promise: S33
     pub fn observe(&mut self, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut allocated = Vec::new();

@@ -40,8 +40,8 @@ impl fmt::Display for Divergence {
 /// * L5: removed services have no tasks left.
 /// * S18: no task should run on an unsuitable node.
 ///
-/// Slots that their restart policy has ended permanently count as converged, as does whatever a paused update left.
-/// Tasks on nodes that are down are ignored.
+/// A slot counts as converged if its restart policy allows no further task. So do outdated tasks that a paused update
+/// left behind. Tasks on nodes that are down are ignored.
 // Promise: L4, L5, L9
 pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
     let mut divergences = Vec::new();
@@ -108,7 +108,7 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
         let desired: Vec<_> = tasks.iter().filter(|t| t.should_run()).collect();
         match desired[..] {
             [] if tasks.iter().all(|t| t.desired == TaskState::Remove) => continue,
-            // An earlier run has only history left.
+            // A slot of an earlier job run holds only finished tasks, which are kept as history.
             [] if slot.run.is_some_and(|run| service.progress.job.is_some_and(|j| run < j.iteration)) => {}
             // A job's task may have completed although it was told to stop.
             [] if slot.run.is_some() && tasks.iter().any(|t| t.status.state == TaskState::Complete) => {}
@@ -145,7 +145,7 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
 
 /// Describes missing or surplus slots of a service.
 fn slot_count_mismatch(snapshot: &Snapshot, service: &Service, filled: &[&SlotKey]) -> Option<String> {
-    // A scheduled job can lack slots only in a run that has started.
+    // For a scheduled job, check only the most recently started run. Before the first run, no slots are expected.
     let run = match (&service.spec.cron, service.spec.mode.is_job()) {
         (_, false) => None,
         (None, true) => Some(service.progress.job.map_or(0, |j| j.iteration)),
@@ -194,7 +194,7 @@ fn task_divergence(snapshot: &Snapshot, service: &Service, task: &Task, paused: 
     spec.set_registry_auth(target.registry_auth().cloned()); // new credentials do not replace a task
     let node = task.node_id.as_ref().and_then(|n| snapshot.node(n));
     if node.is_some_and(|n| target.is_allowed_on(n)) {
-        spec.placement.clone_from(&target.placement); // nor does new placement that the node satisfies
+        spec.placement.clone_from(&target.placement); // new placement rules do not replace a task whose node satisfies them
     }
     let current = spec.is_equivalent_to(target) && are_same_ports(&task.host_ports, &service.host_ports());
     let (state, desired) = (task.status.state, task.desired);

@@ -56,7 +56,8 @@ pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
     let for_managers = matches!(call.access, AccessClass::Managers | AccessClass::Raft);
     match (for_managers, call.certificate) {
         (true, Role::Worker) => violation("S25", "which has a worker certificate"),
-        // Raft must admit a caller that this replica is too old to know.
+        // A replica that has not yet applied the certificate's state cannot know the caller, and must admit its Raft
+        // traffic.
         (true, Role::Manager)
             if (call.access == AccessClass::Managers || call.issued_from <= before.index())
                 && node.is_none_or(|n| !acts_as_manager(n)) =>

@@ -22,9 +22,9 @@ pub fn is_on_every_node(network: &Network) -> bool {
     network.spec.ingress || network.spec.attachable
 }
 
-/// L12: a node knows exactly the networks of its containers and the [global](is_on_every_node) ones. It knows their
-/// members, and sends new connections, including those to published ports, to running tasks. This holds soon after the
-/// last change, not at every commit.
+/// L12: a node knows exactly the networks of its containers and those that [every node must know](is_on_every_node). It
+/// knows the members of these networks, and sends new connections, including those to published ports, to running
+/// tasks. This holds soon after the last change, not at every commit.
 // Promise: L12
 pub fn check_network_view(snapshot: &Snapshot, node: &NodeId, view: &NetworkView<'_>) -> Vec<Violation> {
     let mut out = Vec::new();

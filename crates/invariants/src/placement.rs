@@ -125,8 +125,8 @@ fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Ve
     }
 }
 
-/// S18: a service has no more tasks on a node than the newly placed tasks allow. While the limit changes, tasks of two
-/// versions may be placed together, and the larger limit applies.
+/// S18: a service has no more tasks on a node than the `max_replicas` of its newly placed tasks. During an update that
+/// changes this limit, tasks with different limits may be placed together, and the larger one applies.
 fn check_max_replicas(after: &Snapshot, node: &NodeId, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
     let mut limits: BTreeMap<&ServiceId, u64> = BTreeMap::new();
     for task in placed {
@@ -195,8 +195,8 @@ fn amount(resource: &GenericResource) -> i64 {
     }
 }
 
-/// The tasks of one slot that hold resources on one node. Those that should run may run concurrently. The others run
-/// before them, one at a time.
+/// The tasks of one slot that hold resources on one node. The `running` tasks may run concurrently. The `stopping`
+/// tasks run one at a time and end before those start.
 #[derive(Default)]
 struct SlotTasks<'a> {
     running: Vec<&'a Arc<Task>>,

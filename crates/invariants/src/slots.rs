@@ -1,6 +1,8 @@
-//! S17: at most one task per slot should run. Two are allowed if one is outdated, in a start-first update or with a
-//! standby, or while a task moves to another node. Also, no task is started while another task of its slot is stopping
-//! on a node that is up.
+//! S17: at most one task per slot should run.
+//!
+//! Two are allowed in a start-first update, while a standby task is being prepared to replace an outdated one, and
+//! while a task moves to another node. Also, no task is started while another task of its slot is still stopping on a
+//! node that is up.
 
 use crate::Violation;
 use model::{Node, NodeState, Service, ServiceId, SlotKey, Task, TaskState, UpdateOrder};
@@ -44,8 +46,8 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
     }
 }
 
-/// A task that this commit allows to start must wait until its predecessor has ended. If the slot has another task that
-/// should run, the rules above apply instead.
+/// A commit may allow a task to start only if its predecessor has ended. If another task of the slot should also run,
+/// `check_state` and `check_commit` apply instead.
 // Promise: S17
 pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let starting = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {

@@ -116,8 +116,8 @@ fn check_replacements(
     }
     let parallelism = config(service, update).parallelism;
     let in_flight = slots_in_flight(after, service);
-    // A slot that is already in flight may start over, for example as stop-first when there was no capacity for two
-    // tasks.
+    // Report only a commit that increases the count. A slot that is already in flight may get another new task, for
+    // example when start-first falls back to stop-first for lack of capacity.
     if parallelism != 0 && in_flight > parallelism && in_flight > slots_in_flight(before, service) {
         let message = format!(
             "{in_flight} tasks of service {} are being replaced, but the parallelism is {parallelism}",

@@ -1,4 +1,4 @@
-//! S37: a task that waits for its volume is never assigned to another node.
+//! S37: a task that must wait for the node that holds its local volume is never assigned to another node.
 //!
 //! The checker ignores the stored volume records and tracks where tasks ran, so it also detects a missing or wrong
 //! record.
@@ -30,9 +30,10 @@ struct DataLocation {
 }
 
 impl VolumeChecker {
-    /// S37: a task whose volume belongs to one slot is placed on the node where its service last ran with that volume, even if the
-    /// service was removed and created again in between. Only `start-empty` allows another node, and only when the node is lost.
-    /// A service that is new to a volume gets a node that already has it.
+    /// S37: a task whose volume belongs to one slot is placed on the node where its service last ran with that volume,
+    /// even if the service was removed and created again in between. Another node is allowed only with the
+    /// `start-empty` policy, and only if the original node is lost. A service that mounts an existing volume for the
+    /// first time is placed on a node that already has it.
     // Promise: S37
     pub fn observe(&mut self, before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut violations = Vec::new();

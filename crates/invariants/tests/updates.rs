@@ -5,7 +5,8 @@ use std::sync::Arc;
 use store::{Change, Event, Object, Store, Transaction};
 use swarmlite_invariants::check_commit;
 
-/// A service with four healthy replicas on one node and an update parallelism of two, updated to another image.
+/// A service with four healthy replicas on one node and an update parallelism of two. Its spec has just been updated to
+/// another image.
 struct Fixture {
     store: Store,
     index: u64,
@@ -72,7 +73,7 @@ fn task(slot: u64, version: u64, state: TaskState) -> Task {
     }
 }
 
-/// Replaces the slots' tasks: the new ones are ready, and the old ones are stopped.
+/// Returns the changes that replace the slots' tasks: the new tasks are ready, and the old ones are told to stop.
 fn replace(slots: std::ops::RangeInclusive<u64>) -> Vec<Change> {
     let stopped = |slot| Task { desired: TaskState::Shutdown, ..task(slot, 1, TaskState::Running) };
     slots.flat_map(|slot| [put(stopped(slot)), put(task(slot, 2, TaskState::Ready))]).collect()
@@ -160,7 +161,8 @@ fn replacing_while_paused_is_a_violation() {
     }
 }
 
-/// Replacements that are needed regardless of the update do not count against it.
+/// Replacing a task that failed, or whose node is drained or down, is not part of the update and is allowed even while
+/// the update is paused.
 #[test]
 fn forced_replacements_are_not_violations() {
     let replaced_after = |change: &dyn Fn(&mut Fixture)| {

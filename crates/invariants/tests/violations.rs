@@ -186,7 +186,7 @@ fn task_must_wait_for_its_predecessor() {
     fixture.put(with(task('t', TaskState::Running), stopping));
     assert!(fixture.put(task('u', TaskState::Pending)).is_empty(), "without a node nothing runs");
     assert_eq!(fixture.put(task('u', TaskState::Assigned)), ["S17"]);
-    // The old task has ended, or its node is down.
+    // The new task may start once the old task has ended or its node is down.
     let mut fixture = Fixture::new();
     fixture.put(with(task('t', TaskState::Shutdown), stopping));
     assert!(fixture.put(task('u', TaskState::Assigned)).is_empty());
@@ -246,7 +246,7 @@ fn overcommitting_a_node_is_a_violation() {
         let mut fixture = Fixture::new();
         assert!(fixture.put(with(task('t', TaskState::Assigned), configure)).is_empty());
         assert_eq!(fixture.put(with(task('u', TaskState::Assigned), second)), [violated]);
-        // It fits on another node, or once the first task has ended.
+        // The second task fits on another node, or on the same node once the first task has ended.
         let mut fixture = Fixture::new();
         fixture.put(with(task('t', TaskState::Assigned), configure));
         let elsewhere = with(task('u', TaskState::Assigned), |t| (second(t), t.node_id = Some(id('m'))).0);
@@ -373,7 +373,8 @@ fn sharing_generic_resources_is_a_violation() {
     fixture.put(holds('t', 1, &[("gpu", 1)], &[gpu("a")]));
     fixture.put(with(holds('t', 1, &[("gpu", 1)], &[gpu("a")]), |t| t.desired = TaskState::Shutdown));
     assert!(fixture.put(with(holds('u', 1, &[("gpu", 1)], &[gpu("a")]), |t| t.desired = TaskState::Ready)).is_empty());
-    // This also holds if the node has shrunk below the predecessor and the successor requests less.
+    // This also holds if the node's capacity has dropped below what the predecessor holds, as long as the successor's
+    // request fits.
     let mut fixture = Fixture::new();
     let has = |amount| {
         let mut node = node('n');

@@ -70,9 +70,9 @@ pub struct ClusterSecurity {
     pub attestation: Option<AttestationKey>,
 }
 
-/// The key for the attestation that managers put into each certificate that they approve. It distinguishes those from
-/// certificates that an external CA signed without the swarm's approval (docs/internals/adr/0009). It is generated when
-/// the first external CA is configured and never changes.
+/// The key for the attestation that managers add to every certificate they approve. A certificate without an
+/// attestation may have been signed by an external CA without the swarm's approval (docs/internals/adr/0009). The key
+/// is generated when the first external CA is configured and never changes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttestationKey {
     /// The key material.
@@ -81,7 +81,8 @@ pub struct AttestationKey {
     pub required: bool,
 }
 
-/// The state of gossip key rotation. The newest key is being distributed as long as it is not the primary key.
+/// The state of gossip key rotation. A new key is first added as a secondary key, and becomes primary once it has been
+/// distributed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GossipRotation {
     /// Whether a user requested a new key. Cleared when the key is generated.
@@ -95,8 +96,8 @@ pub struct GossipRotation {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TunnelKeys {
-    /// The first key encrypts, and all keys decrypt. The newest key is being distributed as long as it is not the
-    /// first.
+    /// The first (primary) key encrypts, and all keys decrypt. A new key stays behind the primary key while it is being
+    /// distributed.
     pub keys: Vec<SharedKey>,
     /// When the primary key became primary.
     pub since: Timestamp,
@@ -114,7 +115,7 @@ pub struct CertificateHistory {
     pub promoted_after: BTreeMap<NodeId, u64>,
     /// The Raft IDs of former members and their nodes, oldest first. An ID is never assigned to another node.
     pub retired_raft_ids: Vec<(u64, NodeId)>,
-    /// The latest expiry of certificates that were issued with a longer validity than the spec now sets.
+    /// The time by which all certificates issued before the validity period was shortened have expired.
     pub longest_until: Timestamp,
 }
 
@@ -317,8 +318,8 @@ pub struct ClusterSpec {
     pub raft: crate::RaftSettings,
     /// External CAs that sign node certificates instead of the managers, in the order in which they are tried.
     pub external_cas: Vec<ExternalCa>,
-    /// The default for what happens to a task when the node that holds its volume is lost. A label overrides it. Set
-    /// when the swarm is created.
+    /// What happens by default to a task when the node that holds its volume is lost. It is set when the swarm is
+    /// created, and a label overrides it.
     #[serde(default = "crate::OnNodeLoss::legacy", skip_serializing_if = "crate::OnNodeLoss::is_legacy")]
     pub initial_on_node_loss: crate::OnNodeLoss,
 }

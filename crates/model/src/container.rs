@@ -130,7 +130,7 @@ pub struct HostAccess {
     pub shm_size_bytes: Option<u64>,
     /// GPUs.
     pub gpus: Option<Gpus>,
-    /// The API behind a mounted Docker socket. `None` uses the cluster's default.
+    /// The API that the container reaches through a mounted Docker socket. `None` uses the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub docker_socket: Option<crate::DockerSocket>,
 }

@@ -1,4 +1,4 @@
-//! The rule that resolves a name for a container. The DNS server and `network why` both apply it.
+//! Name resolution rules for containers, shared by the DNS server and the `network why` command.
 
 /// The kinds of names on a network, in order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

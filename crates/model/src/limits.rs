@@ -43,7 +43,8 @@ pub const EXTERNAL_CA_BYTES_MAX: usize = 16 << 10;
 /// memory.
 pub const NODES_MAX: usize = 10_000;
 /// The maximum number of removed nodes that are recorded until their certificates expire. The earliest to expire are
-/// evicted first. An evicted node is still rejected, because its certificate is older than a state that lacks the node.
+/// evicted first. An evicted node is still rejected, because the state is newer than its certificate and does not
+/// contain the node.
 pub const REMOVED_NODES_MAX: usize = 1_000;
 /// The maximum length of a service name, which is a DNS label.
 pub const SERVICE_NAME_CHARS_MAX: usize = 63;
@@ -161,8 +162,8 @@ pub const TARGET_PATH_BYTES_MAX: usize = 1024;
 pub const FILE_NAME_BYTES_MAX: usize = 255;
 /// The maximum number of records of volumes that no service or task uses. The leader deletes the oldest ones first.
 pub const UNUSED_VOLUMES_MAX: usize = 10_000;
-/// The number of copies in a volume's record, and of services per copy, above which the leader deletes the entries
-/// whose services no longer exist.
+/// The maximum number of copies in a volume's record, and of services per copy. Above it, the leader deletes the
+/// entries whose services no longer exist.
 pub const VOLUME_HISTORY_MAX: usize = 16;
 
 const _: () =

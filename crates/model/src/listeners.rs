@@ -1,4 +1,4 @@
-//! The TCP ports on which the container of a task with routes listens.
+//! The listening TCP ports of a task's container, which are used to choose the default port of its HTTP routes.
 
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -44,7 +44,8 @@ impl Listeners {
     }
 }
 
-/// Chooses a service's default route port from those of its tasks, which differ while an update changes the port.
+/// Returns the most common of the tasks' default route ports, or 80 if there are none. The tasks' ports differ while an
+/// update changes the port.
 pub fn most_common_route_port(ports: impl IntoIterator<Item = u16>) -> u16 {
     let mut counts = BTreeMap::<u16, usize>::new();
     ports.into_iter().for_each(|port| *counts.entry(port).or_default() += 1);

@@ -53,7 +53,7 @@ pub struct ServiceProgress {
     pub cron: Option<CronState>,
     /// A rebalance that a user or the policy requested.
     pub rebalance: Option<Rebalance>,
-    /// Nodes that became schedulable up to this time no longer trigger a rebalance.
+    /// A node triggers a rebalance only if it became schedulable after this time.
     pub joins_considered: Timestamp,
     /// Whether the address of a `forwardauth` middleware resolves to this service, in which case the proxies must be
     /// able to reach its tasks.
@@ -78,7 +78,7 @@ pub struct JobRun {
 pub struct Rebalance {
     /// When the rebalance was requested.
     pub asked_at: Timestamp,
-    /// The joined node that triggered it. `None` if a user requested it.
+    /// The node whose joining triggered the rebalance. `None` if a user requested it.
     pub because_of: Option<NodeId>,
     /// The move that is in progress or being monitored.
     pub moving: Option<TaskMove>,

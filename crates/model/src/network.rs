@@ -220,7 +220,8 @@ pub struct EndpointRecord {
     pub network_order: usize,
 }
 
-/// Describes a node to the other nodes on the ingress network, because a client can connect to any of them.
+/// Describes a node to the other nodes on the ingress network. Every node has such a record, because clients can
+/// connect to a published port on any node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     /// The network.

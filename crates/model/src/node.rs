@@ -82,7 +82,7 @@ pub struct NodeDescription {
     /// The reason why the node cannot use swarm networks. `None` if it knows of none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_networks: Option<String>,
-    /// The reason why the node's HTTP proxy does not start, if it is a route node.
+    /// The reason why the node's HTTP proxy fails to start, if the node is supposed to run one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_error: Option<String>,
     /// Subnets that the host already has routes to, which swarm networks should avoid.
@@ -233,8 +233,8 @@ impl Node {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_NETWORKS)
     }
 
-    /// Returns true if the node's release, as leader, holds back a standby task while the task that it replaces is
-    /// running.
+    /// Returns true if the node's release supports standby tasks: as leader, it does not start a standby task while the
+    /// task to be replaced is still running.
     pub fn supports_standby_tasks(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_STANDBY_TASKS)
     }

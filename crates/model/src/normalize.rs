@@ -86,7 +86,7 @@ fn normalize_container(mut c: ContainerSpec) -> ContainerSpec {
     c.healthcheck = non_default(c.healthcheck.map(normalize_healthcheck));
     c.dns = non_default(c.dns);
     c.privileges = non_default(c.privileges.map(privileges));
-    // The last of duplicate names wins, so the sort must be stable.
+    // If a variable is set twice, the last value wins, so the sort must be stable.
     c.env.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     c.groups.sort();
     c.groups.dedup();

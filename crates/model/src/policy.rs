@@ -69,7 +69,7 @@ pub struct HostPolicy {
     pub shm_size_bytes_max: Option<u64>,
     /// Services may have GPUs.
     pub gpus: bool,
-    /// The default API behind a mounted Docker socket.
+    /// The API that containers reach by default through a mounted Docker socket.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub docker_socket: DockerSocket,
 }

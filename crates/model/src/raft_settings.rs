@@ -113,8 +113,8 @@ impl RaftTicks {
         }
     }
 
-    /// Clamps ticks that come from a file or another node. 0, which a manager without a cluster sends, selects the
-    /// default.
+    /// Clamps ticks that come from a file or another node. A value of 0 selects the default. Managers without a cluster
+    /// send 0.
     pub fn clamped(heartbeat: u32, election: u32) -> RaftTicks {
         let or_default = |ticks: u32, default: u32| if ticks == 0 { default } else { ticks };
         let default = RaftTicks::default();

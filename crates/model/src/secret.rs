@@ -175,7 +175,8 @@ impl<Id> Dependency<Id> {
 // === impl DependencySpec ===
 
 impl DependencySpec {
-    /// The label that marks a secret as a TLS certificate with its chain and key.
+    /// The label that marks a secret as a TLS certificate. Such a secret holds the certificate chain and the private
+    /// key.
     pub const CERTIFICATE: &str = "swarmlite.certificate";
 
     /// Returns true if route nodes serve this secret as a TLS certificate.

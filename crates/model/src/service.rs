@@ -293,8 +293,9 @@ pub struct PortConfig {
 
 /// The persisted form of a [`PortConfig`].
 ///
-/// Older releases drop unknown fields, and would open a bound port on every address. A bound port therefore keeps its numbers in
-/// `bound` and stores 0 in their usual fields: an older node reads it as a port that is not published and has no target.
+/// Older releases drop unknown fields, so they would ignore `host_ips` and open the port on every address. A port with
+/// `host_ips` therefore stores its numbers in `bound` and sets the top-level numbers to 0. An older node then sees a
+/// port that is not published and has no target.
 #[derive(Serialize, Deserialize)]
 struct StoredPort {
     name: String,

@@ -68,7 +68,7 @@ pub struct Inherited {
     pub log_driver: Option<LogDriver>,
     /// The service's labels, if a template references them.
     pub service_labels: BTreeMap<String, String>,
-    /// The cluster's default API behind a mounted Docker socket.
+    /// The cluster's default for the API that a container reaches through a mounted Docker socket.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub docker_socket: crate::DockerSocket,
 }

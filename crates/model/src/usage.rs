@@ -8,9 +8,10 @@ pub type HostPort = (Protocol, u16);
 
 /// The resources that the tasks of one slot hold on one node.
 ///
-/// Tasks that should run can run concurrently, so their requests add up. Stopping tasks finish before those start, so
-/// only the largest request counts, and it is shared with the tasks that follow. A held-back task starts after all
-/// others in its slot have stopped, and shares in the same way.
+/// Tasks that should run can run concurrently, so their requests are summed. Stopping tasks end before their
+/// replacements start, so the slot holds the larger of that sum and the largest request of a stopping task. A held-back
+/// task (desired state `Ready`) starts only after all others in its slot have stopped, so it is counted like a stopping
+/// task.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SlotUsage {
     /// The number of tasks that should run and have not ended.
@@ -155,7 +156,7 @@ impl NodeUsage {
         self.discrete.get(kind).map_or(0, |n| i64::try_from(*n).unwrap_or(i64::MAX))
     }
 
-    /// Counts one task less as active, without releasing its resources.
+    /// Decrements the number of active tasks without releasing any resources.
     pub fn decrement_active(&mut self) {
         self.active = self.active.saturating_sub(1);
     }

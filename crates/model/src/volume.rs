@@ -17,7 +17,7 @@ const NON_LOCAL_TYPES: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "smbfs", "cep
 pub struct VolumeName(Arc<str>);
 checked_text!(VolumeName, 0);
 
-/// A string that no engine accepts as the name of a local volume.
+/// The error for a volume name that is empty or too long for any engine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid volume name: it must have 1 to {} bytes", limits::FILE_NAME_BYTES_MAX)]
 pub struct InvalidVolumeName;
@@ -118,7 +118,8 @@ impl VolumeCopy {
 // === impl LocalMount ===
 
 impl LocalMount {
-    /// Returns true if the volume belongs to one slot of a service in this mode, which ties the slot to the volume's node.
+    /// Returns true if only one slot uses the volume when the service has this mode. Such a slot is pinned to the
+    /// volume's node.
     pub fn is_pinned_in(&self, mode: &Mode) -> bool {
         mode.has_single_slot() || self.per_slot && !mode.is_global()
     }
@@ -236,7 +237,8 @@ impl NameContext<'_> {
         }
         let template = Template::parse(mount.source.as_bytes()).ok()?;
         let name = self.expand(&template)?;
-        // A condition can give many slots the same name, so compare results instead of looking for `.Task.Slot`.
+        // A conditional can use `.Task.Slot` and still give many slots the same name, so compare the expansions for two
+        // slots.
         let per_slot = NameContext { slot: u64::MAX, ..self }.expand(&template).is_none_or(|other| other != name);
         Some(LocalMount { name: name.parse().ok()?, per_slot, read_only })
     }

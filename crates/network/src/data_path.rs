@@ -59,7 +59,7 @@ pub struct DataPath {
     path: PathBuf,
     /// `None` until a daemon has sent a state. Until then, the kernel is left unchanged.
     desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
-    /// The driver's state.
+    /// The engine's networks and endpoints, as recorded from its driver requests.
     state: watch::Sender<Arc<DriverState>>,
     /// This lock serializes changes to the kernel's networks.
     networks: Mutex<KernelState>,
@@ -69,7 +69,8 @@ pub struct DataPath {
     dns: Arc<DnsState>,
     /// This lock serializes updates of the host's rules, so that the newest rules win.
     publish_lock: Mutex<()>,
-    /// The host's address on the path to other nodes, if it differs from the one that they use.
+    /// The host's own address on the path to other nodes, if it differs from the data path address, as it does behind
+    /// NAT.
     local: parking_lot::Mutex<Option<IpAddr>>,
     vip_cache: VipRuleCache,
     container_dns: ContainerDns,
@@ -90,7 +91,7 @@ struct KernelState {
     /// The last observed state, with the changes made since. `None` if it is uncertain.
     observed: Option<ObservedState>,
     servers: NetworkDnsServers,
-    /// The state that DNS switches to once containers can reach its VIPs.
+    /// A desired state that the DNS servers start to use once the rules for its new VIPs are installed.
     pending_dns: Option<Arc<DesiredNetworks>>,
 }
 
@@ -538,8 +539,9 @@ impl DataPath {
     }
 
     /// Detaches endpoints whose veth pair is gone: their container ended without a request from the engine, and their
-    /// addresses may have been reassigned. Also removes endpoints that have been detached for long, because the engine
-    /// sends `DeleteEndpoint` only once and the driver may have missed it.
+    /// addresses may have been reassigned. Also removes endpoints that have been detached for
+    /// [`DETACHED_ENDPOINT_TIMEOUT`], because the engine sends `DeleteEndpoint` only once and the driver may have
+    /// missed it.
     async fn prune_endpoints(self: &Arc<Self>, segments: &Overlays, ingress: &Ingress) {
         let _guard = self.state_lock.lock().await;
         let before = Arc::clone(&self.state.borrow());

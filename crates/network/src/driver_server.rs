@@ -25,12 +25,13 @@ const MAX_CONNECTIONS: usize = 64;
 /// The timeout for reading a request body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The data path that handles requests, or the reason why there is none. An error lets the engine continue immediately,
-/// whereas it retries an unreachable driver for 30 seconds per request.
+/// The data path that handles requests, or the reason why there is none. Without a data path, the server still runs and
+/// responds with errors: the engine then continues immediately, whereas it retries an unreachable driver for 30 seconds
+/// per request.
 pub type DriverBackend = Result<Arc<DataPath>, String>;
 
-/// Serves the engine until it is canceled. Requests in flight finish when `tasks` stop, because the engine would retry
-/// them without their body.
+/// Serves the engine until the future is dropped. Requests in flight are allowed to finish when `tasks` stop, because
+/// the engine retries an interrupted request with an empty body.
 pub async fn serve(listener: UnixListener, backend: DriverBackend, tasks: Tasks) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {

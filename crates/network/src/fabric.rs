@@ -60,8 +60,8 @@ pub trait Fabric: Send + Sync + 'static {
     /// Opens DNS sockets on one of a network's gateway addresses. They keep the namespace alive, so drop them before
     /// removing the network.
     async fn open_dns_sockets(&self, network: Vni, gateway: IpAddr) -> Result<DnsSockets, FabricError>;
-    /// Opens DNS sockets inside a container, and a network for queries to the engine's resolver there. Returns `None`
-    /// if the sandbox does not exist.
+    /// Opens DNS sockets inside a container. Also returns a [`Net`] in the container's namespace, for queries to the
+    /// engine's resolver. Returns `None` if the sandbox does not exist.
     async fn open_container_dns(&self, _sandbox: &str) -> Result<Option<(DnsSockets, Arc<dyn Net>)>, FabricError> {
         Err(FabricError::new("start a DNS server in a container", "this fabric has no containers"))
     }

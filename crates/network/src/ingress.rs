@@ -12,8 +12,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The mark of packets to ingress containers, and the ID of their routing table.
 pub const TO_CONTAINERS: u32 = 0x5200_0000;
-/// The base of the marks and routing table IDs for replies to the node that a client connected to. The low bits hold
-/// the node's number.
+/// The base of the per-node marks, which are also routing table IDs. They route a reply back to the node that the
+/// client connected to. The low bits hold that node's number.
 pub const TO_NODES: u32 = 0x5300_0000;
 /// The bits of [`TO_NODES`] that are not part of the node's number.
 pub const TO_NODES_MASK: u32 = 0xff00_0000;

@@ -53,7 +53,8 @@ pub struct Tunnel {
     pub port: u16,
     /// The MTU.
     pub mtu: u32,
-    /// For an encrypted tunnel, this node's data path address, which peers authenticate as the receiver.
+    /// For an encrypted tunnel, this node's data path address, which peers use to identify the receiver when they
+    /// encrypt packets. `None` if the tunnel is not encrypted.
     pub encrypted_for: Option<IpAddr>,
 }
 

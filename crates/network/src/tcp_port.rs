@@ -1,4 +1,4 @@
-//! A TCP listener for clients that may disappear without closing their connection.
+//! A TCP listener with keepalive, which detects clients that disappear without closing their connection.
 
 use async_trait::async_trait;
 use seams::{BoxStream, DetachedStream, Listener};
@@ -28,7 +28,7 @@ impl TcpPort {
 impl Listener for TcpPort {
     async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)> {
         let (stream, remote) = self.0.accept().await?;
-        // If the connection is already closed, its first read fails.
+        // Ignore the error: if the connection is already closed, its first read reports that.
         let _gone = stream.set_nodelay(true);
         Ok((Box::new(stream), remote))
     }
@@ -51,7 +51,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     #[tokio::test]
-    #[allow(clippy::disallowed_methods)] // a client, and a thread for another runtime
+    #[allow(clippy::disallowed_methods)] // needs a real client socket, and a thread for a second runtime
     async fn detached_stream_works_on_another_runtime() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = TcpPort::new(listener, &TcpKeepalive::new()).unwrap();

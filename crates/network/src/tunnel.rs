@@ -55,7 +55,7 @@ struct EncryptedTunnel {
     tap: Tap,
     socket: Arc<SharedSocket>,
     peers: RwLock<Peers>,
-    /// The first key encrypts.
+    /// The network's keys. The first one is used for encryption.
     keys: RwLock<Vec<SharedKey>>,
     incoming: Mutex<ReceiveState>,
     is_closed: AtomicBool,

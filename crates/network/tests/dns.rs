@@ -370,8 +370,8 @@ fn standalone_container_has_names() {
     );
 }
 
-/// The stacks `ours` and `theirs`, and three networks whose ids, names and order in the spec all differ. The client is a task
-/// of `ours` on `proxy`, `default` and `audit`, in that order.
+/// Builds three networks whose order differs by ID, by name and in the spec. The client is a task of the stack `ours`
+/// on `proxy`, `default` and `audit`, in that order. Also returns the client's networks with its address on each.
 fn two_stacks() -> (DesiredNetworks, [(NetworkId, &'static str); 3]) {
     let mut desired = no_networks();
     let client = [(3, "proxy", "10.3.0.11"), (1, "default", "10.1.0.11"), (2, "audit", "10.2.0.11")];
@@ -384,7 +384,7 @@ fn two_stacks() -> (DesiredNetworks, [(NetworkId, &'static str); 3]) {
     (desired, client.map(|(number, _, at)| (id(number), at)))
 }
 
-/// Adds a service whose name starts with its stack.
+/// Adds a service. The part of its name before `_` is its stack.
 fn put_stack_service(desired: &mut DesiredNetworks, network: usize, number: usize, names: &str, at: &str) {
     put_service(desired, &id(network), number, names, at);
     let record = desired.services.get_mut(&(id(network), id(number))).unwrap();

@@ -12,10 +12,10 @@ use swarmlite_network::linux::LinuxFabric;
 use swarmlite_network::{DataPath, DesiredNetworks, driver, driver_server, testing};
 use tokio::sync::watch;
 
-/// Holds the host's directory when this binary runs as a host's driver.
+/// The environment variable that makes this binary run as a host's driver. It holds the host's directory.
 const DRIVER: &str = "SWARMLITE_TEST_DRIVER";
-/// A file in that directory. It has the host's address, and then a line for each container with its host's address and
-/// its own.
+/// The file in the host's directory that holds the desired state. The first line is the host's address. Each further
+/// line describes a container: its host's address, followed by its own addresses.
 const DESIRED_FILE: &str = "told";
 
 /// The containers' addresses.
@@ -23,7 +23,7 @@ const CONTAINERS: [[&str; 2]; 2] = [["10.77.1.5", "fd00:77::5"], ["10.77.1.6", "
 
 const SUBNETS: &str = "10.77.1.0/24 fd00:77::/64";
 
-/// Parses the file. Without containers, the node has no networks.
+/// Parses the contents of [`DESIRED_FILE`]. If it lists no containers, the node has no networks.
 fn parse_desired(text: &str) -> Option<Arc<DesiredNetworks>> {
     let mut lines = text.lines();
     let data_path = testing::address(lines.next().unwrap());

@@ -152,7 +152,7 @@ fn kernel_detects_ports_in_use() {
             listen(Type::STREAM, "0.0.0.0:22", false),
             listen(Type::STREAM, "[::]:80", false),
             listen(Type::STREAM, "192.0.2.1:443", false),
-            // Like the IPv6 relay.
+            // An IPv6-only listener, like the IPv6 relay's, does not occupy the IPv4 port.
             listen(Type::STREAM, "[::]:8080", true),
             listen(Type::DGRAM, "0.0.0.0:123", false),
             // Published ports do not shadow systemd-resolved.

@@ -115,7 +115,7 @@ fn kernel_new_container_reaches_service_by_name() {
     lab.serve(WEB);
     assert_eq!(lab.connect_with_greeting(WEB, "10.0.1.2:80").unwrap().1, WEB, "it reaches itself");
 
-    // An older engine creates it afterward, and starts the container immediately.
+    // An older engine creates the sandbox after `Join`, and starts the container immediately.
     create(&runtime, &data_path, CLIENT, true);
     driver_request(&runtime, &data_path, DriverRequest::Join(endpoint(CLIENT), lab.path(CLIENT)));
     lab.add(CLIENT);

@@ -23,7 +23,8 @@ use swarmlite_network::testing::{
 const CLIENT: &str = "10.1.0.29";
 /// The nodes' addresses. The last node has no container.
 const NODES: [&str; 3] = ["10.1.0.21", "10.1.0.22", "10.1.0.23"];
-/// The same subnet as the nodes' own network, as Docker's default for the ingress network often is.
+/// The ingress subnet. It deliberately equals the nodes' own subnet, because Docker's default ingress subnet often
+/// overlaps with the host's network.
 const SUBNET: &str = "10.1.0.0/24";
 const CONTAINERS: [&str; 2] = ["10.1.0.11", "10.1.0.12"];
 
@@ -246,7 +247,7 @@ fn kernel_port_53_spares_systemd_resolved() {
         });
         assert_eq!(reply(at), "resolver", "{at}");
     }
-    // The second address belongs to a node if several share a host.
+    // Other loopback addresses reach the published port. Nodes that share a host use addresses such as 127.0.0.2.
     for at in ["127.0.0.1:53", "127.0.0.2:53"] {
         assert!(CONTAINERS.contains(&reply(at).as_str()), "{at}");
     }
@@ -310,8 +311,8 @@ fn kernel_out_of_window_packet_causes_no_reset() {
         socket
     };
     let node: SocketAddrV4 = "10.1.0.21:8080".parse().unwrap();
-    // Both sides send out-of-window packets. Returns the source and RST flag of each packet that the client receives up
-    // to the next echo.
+    // Sends out-of-window packets from both sides, followed by an echo request. Returns the source address and RST flag
+    // of each packet that the client receives, up to the echo.
     let received_after = |stream: &mut TcpStream, at: &str| {
         let SocketAddr::V4(client) = stream.local_addr().unwrap() else { unreachable!() };
         let (mut sniffer, container) = (raw(CLIENT), SocketAddrV4::new(at.parse().unwrap(), 80));
@@ -419,8 +420,8 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
             );
         }
     }
-    // Reload a firewall with a default-drop policy. It is done twice, because a node rechecks once after the first
-    // change.
+    // Simulate reloads of a firewall with a default-drop policy. `iptables -F` runs twice, because the first run may be
+    // repaired by the extra check that a node makes after any external change.
     fixture.nodes.iter().for_each(TestNode::run);
     for reload in ["nft flush ruleset", "iptables -F", "iptables -F"] {
         for host in NODES.map(|node| fixture.lab.host(node)) {
@@ -470,7 +471,7 @@ fn kernel_interface_sysctls_are_restored() {
     let mut fixture = MeshFixture::new("y");
     let tunnels = |fixture: &MeshFixture| NODES.map(|node| fixture.shell(node, "cat /sys/class/net/slwmesh/ifindex"));
     let before = tunnels(&fixture);
-    // systemd does this after an interface is created, if the distribution enables strict filtering.
+    // Enable strict reverse path filtering, as systemd does on new interfaces in some distributions.
     let is_strict = "for link in /proc/sys/net/ipv4/conf/slwm*; do echo 1 > $link/rp_filter; done";
     let disturb = |fixture: &MeshFixture| NODES.iter().for_each(|node| drop(fixture.shell(node, is_strict)));
     disturb(&fixture);
@@ -478,7 +479,8 @@ fn kernel_interface_sysctls_are_restored() {
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "after a resync");
 
     fixture.nodes.iter().for_each(TestNode::run);
-    // The first two rounds may be repaired by the nodes' initial checks.
+    // Repeat three times: the nodes' startup checks may repair the first two rounds, so only the third is sure to test
+    // the watcher.
     for _ in 0..3 {
         disturb(&fixture);
         let since = Instant::now();

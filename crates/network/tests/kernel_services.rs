@@ -171,7 +171,7 @@ async fn kernel_udp_flow_moves_to_ready_backend() {
     assert_eq!(udp_responder(&socket).unwrap(), two);
     desired.endpoints.clear();
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
-    // The kernel's error for a datagram that a rule rejects.
+    // The kernel returns `EPERM` for a datagram that a local rule rejects.
     assert_eq!(udp_responder(&socket).unwrap_err().kind(), ErrorKind::PermissionDenied);
 }
 

@@ -173,7 +173,7 @@ fn kernel_eavesdropper_sees_no_plaintext() {
         transfer(&lab, (one, two), two, if is_encrypted { BYTES } else { 1 << 20 });
         transfer(&lab, (two, one), &v6(one), 1 << 20);
         let since = Instant::now();
-        // A slow capture misses many packets.
+        // Require only a small part of the traffic, because a slow capture misses many packets.
         let has_captured = || eavesdropper.bytes.load(Ordering::Relaxed) > 1 << 17;
         while !has_captured() || !is_encrypted && !eavesdropper.saw_secret.load(Ordering::Relaxed) {
             assert!(

@@ -19,8 +19,8 @@ pub trait Interfaces: Send + Sync + 'static {
     fn addresses(&self) -> Vec<(String, IpAddr)>;
 }
 
-/// An error for an unusable address. It uses Docker's message where there is one, because Docker's clients append
-/// advice to those.
+/// An error for an unusable address. It uses Docker's message where one exists, because Docker's clients recognize
+/// those messages and append advice.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddrError {
     /// The text is neither an address nor an interface.

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The default age at which the data key is rotated. Nonce collisions are no concern, because nonces are 192 random
-/// bits; the limit bounds how much an old copy of the key file can decrypt.
+/// The default age at which the data key, which encrypts this node's disk, is rotated. Rotation limits how much an old
+/// copy of the key file can decrypt. It is not needed to avoid nonce collisions, because nonces are 192 random bits.
 const DATA_KEY_MAX_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The external dependencies of one node.

@@ -64,8 +64,8 @@ pub(crate) async fn run_while_leader(leader: LeaderParts) {
 /// Acts as the leader of `term` until dropped. The end of the term is noticed with a delay, so every decision is
 /// proposed in this term or not at all ([`LeaderStore`]).
 async fn lead(leader: &LeaderParts, term: u64) {
-    // Everything that earlier leaders committed must be applied before deciding anything. It all precedes this term's
-    // first entry, which a read index covers.
+    // Before this leader decides anything, it must apply everything that earlier leaders committed. Those entries
+    // precede this term's first entry, so waiting for a read index is enough.
     while let Err(reason) = catch_up(leader).await {
         tracing::debug!(reason, "the new leader is not confirmed yet");
         tokio::time::sleep(STEP_RETRY_DELAY).await;
@@ -97,7 +97,7 @@ async fn catch_up(leader: &LeaderParts) -> Result<(), String> {
 async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
     let mut changes = store.changes();
     let mut views = leader.views.clone();
-    // Learners that were not ready. Cleared when there is nothing else to do.
+    // Learners whose promotion failed. They are skipped until no other step is left, and then retried.
     let mut deferred = BTreeSet::new();
     loop {
         let group = members(&views.borrow_and_update());
@@ -142,7 +142,7 @@ async fn apply_step(
     step: &MembershipChange,
 ) -> Result<(), String> {
     let failed = |e: MembershipError| e.to_string();
-    // Raft makes a change in the term in which it is requested, and the step was computed in this one.
+    // Raft does not check which term a step was computed in, so a step from an ended term must be rejected here.
     if !leader.raft.view().leads_in(term) {
         return Err(format!("term {term} has ended"));
     }

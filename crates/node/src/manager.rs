@@ -334,8 +334,9 @@ impl OtherManagers<ExecCalls> for ManagerClient {
 
 // --- derived watches ---
 
-/// Counts changes to the identity and the attestation key, after which existing channels must be replaced. A starting
-/// manager calls others before it has applied its log, and so before it knows that key.
+/// Returns a counter that increases whenever the identity or the attestation key changes, which means that existing
+/// channels must be replaced. The key matters because a starting manager connects to others before it has read the key
+/// from its log, and so cannot verify their attestations yet.
 fn channel_generations(
     mut identity: watch::Receiver<Option<Arc<ca::Identity>>>,
     mut attestation_key: watch::Receiver<Option<model::AttestationKey>>,

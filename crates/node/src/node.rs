@@ -181,7 +181,7 @@ impl Node {
         let listen = found(membership.listen_addr, addr::interface_in(&self.inner.config.listen_addr))
             .filter(|_| addr::interface_of(membership.listen_addr.ip(), interfaces).is_none())
             .filter(|_| !membership.listen_addr.ip().is_unspecified());
-        // A manager's advertised address never changes this way, because managers know each other by it.
+        // A manager keeps its advertised address, because the other managers know it by that address.
         let interface = membership.advertise_interface.as_deref().filter(|_| role == Role::Worker);
         let advertise = found(membership.advertise_addr, interface);
         for (known, now) in [(&mut membership.listen_addr, listen), (&mut membership.advertise_addr, advertise)] {

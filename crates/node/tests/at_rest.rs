@@ -119,7 +119,7 @@ async fn plant_marker(host: &Host) {
     .await;
     let assignments = Layout::new(host.dir.path()).agent().join("assignments");
     until("the agent to remember it", async || assignments.exists().then_some(())).await;
-    // Also puts it into a snapshot: a new unlock key rotates the data key, which triggers one.
+    // Gets the marker into a snapshot too: a new unlock key rotates the data key, and that rotation takes a snapshot.
     let was = state(host).await.cluster().expect("a cluster").clone();
     new_unlock_key(host, 9).await;
     let snapshots = Layout::new(host.dir.path()).raft().join("snapshots");
@@ -285,7 +285,8 @@ async fn managers_follow_autolock_even_after_downtime() {
     }
     assert!(!worker.is_locked_on_disk(), "workers are not locked");
 
-    // A manager that is offline during the rotation unlocks with the old key once more, and then adopts the new one.
+    // A manager that was offline during the rotation still needs the old key for its next unlock, and then adopts the
+    // new one.
     second.halt().await;
     let new = new_unlock_key(&first, 2).await;
     second.boot().await;

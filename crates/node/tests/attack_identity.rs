@@ -1,5 +1,6 @@
-//! Privilege escalation attempts with a worker's certificate, like CVE-2026-115539 elsewhere. The attacker claims to be
-//! a manager in the call metadata, to the leader and to followers, including during a leader change.
+//! Privilege escalation attempts with a worker's certificate, modeled on CVE-2026-115539, a vulnerability outside
+//! Swarmlite. The attacker claims to be a manager in the call metadata, to the leader and to followers, including
+//! during a leader change.
 
 use crate::support::{Host, cluster, state, until};
 use ca::{NodeKey, Peer};

@@ -164,7 +164,7 @@ async fn new_validity_applies_and_old_one_is_tracked() {
         })
         .await;
     }
-    // A 90-day certificate may still exist somewhere.
+    // The cluster must remember that certificates with the old 90-day validity may still exist.
     let cluster = cluster_of(&hosts[0]).await;
     assert!(cluster.certificates_expire_by(now) >= now.plus(90 * DAY));
     for host in &mut hosts {

@@ -374,7 +374,8 @@ async fn init_with_external_ca_attests_first_certificate() {
     assert!(hosts.iter().all(|host| host.identity().issuance().is_attested()));
     assert!(cluster_of(&hosts[0]).await.security.attestation.is_some_and(|g| g.required));
     assert!(ca.requests().is_empty());
-    // An external CA without a root certificate is assumed to use the swarm's root, which this one does not.
+    // An external CA configured without a root certificate is assumed to sign under the swarm's root. This one has a
+    // different root, so the join fails.
     change(&hosts[0], |cluster| cluster.spec.external_cas[0].ca_cert_pem.clear()).await;
     let late = Host::start_with(new_net(), 1, &clock).await;
     let token = cluster_of(&hosts[0]).await.join_tokens.worker;
@@ -495,11 +496,11 @@ async fn root_rotates_to_an_external_ca_and_back() {
     host.join(&hosts[0], &cluster.join_tokens.manager).await.expect("join");
     hosts.push(host);
     until_voters(&hosts[0], 2).await;
-    // Supplying the external root's key makes that same root the swarm's own.
+    // Rotates back to the external root, then supplies its key, so that the managers sign under that root themselves.
     rotate(&hosts[0], &[ca.spec()], || external_root(&ca.root)).await.expect("to the authority");
     let bring = || NewRoot::Given { cert_pem: ca.root.cert_pem.clone(), key_pem: ca.root.key_pem.clone() };
     ca.stop().await;
-    // Clients leave the external CAs unchanged in this request.
+    // The request still lists the stopped CA, because clients leave the external CAs unchanged when they supply a key.
     rotate(&hosts[0], &[ca.spec()], bring).await.expect("the key is here now");
     let cluster = cluster_of(&hosts[0]).await;
     assert!(

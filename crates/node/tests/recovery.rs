@@ -247,7 +247,7 @@ async fn force_new_cluster_recovers_from_quorum_loss() {
     hosts[1].boot().await;
     until_running(&hosts[1], &more, 2).await;
 
-    // A single former manager is not a majority of the old group, and learns that it is now a worker.
+    // A former manager returns. Alone, it has no majority in the old group, and it learns that it is now a worker.
     hosts[0].boot().await;
     until("the former manager is a worker", async || {
         let ready = state(&hosts[1]).await.node(&hosts[0].id())?.status.state == NodeState::Ready;

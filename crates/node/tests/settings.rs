@@ -218,7 +218,7 @@ async fn old_snapshot_is_used_only_manually() {
     assert!(error.contains("a snapshot is missing"), "{error}");
     assert!(error.contains("if it is the only manager, restore the swarm"), "{error}");
 
-    // Follows the procedure in the manual.
+    // Recovers from the older snapshot as the manual describes: removes the log, starts, and forces a new cluster.
     disk.remove_dir(&Layout::new(manager.dir.path()).raft().join("log")).await.expect("removed");
     manager.boot().await;
     manager.node().init(InitOptions { force_new_cluster: true, ..Default::default() }).await.expect("a new cluster");
@@ -274,7 +274,7 @@ async fn raft_ticks_apply_when_a_manager_starts() {
         .await;
     }
     assert_eq!([heartbeat(&hosts[0]), heartbeat(&hosts[1])], [one, one], "running managers keep their timeouts");
-    // A promoted worker and a joining manager need no restart.
+    // A promoted worker and a joining manager use the new ticks without a restart.
     let token = state(&hosts[0]).await.cluster().expect("a cluster").join_tokens.manager.clone();
     let worker = hosts[2].id();
     until("the promotion", async || {

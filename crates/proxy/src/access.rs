@@ -48,7 +48,7 @@ impl Forwarder {
         let middlewares = &route.middlewares;
         let by_default =
             (!middlewares.requires_https() && has_tls()).then(|| middlewares.to_https.unwrap_or(Redirect::Temporary));
-        // A request on port 80 must not bypass a restriction on port 443, under any interpretation of its path.
+        // A request on port 80 must not bypass a restriction on port 443, whichever way the backend decodes its path.
         let is_stricter = |path: &str| snapshot.is_stricter_with_tls(route, &RouteRequest { path, ..*route_request });
         let is_bypass = || is_stricter(route_request.path) || !target.is_unambiguous(is_stricter);
         let kind = by_default.or_else(|| is_bypass().then_some(Redirect::Temporary))?;
@@ -128,7 +128,8 @@ impl Forwarder {
     }
 }
 
-/// Redirects a request whose URL matches the pattern, as it was sent or in normal form.
+/// Redirects a request whose URL matches the pattern. The URL is tried as the client sent it, and then with a
+/// normalized path.
 fn redirect_by_pattern(
     rewrite: &Rewrite,
     kind: Redirect,

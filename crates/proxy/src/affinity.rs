@@ -1,7 +1,7 @@
-//! Backend connections that belong to one client.
+//! Pins authenticated backend connections to the client that authenticated them.
 //!
-//! NTLM and Negotiate (RFC 4559) authenticate a connection, not a request. A backend connection that has carried such credentials never
-//! returns to the shared pool: it stays pinned to the client's connection and closes with it.
+//! NTLM and Negotiate (RFC 4559) authenticate a connection, not a request. A backend connection that has carried such
+//! credentials never returns to the shared pool: it stays pinned to the client's connection and closes with it.
 
 use crate::backend_connection::BackendSender;
 use crate::headers::Client;
@@ -86,7 +86,8 @@ impl ClientContext {
         Some(all.remove(index).sender)
     }
 
-    /// Reserves a connection to the task for the client's next request. The caller sends the connection once it is ready.
+    /// Pins a connection to the task for the client's next request. The caller passes the connection through the
+    /// returned channel once it can accept that request.
     pub(crate) fn pin(&self, task_id: usize, is_http2: bool) -> oneshot::Sender<BackendSender> {
         let (ready, sender) = oneshot::channel();
         let mut all = self.pinned.idle.lock();
@@ -97,8 +98,11 @@ impl ClientContext {
         ready
     }
 
-    /// A proxy in front may send the requests of several users over one connection, even from one address. Behind such a proxy, a
-    /// pinned connection only continues a handshake, and a request without credentials never inherits a login.
+    /// Returns true if the request may use this pinned connection.
+    ///
+    /// A proxy in front may send the requests of several users over one connection, even from one address. Behind such
+    /// a proxy, only requests with NTLM or Negotiate credentials may use a pinned connection, so that a request without
+    /// credentials never inherits a login.
     fn may_use<B>(&self, pinned: &PinnedConnection, request: &Request<B>) -> bool {
         pinned.client == self.client.address
             && pinned.is_http2 == (request.version() == Version::HTTP_2)

@@ -240,7 +240,7 @@ impl Backend {
                 all.remove(newest)
             };
             if since.elapsed() > IDLE_TIMEOUT {
-                // All others are older.
+                // The remaining idle connections are older, so they have expired too.
                 return None;
             }
             if connection.is_ready() {

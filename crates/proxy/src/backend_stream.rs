@@ -11,8 +11,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a container must be missing. A restarted daemon may not know yet that its node is back, and one of several
-/// daemons that share this proxy may lag behind the others.
+/// How long a container must be missing before its connections fail. The report may be wrong for a moment: a restarted
+/// daemon may not know yet that the container's node is back, and one of several daemons that share this proxy may lag
+/// behind the others.
 const MISSING_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// A backend connection that fails once the task's container is gone. Data already received is still delivered; only a

@@ -77,7 +77,8 @@ impl BasicAuthenticator {
         let Some((name, password)) = authorization.and_then(credentials) else { return AuthResult::Rejected };
         let of_user = |user: &&String| user.split_once(':').is_some_and(|(known, _)| known.as_bytes() == name);
         let found = users.iter().find(of_user);
-        // An unknown user must take as long as a wrong password.
+        // For an unknown user, check the first user's hash, so that the response time does not reveal which users
+        // exist.
         let Some((_, hash)) = found.or(users.first()).and_then(|user| user.split_once(':')) else {
             return AuthResult::Rejected;
         };

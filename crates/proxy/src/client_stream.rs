@@ -1,5 +1,5 @@
-//! A client's connection with two HTTP/1 features that hyper's server lacks: lenient request targets, and interim responses such as
-//! 103 Early Hints.
+//! Wraps a client's connection to add two HTTP/1 features that hyper's server lacks: lenient parsing of request
+//! targets, and interim responses such as 103 Early Hints.
 
 use crate::headers::strip_hop_by_hop;
 use crate::request_scanner::{BodyFraming, RequestScanner};
@@ -56,7 +56,7 @@ impl StreamControl {
         }
     }
 
-    /// Waits until the final response cannot overtake an interim one.
+    /// Waits until the stream has taken all queued interim responses, so that the final response cannot overtake them.
     pub(crate) async fn interim_sent(&self) {
         while !self.interim.lock().is_empty() {
             self.interim_taken.notified().await;
@@ -155,8 +155,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         self.stream.is_write_vectored()
     }
 
-    /// hyper flushes after each poll of the handler, and only once its own buffer is empty. While a handler runs, this is therefore a
-    /// boundary between two messages.
+    /// Also writes the queued interim responses. hyper flushes after each poll of the handler, and only once its own
+    /// buffer is empty. While a handler runs, a flush therefore falls between two messages, where it is safe to insert
+    /// one.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_write_interim(cx))?;
         let queued = std::mem::take(&mut *self.control.interim.lock());

@@ -14,8 +14,8 @@ use std::net::IpAddr;
 pub struct Config {
     /// The services that have routing labels, oldest first.
     pub services: Vec<Service>,
-    /// The addresses of all containers on the ingress network, including those that only finish their requests.
-    /// Requests in flight to any other address are aborted. `None` if the sender does not know them.
+    /// The addresses of all containers on the ingress network, including those that are draining. Requests in flight to
+    /// any other address are aborted. `None` if the sender does not know the addresses.
     pub containers: Option<BTreeSet<IpAddr>>,
     /// The TLS certificates for the routes' hosts.
     pub certificates: Vec<Pem>,

@@ -37,7 +37,8 @@ impl BackendConnector {
         Ok(BackendConnector { plain: net, http1, http2 })
     }
 
-    /// Returns the network for a backend with this protocol.
+    /// Returns the [`Net`] that connects to backends with this protocol: plain TCP, or TLS with the matching ALPN
+    /// value.
     pub(crate) fn for_protocol(&self, protocol: Protocol, use_http2: bool) -> &dyn Net {
         match protocol {
             Protocol::Http | Protocol::H2c => &*self.plain,

@@ -176,7 +176,8 @@ impl Forwarder {
     /// Returns the response to an HTTP-01 challenge. It waits briefly, because the ACME server may be faster than the
     /// configuration update. Unknown tokens go to the service, which may run its own ACME client.
     async fn acme_http_response(&self, target: &RequestTarget) -> Option<String> {
-        // This also applies over TLS, because the ACME server follows redirects from a proxy in front.
+        // Challenges are also served over TLS, because the ACME server follows a redirect to HTTPS from a proxy in
+        // front.
         let token = target.path.strip_prefix(ACME_CHALLENGE_PREFIX)?;
         let mut snapshot = self.snapshot.clone();
         let known = snapshot.wait_for(|snapshot| snapshot.acme_responses.contains_key(token));
@@ -250,7 +251,8 @@ impl Forwarder {
         let sending = self.send_to_backend(request, route.protocol, sticky_id.as_deref(), |snapshot| {
             let route_request =
                 RouteRequest { host: request_target.host(), path: &request_target.path, method: method.as_str() };
-            // The access checks apply only to the route that the request matched originally.
+            // Fail if the request now matches a different route, because it has passed only the original route's access
+            // checks.
             let found = snapshot.find_for(client, &route_request)?;
             (std::ptr::eq(found.route, route) || found.route == route).then_some((found.service, found.backends))
         });
@@ -319,7 +321,7 @@ impl Forwarder {
                 });
             }
             if tasks.is_empty() {
-                // The daemon may never send another update.
+                // Wait with a timeout, because the daemon may never send another update.
                 let _changed = timeout_at(until, snapshot.changed()).await;
             } else {
                 sleep(RETRY_DELAY).await;
@@ -339,7 +341,7 @@ impl Forwarder {
             (response.status() == StatusCode::SWITCHING_PROTOCOLS).then(|| upgrade::on(&mut response));
         let protocol: Option<HeaderValue> = strip_hop_by_hop(response.headers_mut());
         if response.status() == StatusCode::NO_CONTENT {
-            // HTTP/2 clients reset a stream that has this header (RFC 9110, 8.6).
+            // HTTP/2 clients reset the stream if a 204 response has `Content-Length` (RFC 9110, 8.6).
             response.headers_mut().remove(http::header::CONTENT_LENGTH);
         }
         match (client_upgrade, backend_upgrade) {

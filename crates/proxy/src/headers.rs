@@ -60,8 +60,8 @@ pub(crate) struct Client {
 // === impl Client ===
 
 impl Client {
-    /// Returns the original client if this peer is a trusted proxy. That is the last untrusted address in
-    /// `X-Forwarded-For`, because the client may have forged the earlier ones.
+    /// Returns the original client if this peer is a trusted proxy, and the peer itself otherwise. The original client
+    /// is the last untrusted address in `X-Forwarded-For`; it may have forged the earlier entries.
     pub(crate) fn resolve_forwarded(self, trusted: &[IpNet], headers: &HeaderMap) -> Client {
         let is_trusted = |address: IpAddr| trusted.iter().any(|known| known.contains(&address.to_canonical()));
         if !is_trusted(self.address) {

@@ -28,7 +28,8 @@ pub(crate) const fn connection_window(streams: u32) -> u32 {
     (streams + 1) * STREAM_WINDOW
 }
 
-/// One client: a connection to the proxy, and the address behind it, which varies if the connection comes from a trusted proxy.
+/// Identifies a client by its connection to the proxy and its IP address. The address is needed because a trusted proxy
+/// can forward the requests of several clients over one connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ClientId {
     pub(crate) connection: u64,
@@ -51,7 +52,8 @@ struct PooledConnection {
     stream_limit: Arc<AtomicUsize>,
     /// Each request in flight holds a clone.
     streams: Arc<()>,
-    /// The client whose requests with a body are in flight.
+    /// The only client that may currently send request bodies on this connection. It expires when that client's uploads
+    /// have ended.
     uploader: Weak<ClientId>,
     /// The runtime that drives the connection.
     runtime: runtime::Id,

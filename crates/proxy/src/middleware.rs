@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Sets these headers. An empty value removes the header.
 pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String, String>) {
     for (name, value) in desired {
-        // An invalid header has already closed the route.
+        // A route with an invalid header is closed, so parsing should not fail here.
         let (Ok(name), Ok(header)) = (name.parse::<HeaderName>(), HeaderValue::from_bytes(value.as_bytes())) else {
             continue;
         };
@@ -17,7 +17,7 @@ pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String,
     }
 }
 
-/// Applies the response headers of the steps that a request has passed. The response passes them in reverse order.
+/// Sets the response headers of the middleware steps that the request has passed, in reverse order.
 pub(crate) fn change_response(headers: &mut HeaderMap, passed: &[MiddlewareStep]) {
     for step in passed.iter().rev() {
         if let MiddlewareStep::ResponseHeaders(desired) = step {

@@ -1,8 +1,9 @@
-//! Percent-encodes the bytes of an HTTP/1 request target that most servers accept and hyper rejects, such as quotes in a query.
+//! Scans an HTTP/1 byte stream for bytes in request targets that most servers accept but hyper rejects, such as quotes
+//! in a query. The caller percent-encodes them.
 //!
-//! Changing a byte of a body would move the start of the next request, which is request smuggling. The scanner therefore reads no
-//! framing header: it stops after each request head until hyper has parsed the head and reported its [`BodyFraming`]. After anything
-//! unexpected, it changes nothing more on that connection.
+//! Encoding a byte of a body by mistake would move the start of the next request and allow request smuggling. The
+//! scanner therefore does not interpret framing headers itself: it stops after each request head until hyper has parsed
+//! the head and reported its [`BodyFraming`]. After unexpected input, the rest of the connection passes unchanged.
 
 use http::header::UPGRADE;
 use http::{Method, Request};

@@ -48,8 +48,8 @@ const MAX_CONNECTIONS_PER_SOURCE: usize = 20_000;
 /// The timeout for a request head and between two requests. It must exceed the keep-alive timeout of load balancers, or
 /// they would send requests on closed connections.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(90);
-/// Closes a connection without requests even if it has other traffic. Browsers keep HTTP/2 connections open
-/// indefinitely.
+/// How long a connection may go without requests before it is closed, even if it has other traffic. Browsers keep
+/// HTTP/2 connections open indefinitely.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a new connection may take to send its first request during shutdown.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,7 +63,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_STREAMS: u32 = 250;
 /// Stalled uploads that one HTTP/2 client can have before its other uploads wait. This bounds the memory that a client can occupy.
 const MAX_STALLED_UPLOADS: u32 = 7;
-/// The name in the certificate for hosts that have none.
+/// The host name in the self-signed certificate that is served for hosts without a certificate.
 const FALLBACK_HOST: &str = "no-certificate-yet.invalid";
 
 /// A port on which the proxy accepts clients.

@@ -117,7 +117,8 @@ impl BackendSetBuilder<'_> {
             let address = SocketAddr::new(at.address, port);
             let key = (address, protocol, at.is_local);
             let known = self.previous.backends.get(&key).cloned();
-            // The task's node may only have missed a few heartbeats, so its requests in flight still count.
+            // Reuse a draining backend to keep its count of requests in flight. A task can reappear if its node only
+            // missed a few heartbeats.
             let known = known.or_else(|| self.previous.draining.get(&key)?.upgrade());
             let task = known.unwrap_or_else(|| Arc::new(Backend::new(address, at.is_local)));
             Arc::clone(self.all.entry(key).or_insert(task))

@@ -82,7 +82,8 @@ impl RequestTarget {
         HeaderValue::from_str(self.authority.as_str()).ok()
     }
 
-    /// Returns true if `found` gives the same result for the normalized and the leniently decoded path.
+    /// Returns true if the lookup function `found` gives the same result for the normalized and the leniently decoded
+    /// path.
     pub(crate) fn is_unambiguous<T: PartialEq>(&self, found: impl Fn(&str) -> T) -> bool {
         self.lenient_path.as_ref().is_none_or(|other| found(other) == found(&self.path))
     }

@@ -105,7 +105,7 @@ async fn unread_upload_does_not_block_other_clients() {
     let (backend, mut bodies) = upload_backend(&world, 2).await;
     world.route(1, &[backend]);
     let mut stalled = Vec::new();
-    // One for each thread of the proxy, because each thread has its own backend connections.
+    // Stall one upload for each thread of the proxy, because each thread has its own backend connections.
     for _ in 0..std::thread::available_parallelism().unwrap().get() {
         let response = http2_client(&world).await.send_request(call("/stall", LARGE));
         stalled.push((response, bodies.recv().await.unwrap()));

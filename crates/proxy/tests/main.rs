@@ -537,7 +537,7 @@ async fn upgraded_connection_counts_as_load() {
     let mut clients = Vec::new();
     for (turn, expected) in ["here", "there", "here", "there", "here", "there"].into_iter().enumerate() {
         if turn == 4 {
-            // The task's node has missed a few heartbeats.
+            // Remove the local task and add it again, as happens when its node misses a few heartbeats.
             world.route(0, &[there]);
             world.route(1, &[here, there]);
         }

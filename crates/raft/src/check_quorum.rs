@@ -1,12 +1,15 @@
 //! CheckQuorum: a leader that has lost its majority pauses its appends, so that the other members can replace it.
 //!
 //! A follower neither campaigns nor votes while it receives its leader's heartbeats, and openraft's leader does not
-//! step down automatically. In a partial partition, a leader that still reaches a minority can therefore hold back the
-//! votes that a connected majority needs.
+//! step down automatically. In a partial partition, a leader that still reaches a few followers can therefore keep them
+//! from voting, even though they could form a majority with other members.
 //!
-//! openraft's `quorum_loss_probe_interval` is not used, for two reasons. It pauses as soon as one lease has run out, which turns every
-//! short stall of the followers into an election. And it does not pause replication, whose retries can renew the followers' leases when only
-//! their responses are lost. The transport asks [`CheckQuorum::allows`] instead.
+//! The transport calls [`CheckQuorum::allows`] before it sends an append. openraft's `quorum_loss_probe_interval` is
+//! not used, for two reasons:
+//!
+//! * It pauses as soon as one lease has expired, which turns every short stall of the followers into an election.
+//! * It does not pause replication. If only the responses are lost, replication retries keep renewing the followers'
+//!   leases.
 //!
 //! Safety does not depend on this module: an append that is held back is the same as one that the network lost.
 
@@ -19,10 +22,12 @@ use std::time::Duration;
 /// The number of lease periods without a response from a majority before the first pause. A shorter gap may only mean
 /// that the followers are slow.
 const GRACE_LEASES: u32 = 5;
-/// The length of a pause, in leases. A follower campaigns within two of its own leases, and its clock is at most twice
-/// as slow as that of a leader that has been without a majority for this long (see `adaptive_clock`).
+/// The length of a pause, in leases. It is long enough for a follower to campaign, which takes at most two leases on
+/// the follower's clock. By the time the leader pauses, that clock is at most twice as slow as the leader's (see
+/// `adaptive_clock`).
 const PAUSE_LEASES: u32 = 4;
-/// Leases between two pauses, in which the leader finds its majority again or learns of its successor.
+/// The time between two pauses, in leases. The leader sends appends again during it, to regain its majority or learn of
+/// its successor.
 const PROBE_LEASES: u32 = 2;
 
 /// The two kinds of append. Over gRPC, each has its own connection.
@@ -81,8 +86,8 @@ impl CheckQuorum {
         pauses
     }
 
-    /// Records a member's pre-vote request. During a pause that member still gets the log: it cannot win this leader's vote without it, and
-    /// its acknowledgement may restore the majority.
+    /// Records a member's pre-vote request. That member keeps receiving log entries during a pause: it needs them to
+    /// win this leader's vote, and its acknowledgment may restore the majority.
     pub(crate) fn pre_vote_from(&self, member: u64) {
         if let Some(Leadership { candidates: Some(candidates), .. }) = &mut *self.leadership.lock() {
             candidates.insert(member);

@@ -85,8 +85,8 @@ impl RaftConfig {
         self.election_max.saturating_mul(5) / 2
     }
 
-    /// Returns the index through which to purge the log, if a purge is due. The last snapshot covers the log through
-    /// `snapshot`, and it is already purged through `purged`.
+    /// Returns the index through which to purge the log, if a purge is due. `snapshot` is the last index that the
+    /// latest snapshot covers, and `purged` is the last index that is already purged.
     pub(crate) fn purge_due(&self, snapshot: u64, purged: u64) -> Option<u64> {
         // Purging entry by entry would sync the disk for each.
         let batch = (self.snapshot_every / 10).clamp(1, 256);

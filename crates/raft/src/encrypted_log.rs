@@ -13,8 +13,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-/// An encrypting [`LogStore`]. Each entry is bound to its index and each record to its name, so that none decrypts in
-/// another position.
+/// An encrypting [`LogStore`]. Each entry is authenticated with its index and each metadata record with its name, so
+/// ciphertext that is moved to another position fails to decrypt.
 pub struct EncryptedLog {
     inner: Arc<dyn LogStore>,
     keyring: Arc<Keyring>,

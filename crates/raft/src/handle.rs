@@ -178,9 +178,9 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     /// Like [`Raft::propose`], but the command is appended in `term` or not at all, even if this member leads again in
-    /// a later term. A leader proposes all its own decisions this way. Entries of a term precede the first entry of
-    /// every later leader, so a leader that has applied its own first entry has seen all earlier decisions, and none
-    /// can arrive afterward.
+    /// a later term. A leader proposes all its own decisions this way. The entries of a term precede the first entry of
+    /// every later leader. Once a new leader has applied its own first entry, it has therefore seen all decisions of
+    /// earlier leaders, and no more can arrive.
     ///
     /// # Errors
     /// As for [`Raft::propose`]. [`ProposeError::NotLeader`] means that the term has ended permanently.
@@ -197,8 +197,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
             return Err(ProposeError::Stopped(reason));
         }
         let written = async {
-            // After a process stall, the leader first reads its followers' pending responses. Until then it would
-            // reject the proposal.
+            // After a process stall, wait until the leader has read its followers' pending responses. Until then it
+            // would reject the proposal.
             self.clock.wait_after_stall::<RT>().await;
             self.write(term, command).await
         };
@@ -550,7 +550,8 @@ impl Raft<TokioRuntime> {
 }
 
 impl<RT: AsyncRuntime> Raft<RT> {
-    /// Calls `read` with openraft's current metrics, corrected for a panic of its core.
+    /// Calls `read` with openraft's current metrics. If openraft's core task has panicked, the metrics show the member
+    /// as stopped.
     pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<TypeConfig<RT>>) -> T) -> T {
         let mut metrics = self.inner.metrics();
         drop(metrics.borrow_and_update());

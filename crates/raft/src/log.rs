@@ -55,9 +55,9 @@ pub trait LogStore: Send + Sync + 'static {
     async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
 }
 
-/// The maximum bytes of entries in one append to a follower. Together with the largest entry, this fits in a gRPC
-/// message. It is small enough for a slow link to make progress, since unacknowledged data is resent after an
-/// interruption.
+/// The maximum total size of the entries in one append to a follower. Even with the largest possible entry added, the
+/// append fits in a gRPC message. The limit is low so that a slow link makes progress, because unacknowledged data is
+/// resent after an interruption.
 const MAX_READ_BYTES: usize = 128 << 10;
 
 /// openraft's log storage and reader over a [`LogStore`].

@@ -168,8 +168,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Makes one change, waiting up to `limit` while another is in progress. The change was validated against what the
-    /// leader of the view's term knew about reachability and progress, so it starts in that term or not at all.
+    /// Makes one change, waiting up to `limit` while another is in progress. The caller validated the change against
+    /// the reachability and progress in `view`, so the change starts in that view's term or not at all.
     async fn change(
         &self,
         view: &RaftView,

@@ -31,8 +31,9 @@ const TERMS_AHEAD: u64 = 1 << 20;
 /// never consider the new group older, however long the old one kept running after this disk was written. At 1,000
 /// writes per second, this lasts two years.
 const INDEXES_AHEAD: u64 = 1 << 36;
-/// A new group's term is at least this many per millisecond since 1970. A group created later therefore starts ahead of
-/// any earlier one, even from an older copy of the disk, because no group holds a thousand elections per second.
+/// A new group's term is at least this value times the Unix time in milliseconds. A group created later therefore
+/// starts ahead of any earlier one, even from an older copy of the disk, because no group holds a thousand elections
+/// per second.
 const TERMS_PER_MS: u64 = 1;
 /// Like [`TERMS_PER_MS`], for log indexes: no group writes a million entries per second. Clients see indexes as JSON
 /// numbers, which are exact up to 2^53, enough until the year 2248.
@@ -115,9 +116,9 @@ impl OfflineStorage {
         OfflineStorage { log: LogAdapter::new(log.clone()), store: log, files: SnapshotFiles::new(disk, snapshot_dir) }
     }
 
-    /// Replays the disk into an empty state machine: the snapshot, then every log entry, including those not known to
-    /// be committed. That knowledge was lost with the majority. Some of those entries may have been acknowledged, and
-    /// none was reported as failed.
+    /// Replays the disk into an empty state machine: the snapshot, then every log entry. This includes entries not
+    /// known to be committed, because only the lost majority could tell whether they were. Some of those entries may
+    /// have been acknowledged, and none was reported as failed.
     ///
     /// # Errors
     /// Fails if the disk is empty, or data is damaged or missing.
@@ -239,10 +240,11 @@ mod tests {
             let first = at(3, 42).of_next_group(now);
             assert!(ahead(first, at(100_000, 365 * 86_400 * 1000)), "{first:?}");
             assert!(first.index < 1 << 53);
-            // Ahead of the first replacement, starting from its end.
+            // A second replacement, created from the final position of the first, is ahead of the first.
             assert!(ahead(at(first.term + 9, first.index + 1_000_000).of_next_group(now), first));
         }
-        // Ahead of the first replacement after a day at full speed, starting from the same old copy.
+        // A second replacement, created a day later from the same old copy, is ahead even if the first ran at full
+        // speed.
         let first = at(3, 42).of_next_group(years(57));
         let later = at(first.term + 1000, first.index + 86_400 * 10_000);
         assert!(ahead(at(3, 42).of_next_group(years(57) + Duration::from_secs(86_400)), later));

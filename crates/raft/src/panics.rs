@@ -12,7 +12,8 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Returns the metrics that apply once the channel has closed with `last` as its final value.
+/// Returns the metrics to report after openraft's metrics channel has closed with `last` as its final value. If `last`
+/// shows no error, openraft has panicked.
 pub(crate) fn final_metrics<RT: AsyncRuntime>(
     last: &RaftMetrics<TypeConfig<RT>>,
 ) -> Cow<'_, RaftMetrics<TypeConfig<RT>>> {

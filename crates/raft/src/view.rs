@@ -43,7 +43,7 @@ pub struct Follower {
 pub(crate) type StallTracker<RT> = Mutex<BTreeMap<u64, (Option<LogId<RT>>, AdaptiveInstant)>>;
 
 /// A follower is unhealthy once it has made no progress for this multiple of the response timeout. The margin is needed
-/// because the largest entry takes several seconds on a slow link.
+/// because the largest entry takes several seconds to transfer on a slow link.
 const STALL_TIMEOUT_FACTOR: u32 = 5;
 
 /// A snapshot of what a member knows about its group.
@@ -186,8 +186,8 @@ impl RaftView {
     }
 
     /// Returns whether the leader can count on a member if another one fails: it responded within `limit`, and it has
-    /// the whole log or is making progress. A member that only responds cannot help to commit anything. The leader
-    /// itself always counts.
+    /// the whole log or is making progress. A member that responds but makes no progress cannot help to commit
+    /// anything. Always true for the leader itself.
     pub fn keeps_up(&self, id: u64, limit: Duration) -> bool {
         let keeps_up = |f: &Follower| {
             f.silent_for.is_some_and(|silent| silent <= limit)

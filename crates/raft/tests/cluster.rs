@@ -134,7 +134,8 @@ async fn lagging_member_receives_a_snapshot() {
     let behind = (0..3).find(|at| cluster.node(*at).raft.leading_term().is_none()).unwrap();
     // Makes the snapshot larger than one chunk.
     let command = Bytes::from(vec![5; 20_000]);
-    // On a busy host, a new leader may still have the whole log. The test then repeats.
+    // On a busy host, leadership may move to a member that still has the whole log and so sends no snapshot. The test
+    // then tries again.
     for _ in 0..5 {
         let member_info = cluster.kill(behind);
         for _ in 0..200 {
@@ -323,7 +324,7 @@ async fn read_waits_for_a_slow_majority() {
     let gone: Vec<_> = others.iter().map(|at| (*at, cluster.kill(*at))).collect();
     let raft = cluster.node(leader).raft.clone();
     let read = tokio::spawn(async move { raft.read_index(LIMIT).await });
-    // Far longer than the leader's lease.
+    // Waits until the majority has been unresponsive for far longer than the leader's lease.
     let silent = |v: &swarmlite_raft::RaftView| !v.leads_with_quorum(Duration::from_secs(2));
     let raft = cluster.node(leader).raft.clone();
     while !silent(&raft.view()) {

@@ -31,7 +31,7 @@ enum Workload {
     Mixed,
     /// Purges a long log of small entries, and goes idle.
     Compaction,
-    /// The same with large entries.
+    /// Like `Compaction`, with large entries.
     LargeCompaction,
     /// Truncates much of the log, and goes idle.
     Truncation,
@@ -102,7 +102,7 @@ struct Acked {
     entry: u64,
     vote: u64,
     purged: u64,
-    /// The number of lines in the notes file.
+    /// The number of lines in the notes file, where the writer records each acknowledgment.
     lines: usize,
 }
 
@@ -121,7 +121,7 @@ impl Acked {
         self.lines += 1;
         match kind {
             Some("entry") => self.entry = self.entry.max(number),
-            // Recorded before the truncation, after which these entries may be gone.
+            // The writer records this line before it truncates, so the entries from `number` on may already be gone.
             Some("truncate") => self.entry = self.entry.min(number - 1),
             Some("vote") => self.vote = number,
             Some("purged") => self.purged = number,

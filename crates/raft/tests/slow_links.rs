@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 const LIMIT: Duration = Duration::from_secs(60);
 const MBIT: u64 = 1_000_000;
 const FAST: u64 = 1000 * MBIT;
-/// More than the maximum size of a config.
+/// The size of a large entry. It exceeds the maximum size of a swarm config.
 const LARGE: usize = 900_000;
 /// The packet size, and the number of packets that can queue at a link's bottleneck.
 const PACKET: usize = 1400;

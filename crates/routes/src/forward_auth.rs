@@ -113,8 +113,8 @@ impl AuthService {
         };
     }
 
-    /// Matches the host against service names as earlier releases do. This keeps logins working during an upgrade, while the
-    /// resolution is [`Resolution::Unavailable`].
+    /// Finds the auth service by matching the host against service names, as earlier releases do. This keeps logins
+    /// working during an upgrade, while the resolution is [`Resolution::Unavailable`].
     pub fn find<'a, T>(&self, services: impl Iterator<Item = (T, &'a str)>) -> Option<T> {
         let mut in_stacks = Vec::new();
         for (service, name) in services {

@@ -31,8 +31,9 @@ pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
     labels.iter().filter(|(label, _)| is_needed(label)).map(|(label, value)| (label.clone(), value.clone())).collect()
 }
 
-/// Returns the labels for a service whose routers must not serve requests. They still block the requests that they match, because
-/// one of them may guard a part of another service.
+/// Returns the Traefik labels with `INACTIVE_PREFIX` added, for a service whose tasks the proxy cannot reach. Its
+/// routers then serve nothing, but still block the requests that they match, because one of them may protect a path of
+/// another service.
 pub fn inactive_labels(labels: &Labels) -> Labels {
     let all = traefik_labels(labels, true);
     let has_rule = all.keys().any(|label| label.to_ascii_lowercase().ends_with(".rule"));

@@ -66,8 +66,8 @@ pub struct Route {
     pub priority: i64,
     /// The ports on which the route accepts requests.
     pub entry_points: EntryPoints,
-    /// The name of the Traefik service. Swarm services with the same route and the same name here share the route's
-    /// requests.
+    /// The name of the Traefik service. Requests are load balanced across all swarm services that have the same route
+    /// and the same Traefik service name.
     pub traefik_service: Option<String>,
     /// The container port. `None` selects the service's default port.
     pub port: Option<u16>,

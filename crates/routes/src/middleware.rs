@@ -197,7 +197,7 @@ impl Middleware {
             }
             _ => return Err(format!("`{}` needs both `regex` and `replacement`", self.kind)),
         }
-        // Options that only disable CORS features leave preflight requests to the service.
+        // If the CORS options all have their default values, the service handles preflight requests itself.
         steps.extend((self.cors != Cors::default()).then(|| MiddlewareStep::Preflight(self.cors.clone())));
         let (average, period, burst) = self.rate;
         // Traefik's defaults are a period of one second and a burst of one. Without an average, there is no limit.
@@ -339,7 +339,8 @@ impl Middleware {
             ("contenttypenosniff", Some(true)) => ("X-Content-Type-Options", "nosniff"),
             ("browserxssfilter", Some(true)) => ("X-XSS-Protection", "1; mode=block"),
             ("framedeny" | "contenttypenosniff" | "browserxssfilter" | "sslredirect", Some(false)) => return Ok(()),
-            // These options describe behavior that always applies, or URLs that the proxy builds itself.
+            // These options have no effect: they enable behavior that is always on, or configure URLs that the proxy
+            // builds itself.
             ("forcestsheader" | "ssltemporaryredirect" | "sslforcehost" | "isdevelopment", Some(_))
             | ("sslhost" | "hostsproxyheaders", _) => return Ok(()),
             // The redirect to HTTPS depends on the connection, not on headers.

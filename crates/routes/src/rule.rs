@@ -93,7 +93,7 @@ impl Rule {
 
     /// Returns `None` if the result depends on an unsupported matcher.
     fn evaluate(&self, request: &RouteRequest<'_>) -> Option<bool> {
-        // Evaluates rules until one returns the decisive value.
+        // Evaluates rules until one returns `decisive`, which is false for `All` and true for `Any`.
         let short_circuit = |rules: &[Rule], decisive: bool| {
             let mut all = Some(!decisive);
             for rule in rules {

@@ -40,9 +40,9 @@ pub struct RouteConflict {
 /// A difference from Traefik: another route rejects or redirects requests that Traefik might serve through this route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Override<'a> {
-    /// The position of the service that loses requests, and its route.
+    /// The index of the service that loses the requests, and its route.
     pub route: (usize, &'a Route),
-    /// The position of the other service, and its route.
+    /// The index of the service whose route rejects or redirects them, and that route.
     pub by: (usize, &'a Route),
     /// True if the requests are redirected to HTTPS, false if they are rejected.
     pub is_redirect: bool,
@@ -135,14 +135,15 @@ impl RouteTable {
         Some((found.0, &found.1))
     }
 
-    /// Returns the route on port 443 for a request on port 80, if it is stricter than `plain`. Traefik's static
-    /// configuration, which the labels do not show, usually redirects all of port 80. Serving `plain` could therefore
-    /// bypass the restrictions of the HTTPS route.
+    /// Returns the route that would match this request on port 443, if it is stricter than `plain`, the route that
+    /// matches on port 80. Traefik's static configuration, which the labels do not show, usually redirects all of
+    /// port 80. Serving `plain` could therefore bypass the restrictions of the HTTPS route.
     pub fn stricter_with_tls(&self, plain: &Route, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
         self.find(true, request).filter(|(_, secure)| secure.is_stricter_than(plain) && !plain.is_https_redirect())
     }
 
-    /// Lists the overrides that involve a service, as far as sample requests built from the rules reveal them.
+    /// Lists the overrides that involve a service. They are found by trying sample requests built from the rules, so
+    /// the list may be incomplete.
     pub fn overrides(&self, service: usize) -> Vec<Override<'_>> {
         let mut found = Vec::new();
         for (owner, route) in self.routes.iter().filter(|(_, route)| !route.is_blocked()) {
@@ -158,7 +159,8 @@ impl RouteTable {
         found
     }
 
-    /// Returns the host itself. For a wildcard, returns an arbitrary host and those that other routes name.
+    /// Returns the host names to use in sample requests for `host`. For a wildcard, these are one made-up name and all
+    /// matching names from other routes.
     fn sample_hosts(&self, host: &Host) -> Vec<String> {
         let mut hosts = vec![host.to_string().replace('*', "any")];
         if host.is_wildcard() {

@@ -340,7 +340,8 @@ fn priority_can_be_negative() {
     assert_eq!(labels, ["traefik.http.routers.odd.priority"; 3], "Traefik ignores all routers of the service");
 }
 
-/// Otherwise, a router that only redirects to HTTPS would also match on port 443.
+/// A router without `tls` must stay on port 80 if the service also has a TLS router. Otherwise, a router that only
+/// redirects to HTTPS would also match on port 443.
 #[test]
 fn plain_router_leaves_https_to_tls_router() {
     let parsed = parse_labels(

@@ -236,7 +236,7 @@ impl<'a> Router<'a> {
             "tls" if value.is_empty() => self.tls = Some(true),
             "tls" if parse_bool(value).is_some() => self.tls = parse_bool(value),
             "tls.certresolver" => self.tls = Some(true),
-            // The default options apply anyway.
+            // `default` names the TLS options that apply anyway, so this label only enables TLS.
             "tls.options" if value == "default" => self.tls = Some(true),
             _ if option.starts_with("tls.domains[") => self.tls = Some(true),
             "entrypoints" => match parse_entry_points(value) {

@@ -101,7 +101,8 @@ fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<LabelProblem>
     let middlewares = &mut route.middlewares;
     middlewares.steps.extend(middlewares.to_https.take().map(MiddlewareStep::RedirectToHttps));
     middlewares.steps.sort_by_key(position);
-    // Without a backend name, the rule distinguishes this cookie from those of the host's other routes.
+    // The default cookie name must differ from those of the host's other routes. Derive it from the backend name, or
+    // from the rule if there is none.
     let server = segment.get("backend").map_or(*rule_text, |(_, backend)| *backend);
     route.middlewares.cookie = route.middlewares.cookie.map(|cookie| cookie.with_default_name(server));
     if !has_errors && let Err(text) = route.check_rule("Host:app.example.org") {

@@ -73,9 +73,9 @@ pub const TABLE: &[AccessRule] = &[
 /// Looks up a node's *current* role in the cluster state. Certificates are valid for months, so this check is what
 /// makes a removal or demotion take effect immediately.
 ///
-/// `issued` identifies the state from which the caller's certificate was issued. A state at that index or later is at
-/// least as current as the certificate; an earlier one may not yet contain the node or its role. The implementation
-/// must verify that the certificate was issued from a state at all ([`IssuanceClaim::from_state`]).
+/// `issued` holds the index of the cluster state from which the caller's certificate was issued. If the local state has
+/// reached that index, it is at least as current as the certificate. Otherwise it may not yet contain the node or its
+/// role. The implementation must verify the claim before it relies on the index ([`IssuanceClaim::from_state`]).
 pub trait Admission: Send + Sync + 'static {
     /// Returns the node's role in the applied state, or `None` if it is not, or no longer, a member.
     fn current_role(&self, node: &NodeId, issued: &IssuanceClaim) -> Option<Role>;

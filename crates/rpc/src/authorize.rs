@@ -45,9 +45,10 @@ pub(crate) struct ClientCert {
     last_check: Mutex<(Arc<Identity>, bool)>,
 }
 
-/// Passes a request to `inner` only if the table allows it, without reading the body first. Every data frame of a
-/// stream is authorized again, so a removed or demoted node also loses its open streams. The body of a unary call is
-/// authorized up to its end, so a caller cannot start a call in time, hold it open and finish it later.
+/// Passes a request to `inner` only if the authorization table allows it, without reading the body first. Every data
+/// frame of a stream is authorized again, so a removed or demoted node also loses its open streams. The body of a unary
+/// call is authorized up to its end, so a caller cannot start a call while authorized and complete it after losing
+/// access.
 #[derive(Clone)]
 pub(crate) struct Authorize<S> {
     pub(crate) inner: S,

@@ -70,8 +70,8 @@ impl Default for ChannelTimings {
     fn default() -> Self {
         ChannelTimings {
             connect_timeout: Duration::from_secs(3),
-            // Detects a dead path in 6 s. This is slower than elections and sessions, which have their own timeouts,
-            // and slow enough that hosts that get CPU time only every few seconds keep their connections.
+            // Detects a dead connection in 6 s. Elections and sessions react sooner, through their own timeouts.
+            // Shorter values would disconnect overloaded hosts that get CPU time only every few seconds.
             keep_alive_interval: Duration::from_secs(2),
             keep_alive_timeout: Duration::from_secs(4),
             fetch_root_timeout: Duration::from_secs(10),
@@ -233,8 +233,8 @@ impl Channels {
             let attestation_key = shared.upgrade().and_then(|shared| shared.attestation_key.borrow().clone());
             let identity = identity.borrow().clone().ok_or(ConnectError::NoIdentity { to })?;
             let subject = format!("this node ({})", identity.node_id);
-            // A certificate that is not valid yet is accepted, because members tolerate an issuer whose clock was
-            // ahead.
+            // Check only the expiry. Members accept a certificate that is not valid yet, because the issuer's clock may
+            // have been ahead.
             if let Some(reason) =
                 ca::validity_error(&subject, (Duration::ZERO, identity.validity().1), clock.unix_now())
             {

@@ -123,8 +123,8 @@ struct Server {
     routes: Routes,
     connections: Arc<Semaphore>,
     anonymous: ConnectionLimiter,
-    /// A separate quota for managers' addresses. When a manager fails, all its workers reconnect to the others at the
-    /// same time, and the manager must not compete with them when it returns.
+    /// A separate quota for managers' addresses. When a manager fails, all its workers reconnect to the other managers
+    /// at the same time. When it comes back, it must not have to compete with those workers for a slot.
     from_managers: ConnectionLimiter,
     /// The cached TLS acceptor and the identity that it was built from.
     tls_acceptor: Mutex<Option<(Arc<Identity>, TlsAcceptor)>>,
@@ -216,7 +216,7 @@ impl Server {
             unary_timeout: self.config.limits.unary_timeout,
         };
         let server = Arc::clone(self);
-        // Boxed, because this task would otherwise reserve memory for the future that it hands over.
+        // Boxed, so that this task does not reserve memory for a large future that may run on another runtime.
         let served = Box::pin(async move { server.serve_http2(tls, connection, slot).await });
         // The certificate, not the address, selects the runtime, because a manager that is new or behind NAT may
         // connect from any address.
@@ -240,7 +240,7 @@ impl Server {
         let mut served = pin!(
             http2::Builder::new(StreamExecutor(streams.clone()))
                 .timer(TokioTimer::new())
-                // The header would read the system clock, and no client uses it.
+                // Generating the `Date` header would read the system clock, and no client uses it.
                 .auto_date_header(false)
                 .max_concurrent_streams(streams_max)
                 .initial_stream_window_size(STREAM_WINDOW.min(window))

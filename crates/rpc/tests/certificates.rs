@@ -262,7 +262,7 @@ async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32)
 
 #[tokio::test]
 async fn attack_08_held_call_fails_after_removal() {
-    // The part of the request that arrives before the removal.
+    // Each case names the part of the request that arrives before the node is removed.
     for (what, checks) in [("the head", 1), ("all but the end", 2)] {
         let (done, reached) = hold_call_open(checks, false).await;
         assert!(done.is_ok() && reached == 1, "{what}: {done:?}");
@@ -303,7 +303,8 @@ async fn expiry_and_clock_skew_are_reported() {
         let status = renew_error(&channels_at(&fixture.world, worker.clone(), now)).await;
         assert!(not_sent(&status) && describe(&status).starts_with(&message), "{what}: {}", describe(&status));
     }
-    // An issuer whose clock was ahead locks no node out: the call reaches the manager, which lacks this service.
+    // A certificate that is not valid yet, as if its issuer's clock was ahead, is accepted. `Unimplemented` shows that
+    // the call reached the manager, which has no CA service in this test.
     assert_eq!(
         renew_error(&channels_at(&fixture.world, worker.clone(), START - 2 * HOUR)).await.code(),
         Code::Unimplemented

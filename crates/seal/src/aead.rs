@@ -52,7 +52,8 @@ fn associated_data(key: KeyId, context: &[u8]) -> Vec<u8> {
     aad
 }
 
-/// The unencrypted prefix of a ciphertext, and the context that binds it to its location.
+/// The unencrypted prefix of a ciphertext, and the authenticated context (such as a file name) that binds the
+/// ciphertext to its location.
 pub(crate) struct Framing<'a> {
     pub(crate) prefix: &'a [u8],
     pub(crate) context: &'a [u8],

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 
-/// The cluster's unlock key, which a key file can be locked with.
+/// The cluster's unlock key and its generation, used to encrypt (lock) a key file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyFileLock {
     /// The key's generation, which increases with every rotation.
@@ -58,7 +58,8 @@ struct KeyFileLocation {
 struct State {
     keys: Vec<DataKey>,
     lock: Option<KeyFileLock>,
-    /// A write failed or was canceled, so the file holds either this state or the attempted one.
+    /// Whether a write failed or was canceled. If so, the file holds either this state or the one that was being
+    /// written.
     in_doubt: bool,
 }
 
@@ -191,7 +192,8 @@ impl KeyStore {
             return Ok(false);
         }
         let mut next = State { lock, ..state.clone() };
-        // At the key limit, locking matters more than a new key. The caller is already retiring old keys.
+        // If the file already holds `KEYS_MAX` keys, lock it without adding one, because locking matters more. The
+        // caller is already retiring old keys.
         if next.lock.is_some() && next.keys.len() < KEYS_MAX {
             next.keys.push(next.new_key(&*self.file.rand, now));
         }

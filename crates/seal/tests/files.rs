@@ -301,7 +301,8 @@ proptest! {
     }
 }
 
-/// A disk that fails at its n-th write. That write may or may not be persisted.
+/// A disk that fails after `writes_left` writes. The first failing write is still persisted if `last_write_persists` is
+/// set.
 struct CrashingDisk {
     writes_left: std::sync::atomic::AtomicI64,
     last_write_persists: bool,

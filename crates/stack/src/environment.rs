@@ -34,7 +34,7 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
     let own = match at.map(|at| &entries[at].node.value) {
         None | Some(Value::Null) => Vec::new(),
         Some(Value::Map(own)) => own.clone(),
-        // The conversion reports the invalid type.
+        // `environment` has an invalid type, which the conversion reports later.
         Some(_) => return,
     };
     if at.is_none() && files.is_none() {
@@ -55,8 +55,8 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
         let value = match &entry.node.value {
             _ if loader.is_stopped() => break,
             Value::Null => loader.variables.get(&entry.key),
-            // Like `docker`, fill empty values only from the environment, so that `.env` cannot re-enable a cleared
-            // variable.
+            // Like `docker`, fill in an empty value only from the user's environment. Using `.env` too would restore a
+            // variable that the file deliberately cleared.
             Value::Text(text) if text.is_empty() => loader.variables.file_source.variable(&entry.key),
             _ => None,
         };
@@ -74,8 +74,8 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
     }
 }
 
-/// Inlines the values of variables that an included file's services, secrets and configs reference only by name,
-/// because the including file may have different values or none.
+/// Inlines the values of variables that an included file's services, secrets and configs reference only by name. They
+/// would otherwise be resolved later, with the defaults of the including file, which may differ or be missing.
 pub(crate) fn inline_variables(tree: &mut Node, loader: &mut Loader<'_>) {
     for kind in ["secrets", "configs"] {
         let Some(Value::Map(objects)) = tree.get_mut(kind).map(|node| &mut node.value) else { continue };

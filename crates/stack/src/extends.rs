@@ -36,8 +36,8 @@ pub(crate) fn resolve(document: &mut Document, loader: &mut Loader<'_>) {
 }
 
 struct ExtendsResolver<'a, 'b> {
-    /// The loaded files, by path relative to the initial file, which has the empty path. `None` if a file could not be
-    /// read.
+    /// The loaded files, by path relative to the file being resolved. That file's own key is the empty string. The
+    /// value is `None` if a file could not be read.
     known: BTreeMap<String, Option<Rc<ServiceIndex>>>,
     loader: &'a mut Loader<'b>,
 }

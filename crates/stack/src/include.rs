@@ -1,5 +1,5 @@
-//! Resolves `include`. Each included file has its own base directory and variable defaults, and the including file
-//! overrides it.
+//! Resolves `include`. Each included file has its own base directory and variable defaults. The including file's values
+//! override those of the files that it includes.
 
 use crate::budget::weight_of_relocation;
 use crate::key_path::KeyPath;
@@ -82,7 +82,7 @@ impl<'a, 'b> Includer<'a, 'b> {
             Some(other) => relative(other),
             None => directory(&relative(entry.paths.first()?)).to_owned(),
         };
-        // The including project's variables override those of included files.
+        // The including project's variable defaults take precedence over those of the included files.
         let mut own = self.defaults(entry, project, &inner, location);
         own.retain(|name, _| !self.loader.variables.defaults.contains_key(name));
         self.loader.variables.defaults.extend(own.clone());

@@ -8,17 +8,17 @@
 //!
 //! Docker accepts this, but YAML 1.2, and therefore our parser, requires the last line to be indented further.
 
-/// The most spaces that are added to a line. It is deeper than any valid file is indented.
+/// The most spaces that are added to a line. No valid file is indented this deeply.
 const MAX_INDENT: usize = 256;
 
 /// The size limit for the re-indented text.
 const MAX_TEXT_BYTES: usize = 16 << 20;
 
-/// Indents continuation lines in brackets and quotes below the value that they belong to. The meaning and the line
+/// Indents continuation lines in brackets and quotes past the column where their value starts. The meaning and the line
 /// numbers do not change.
 ///
-/// This runs only on text that the parser rejected, so it may mishandle rare syntax. Returns `None` if nothing changes
-/// or the result is too long.
+/// This runs only on text that the parser rejected, so mishandling rare syntax is acceptable. Returns `None` if nothing
+/// changes or the result is too long.
 pub(crate) fn reindent(text: &str) -> Option<String> {
     let mut lines =
         Reindenter { result: String::with_capacity(text.len()), state: ScanState::Block, brackets: 0, pad: 0 };

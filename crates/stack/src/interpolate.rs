@@ -47,8 +47,8 @@ enum OperatorKind {
 // === impl Interpolator ===
 
 impl<'a> Interpolator<'a> {
-    /// Parses to the end of the input or, at a `depth` above 0, to the closing brace. Unless `emit` is set, the text is
-    /// only parsed, as for the default of a variable that has a value.
+    /// Parses to the end of the input or, at a `depth` above 0, to the closing brace. If `emit` is false, the text is
+    /// parsed but not added to the result, as for the unused default of a variable that is set.
     fn text(&mut self, depth: usize, emit: bool) -> Result<(), String> {
         let mut open = 0_usize;
         while let Some(at) = self.rest.find(|c: char| c == '$' || (depth > 0 && matches!(c, '{' | '}'))) {

@@ -46,7 +46,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Returns whether loading has failed so often, or grown so large, that no more work should be done.
+    /// Returns whether loading should stop, because there are too many errors or the size budget is exhausted.
     pub(crate) fn is_stopped(&self) -> bool {
         self.errors.len() >= MAX_ERRORS || self.budget.is_exhausted()
     }

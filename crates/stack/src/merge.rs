@@ -71,7 +71,8 @@ fn remove_paths(tree: &mut Node, paths: Vec<&[String]>) {
     });
 }
 
-/// Estimates the work of merging two trees, in units of the budget. Values that only one of them has are moved, not visited.
+/// Estimates the work of merging two trees, as a charge to the size budget. A value that is in only one tree costs just
+/// its key lookup, because it is moved without being visited.
 pub(crate) fn merge_cost(base: &Node, over: &Node) -> usize {
     /// The cost of looking up one key.
     const LOOKUP: usize = 8;

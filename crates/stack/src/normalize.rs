@@ -21,7 +21,8 @@ const PAIRS: &[&str] = &[
 /// Keys that accept a list of names or a map.
 const NAMES: &[&str] = &["services.*.depends_on", "services.*.networks"];
 
-/// Converts each such key to the more general form. Invalid values are left for the conversion to report.
+/// Converts each key that allows several forms to its most general form. Invalid values are left for the conversion to
+/// report.
 pub(crate) fn normalize(node: &mut Node, key_path: &KeyPath<'_>) {
     let normalized = match &node.value {
         Value::List(items) if key_path.matches_any(PAIRS) => map(items, pair),
@@ -76,7 +77,7 @@ fn map(items: &[Node], split: fn(&str) -> (&str, Value)) -> Option<Value> {
 }
 
 fn hosts(entries: &[Entry]) -> Option<Value> {
-    /// The longest host name in DNS. The name is repeated for each of its addresses.
+    /// The longest host name in DNS. The length is limited because the name is copied for each of its addresses.
     const MAX_HOST_BYTES: usize = 253;
     let mut items = Vec::new();
     for entry in entries {

@@ -82,7 +82,7 @@ pub(crate) fn relocate(service: &mut Node, directory: &str) {
         let is_bind = volume.get("type").is_some_and(|kind| kind.value == Value::Text("bind".to_string()));
         let source = if is_bind { volume.get_mut("source") } else { Some(volume) };
         if let Some(Value::Text(text)) = source.map(|node| &mut node.value) {
-            // In the short syntax, a source without a leading dot is a volume name.
+            // Rebase every bind mount. In the short syntax, only a source with a leading dot is a relative path.
             if is_bind {
                 *text = rebase(directory, text);
             } else if text.starts_with('.') {

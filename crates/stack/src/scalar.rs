@@ -43,7 +43,7 @@ fn resolve_plain(text: &str) -> Value {
     match integer(&digits) {
         Some(number) => match i64::try_from(number) {
             Ok(number) => Value::Int(number),
-            // A string preserves all its digits.
+            // The number fits in `u64` but not in `i64`. Keep it as a string, because a float would lose digits.
             Err(_) if u64::try_from(number).is_ok() => Value::Text(number.to_string()),
             Err(_) => float(&digits).map_or_else(|| Value::Text(text.to_string()), Value::Float),
         },

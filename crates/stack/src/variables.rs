@@ -57,8 +57,8 @@ pub(crate) fn interpolate_tree(node: &mut Node, key_path: &KeyPath<'_>, loader: 
                 let advice = format!("set it, or use `${{{name}:-default}}`, or `$$` for a literal dollar sign");
                 loader.note_missing(&name, &node.location, key_path, &advice);
             }
-            // The stack name replaces an unset `COMPOSE_PROJECT_NAME` only where the file gives no default, because the
-            // default may be part of the name of a volume that already holds data.
+            // The stack name replaces an unset `COMPOSE_PROJECT_NAME` only where the file gives no default. Overriding
+            // a default could rename a volume that already holds data.
             if let Some(name) = stack_name.filter(|_| lacks_project_name) {
                 let text =
                     format_args!("`{PROJECT_NAME}` is not set; using `{name}` wherever the file gives no default");

@@ -14,7 +14,8 @@ fn directory() -> PathBuf {
 impl FileSource for RecordedFiles {
     #[allow(clippy::disallowed_methods, reason = "a test's own files")]
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        // The recording refers to secret and config files under this directory, which were not kept.
+        // The recorded output refers to secret and config files under this directory. They are not in the repository,
+        // so use the path as the content.
         if path.starts_with("/stack/") {
             return Ok(path.into());
         }

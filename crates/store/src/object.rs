@@ -25,7 +25,7 @@ kinds! {
     Config,   ConfigId,   "config",  configs,     config,      spec.name;
     Payload,  PayloadId,  "data",    payloads,    payload;
     Network,  NetworkId,  "network", networks,    network,     spec.name;
-    NetworkAttachment, AttachmentId, "task", attachments, attachment; // Docker's term
+    NetworkAttachment, AttachmentId, "task", attachments, attachment; // Docker's messages call an attachment a task.
     Volume,   VolumeName, "volume",  volumes,     volume;
 }
 
@@ -84,9 +84,9 @@ impl Object {
         if self.has_same_user_state(before) { before.meta().last_user_change() } else { 0 }
     }
 
-    /// Returns true if the two objects differ only in status that the swarm writes. The comparison covers the spec as
-    /// users see it, so a client that read the object earlier detects any change to it, whether by a user or by a
-    /// rollback.
+    /// Returns true if the two objects differ only in fields that the swarm maintains, such as the status. Any change
+    /// to the user-visible spec counts as a difference, whether a user or a rollback made it, so that a client with an
+    /// older copy of the object detects it.
     fn has_same_user_state(&self, before: &Object) -> bool {
         match (self, before) {
             (Object::Cluster(a), Object::Cluster(b)) => a.spec == b.spec && has_same_keys(a, b),

@@ -1,5 +1,5 @@
-//! Estimates the size of objects in a snapshot file. Tasks are numerous and change often, so everything except their
-//! spec counts as a fixed size and a status update needs no encoding.
+//! Estimates the size of objects in a snapshot file. Tasks are numerous and change often, so a task counts as its spec
+//! plus a fixed size. A status update then leaves the estimate unchanged and needs no encoding.
 
 use crate::Object;
 use model::TaskSpec;

@@ -18,8 +18,9 @@ pub struct Snapshot {
     /// The estimated size of all objects.
     bytes: u64,
     pub(crate) objects: Objects,
-    /// Objects by kind and name. A name can have several objects, because a transaction without a check can reuse it.
-    /// Lookups must depend only on the objects, since a manager restored from a snapshot has nothing else.
+    /// Objects by kind and name. Several objects can share a name, because a transaction may omit the `NameFree` check.
+    /// All of them are indexed, so that a lookup does not depend on the order of writes, which a manager restored from
+    /// a snapshot does not know.
     names: Index<(Kind, String)>,
     /// The objects that reference each object. See [`Object::references`].
     users: Index<ObjectId>,
@@ -267,8 +268,8 @@ impl Snapshot {
         self.add_to_indexes(&object);
     }
 
-    /// Records the last address that a transaction allocated. Its changes are unordered, so the last address is the one
-    /// furthest after the previous cursor.
+    /// Moves each network's allocation cursor to the last address that a transaction allocated. The deltas are not in
+    /// allocation order, so the last address is taken to be the one furthest after the previous cursor.
     pub(crate) fn advance_address_cursors(&mut self, deltas: &[Delta]) {
         let before = self.last_allocated_addresses.clone();
         // Standalone containers get random addresses, which must not move the cursor.

@@ -25,7 +25,7 @@ fn files(prefix: &str) -> Vec<(String, Vec<u8>)> {
     files
 }
 
-/// The data recorded in the golden files with one number.
+/// The objects and transaction recorded in one version of the golden files.
 struct Sample {
     number: u32,
     transaction: Transaction,

@@ -36,7 +36,7 @@ const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
 /// The variable that passes the path of a build without encryption at rest to the harness.
 const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
 
-/// The parsed command line.
+/// The parsed command line. A "row" is one benchmark, numbered as in [`USAGE`].
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
     /// The binary to measure instead of a new build.

@@ -23,7 +23,7 @@ pub(crate) struct Resources {
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) resources: &'a Resources,
-    /// The name of the log file of the step's commands.
+    /// The name of the log file that the step's commands write to.
     pub(crate) log_name: &'a str,
     /// The time limit of each command.
     pub(crate) timeout: Duration,
@@ -103,7 +103,8 @@ impl<'a> Context<'a> {
         if commands.is_empty() {
             commands = find(self.resources.full_build()?);
         }
-        // The `unit` step skips every target with this name, so a second one would never run.
+        // The `unit` step skips every target with this name, so a second target with the same name would never run.
+        // Require exactly one.
         let [command] = <[Command; 1]>::try_from(commands).map_err(|found| {
             Outcome::failed(format!("expected one test target named `{target}`, found {}", found.len()))
         })?;

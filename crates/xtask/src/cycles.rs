@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The crates that may contain cycles. `docker-api` and `model` consist of data types that contain each other. In `cli`,
-/// the flag table and the functions that it names use each other, and so do several commands.
+/// The crates that may contain cycles. `docker-api` and `model` consist of data types that contain each other. In
+/// `cli`, the flag table refers to functions that use the table in turn, and several commands use each other.
 const EXEMPT: &[&str] = &["cli", "docker-api", "model"];
 
 /// The segments of a path, such as `["node", "join"]`. The crate root is the empty path.

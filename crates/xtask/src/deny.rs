@@ -19,7 +19,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 const DATABASE: &str = "https://github.com/rustsec/advisory-db";
 /// The time limit for testing whether the database is reachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Messages of cargo-deny that mean that it could not load the database.
+/// The cargo-deny messages that indicate a failure to load the advisory database.
 const UNREACHABLE_MESSAGES: [&str; 4] =
     ["failed to fetch advisory database", "failed to load advisory database", "Could not resolve host", "IO error"];
 

@@ -64,9 +64,9 @@ fn sources() -> Vec<(String, String)> {
     files.iter().filter_map(read).collect()
 }
 
-/// Finds the first source for the suite `codename` in a file, and returns the name and content of a file that has
-/// [`SUITE`] instead. Supports the one-line format (`deb URI SUITE COMPONENT…`) and the deb822 format of `.sources`
-/// files.
+/// Finds the first APT source for the suite `codename` in `text`, and returns the name and content of a new source file
+/// that uses [`SUITE`] instead. Supports the one-line format (`deb URI SUITE COMPONENT…`) and the deb822 format of
+/// `.sources` files.
 fn with_newest_suite(file: &str, text: &str, codename: &str) -> Option<(&'static str, String)> {
     if !file.ends_with(".sources") {
         let words = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());

@@ -47,7 +47,8 @@ pub(crate) fn double_run(context: Context) -> StepResult {
     for (layer, seed) in [("2", "1"), ("2", "2"), ("3", "1"), ("3", "2")] {
         let trace = || {
             let simulator = context.binary_command(SIMULATOR)?;
-            // Only standard output is compared, so this cannot use a log file and the timeout that comes with it.
+            // `run::logged` has a timeout, but mixes standard error into its log. Only standard output is compared, so
+            // use `timeout(1)` instead.
             let mut command = Command::new("timeout");
             command.arg(context.timeout.as_secs().to_string()).arg(simulator.get_program());
             run::output(command.args(["--layer", layer, "--seed", seed, "--trace"])).map_err(Outcome::failed)

@@ -81,9 +81,9 @@ pub(crate) const EXTENDED: &[Step] = &[
 /// Former names of steps that still work, each with its current name.
 pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bugs")];
 
-/// The conformance tests of the extended tier. The default tier runs all others.
+/// The conformance tests that run only with `--all`. All others run by default.
 const CLIENT_TESTS: &[&str] = &["clients::", "portainer::"];
-/// The chaos tests of the extended tier. The default tier runs all others.
+/// The chaos tests that run only with `--all`. All others run by default.
 const SLOW_CHAOS_TESTS: &[&str] = &["networks::", "routes::", "key_rotations"];
 
 /// The test modules of `engine` and `agent` that use a real Docker Engine.

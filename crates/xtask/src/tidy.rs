@@ -4,7 +4,7 @@ use crate::{cited_tests, compatibility_table, cycles, features, layers, run, sec
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A longer source file must be split.
+/// The maximum number of lines in a Rust file.
 const MAX_FILE_LINES: usize = 700;
 /// The directories that the rules apply to.
 const CHECKED_DIRECTORIES: &[&str] =

@@ -1,4 +1,4 @@
-//! The `unit` step: runs every test executable that has no step of its own.
+//! The `unit` step of `cargo xtask test`: runs every test executable that no other step runs.
 //!
 //! Most of these tests wait more than they compute, so several executables run concurrently.
 

@@ -1,4 +1,5 @@
-//! Compose files: any input is either loaded or rejected, and a loaded file survives a round trip through YAML.
+//! Fuzzes the Compose file loader. Any input must be either loaded or rejected, and a loaded file must survive a round
+//! trip through YAML.
 
 use super::{InputRunner, Target, ensure, texts};
 use stack::{FileSource, ProjectDirectory, Source, convert, load, to_yaml};

@@ -95,7 +95,7 @@ fn start() -> InputRunner {
         ensure(reply[..2] == input[..2], || describe("has another ID"))?;
         ensure(reply[2] & RESPONSE != 0, || describe("lacks the QR flag"))?;
         ensure(input != web || contains(&reply, &WEB_RECORD), || describe("lacks the address of `web`"))?;
-        // A response repeats the question, which can contain any bytes.
+        // A response repeats the question, so skip this check if the query itself contains the address of `vault`.
         ensure(!contains(&reply, &VAULT_RECORD) || contains(input, &VAULT_RECORD[2..]), || {
             describe("reveals an address on another network")
         })

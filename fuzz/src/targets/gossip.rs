@@ -62,7 +62,7 @@ fn corpus() -> Vec<Vec<u8>> {
     let whole =
         new_receiver().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("the payload fits in one datagram");
     let mut inputs = vec![[&[0][..], &whole].concat()];
-    // Chitchat's empty bad-cluster message, and prefixes of its other messages.
+    // Payloads: chitchat's `BadCluster` message, which has no body, and truncated forms of its other messages.
     for payload in
         [&[3][..], &[0, 0, 0], &[1, 0, 0, 0, 0], &[2, 0, 0], &[0, 1, 0, 25], b"\x00\x00\x09cluster-1\x00\x00"]
     {

@@ -28,9 +28,9 @@ const CALLS: [&str; 3] = [
     "/swarmlite.dispatcher.v1.Dispatcher/Assignments",
     "/swarmlite.dispatcher.v1.Dispatcher/UpdateTaskStatus",
 ];
-/// The first input byte that selects a report to the leader.
+/// An input that starts with this byte is a report to the leader.
 const REPORT: u8 = 3;
-/// The first input byte that selects a call whose body already includes the gRPC frame header.
+/// An input that starts with this byte is a call whose body already includes the gRPC frame header.
 const RAW: u8 = 4;
 
 pub(super) const TARGET: Target = Target {

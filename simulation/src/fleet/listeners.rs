@@ -1,5 +1,5 @@
-//! Nodes that subscribe to network membership. A thousand member lists do not fit in one host's memory, so these nodes
-//! count the updates and discard them.
+//! Simulated nodes that subscribe to network membership updates, to measure their traffic. A thousand member lists do
+//! not fit in one host's memory, so these nodes count the bytes of each update and discard it.
 
 use agent::{ManagerConnector, SessionInfo};
 use bytes::Bytes;

@@ -278,8 +278,8 @@ fn now() -> model::Timestamp {
     model::Timestamp::from_unix(seams::real::env().clock.unix_now())
 }
 
-/// Creates or scales the services and waits until their tasks run. With `create` set to `Some(published)`, creates
-/// them, with a published port if `published` is true. With `None`, scales the existing ones.
+/// Creates or scales the services, and waits until their tasks run. If `create` is `None`, the existing services are
+/// scaled. Otherwise they are created, and `Some(true)` gives each one a published port.
 #[allow(clippy::disallowed_methods)] // measures real time
 async fn create_or_scale_services(
     store: &dyn StoreClient,

@@ -1,4 +1,5 @@
-//! A scenario in which managers are starved of CPU time. They stall in turn and must still keep a leader.
+//! A scenario in which managers are starved of CPU time. The managers stall in turn, and the cluster must still keep a
+//! leader.
 
 use super::faults::{RELIABLE_NETWORK, Scenario};
 use super::manager::ManagerProcess;

@@ -54,8 +54,8 @@ pub(super) struct ManagerProcess {
     pub(super) client: Arc<SimStore>,
     pub(super) group: Arc<TaskGroup>,
     clock: Arc<SkewedClock>,
-    /// The term of the latest known leader. The current term is unsuitable, because a term without an elected leader
-    /// can be lost in a crash.
+    /// The latest term in which this process knew a leader. Assignments use it instead of the current Raft term,
+    /// because a crash can roll back a term that had no leader.
     leader_term: AtomicU64,
     /// Set while this process is the leader.
     leader_state: Mutex<Option<Arc<LeaderState>>>,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient as _;
 
-/// L13: how long a connected majority may take to acknowledge a write.
+/// How long a connected majority may take to acknowledge a write (L13 in `docs/internals/specification.md`).
 const RECOVERY_MAX: Duration = Duration::from_secs(20);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -28,9 +28,9 @@ pub(super) enum Topology {
     Chain,
     /// One member of the majority reaches every manager. The managers outside the majority reach only that hub.
     Hub,
-    /// The leader's messages arrive everywhere, and nothing arrives at the leader.
+    /// The leader's messages reach every manager, but the leader receives nothing.
     DeafLeader,
-    /// Every message arrives at the leader, and its own arrive at one manager only.
+    /// The leader receives every message, but its own messages reach only one manager.
     MuteLeader,
 }
 

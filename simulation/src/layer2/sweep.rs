@@ -17,7 +17,8 @@ const EXIT_FAILED: u8 = 1;
 /// Exit code for an injected bug that no seed caught.
 const EXIT_NOT_CAUGHT: u8 = 3;
 
-/// A sweep of this many seeds must cover every fault kind and control-loop action (M3).
+/// A sweep of this many seeds must cover every fault kind and control-loop action (M3 in
+/// `docs/internals/specification.md`).
 // Promise: M3
 const FULL_COVERAGE_SEEDS: u64 = 1000;
 

@@ -197,7 +197,8 @@ impl User {
                 proposal_outcome(process.client.propose(tx).await)
             })
             .await;
-        // The service that was read has been removed, but another one with the same name may exist by now.
+        // `Absent` only means that the service that was read has been removed. Another one with the same name may exist
+        // by now, so record the outcome as `Refused`.
         let outcome = match updated.and_then(outcome_or_unknown) {
             Some(Outcome::Absent) => Some(Outcome::Refused),
             outcome => outcome,
@@ -414,7 +415,7 @@ fn network_spec(name: &str) -> NetworkSpec {
 // === impl Connectivity ===
 
 impl Connectivity {
-    /// Adds the port and those networks that currently exist to `spec`.
+    /// Sets the networks and the published port in `spec`, skipping networks that do not exist in `state`.
     fn apply_to(&self, state: &Snapshot, spec: &mut ServiceSpec) {
         let existing = state.networks().filter(|n| self.networks.contains(&n.spec.name.as_str()));
         let request = |network: &Arc<Network>| NetworkRequest {

@@ -39,7 +39,7 @@ pub(super) struct Checker {
     leader_changes: u64,
 }
 
-/// The subscriptions to one run of a manager.
+/// The checker's subscriptions to a manager, valid until that manager stops.
 struct ObservedManager {
     watch: ManagerWatch,
     changes: Changes,
@@ -87,8 +87,8 @@ impl Checker {
             self.check_manager(i, faults, &mut violations);
             self.check_agent(i, &mut violations);
         }
-        // Check networks last: anything that a node has received was applied by a manager, so it has been observed
-        // above.
+        // Check networks last. Everything that a node has received was first applied by a manager, so the loop above
+        // has already recorded it.
         for host in &self.hosts {
             if let Some((id, _)) = self.names.iter().find(|(_, name)| **name == host.name) {
                 violations.extend(self.networks.check(host, id));

@@ -21,8 +21,8 @@ const HOSTS: usize = 5;
 const MANAGERS: usize = 3;
 /// The shortest certificate validity that is allowed.
 const EXPIRY: Duration = Duration::from_secs(3600);
-/// The size of each jump of all clocks. Every node starts to renew before the final fifth of the validity period, so a
-/// jump must be shorter than that fifth.
+/// The size of each jump of all clocks. It must be less than a fifth of the validity period: a node may wait until only
+/// that fifth remains before it renews, and a longer jump could skip past the expiry.
 const CLOCK_JUMP: Duration = Duration::from_secs(600);
 /// The time between jumps. Nodes check their certificates at least once a minute.
 const JUMP_INTERVAL: Duration = Duration::from_secs(75);

@@ -258,8 +258,8 @@ impl FaultInjector {
                 true
             }
             FaultKind::SlowDisk => {
-                // Slow down one disk or those of all managers, because only writes that a majority has not synced can
-                // be lost.
+                // Sometimes slow down the disks of all managers instead of just one, because a write can be lost only
+                // while a majority has not synced it.
                 let targets = if self.rand.chance(500) { 0..self.managers } else { i..i + 1 };
                 for i in targets {
                     let times = self.rand.between(5, 100) as u32;

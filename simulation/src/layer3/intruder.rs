@@ -1,6 +1,6 @@
-//! A simulated attacker that checks authorization (S25 to S27). It copies the keys of workers, managers, and nodes that
-//! are later demoted or removed. It then tries every call in the authorization table and some that are not listed, with
-//! and without forged identity metadata.
+//! A simulated attacker that checks authorization (S25 to S27 in `docs/internals/specification.md`). It copies the keys
+//! of workers, managers, and nodes that are later demoted or removed. It then tries every call in the authorization
+//! table and some that are not listed, with and without forged identity metadata.
 
 use super::host::SimHost;
 use super::net::{SimNet, UdpFaults};
@@ -119,8 +119,8 @@ impl Intruder {
         let Some(before) = state() else { return };
         let Some(without_claims) = probe_call.call(false).await else { return };
         let claimed = probe_call.call(true).await;
-        // A node that was promoted during the call is admitted legitimately, so report a violation only if it holds in
-        // the states both before and after the call.
+        // If the node was promoted during the call, admitting it is correct. Report a violation only if the call was
+        // forbidden in both the earlier and the later state.
         let Some(after) = state() else { return };
         let mut violations = Vec::new();
         for admitted in [Some(without_claims), claimed].into_iter().flatten() {

@@ -1,5 +1,6 @@
-//! Checks the hosts' network state against the managers' state. A host never knows more than it needs (S35, S36), and
-//! matches the state exactly after convergence (L12).
+//! Checks the hosts' network state against the managers' state. A host must never receive more than it needs (S35,
+//! S36), and must match the managers' state exactly after convergence (L12). The IDs refer to
+//! `docs/internals/specification.md`.
 
 use super::checker::task_of;
 use super::host::SimHost;

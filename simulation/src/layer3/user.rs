@@ -15,8 +15,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Users share a few service names, so that their operations conflict. Like Docker's, the API also looks services up by
-/// ID prefix. Each name therefore contains a hyphen, which IDs never do.
+/// Users share a few service names, so that their operations conflict. Each name contains a hyphen, so that the API
+/// cannot mistake it for an ID prefix: IDs have no hyphens.
 const SERVICE_NAMES: [&str; 4] = ["the-web", "the-api", "the-db", "the-job"];
 /// Images with special behavior in the embedded engine: some are slow to pull, and some ignore the stop signal.
 const IMAGES: [&str; 5] = ["web:1", "web:2", "web:3", "slow:800", "stubborn"];

@@ -43,8 +43,8 @@ fn plans_travel_bug_is_caught() {
 // Promise: raft-patience
 #[test]
 fn rotating_stalls_do_not_prevent_writes() {
-    // No two of the three managers ever run at the same time, so a read takes two periods and the following write two
-    // more.
+    // No two of the three managers ever run at the same time, so a read takes two stall periods, and the write after it
+    // takes two more.
     let schedule = StallSchedule { stall: Duration::from_secs(1), period: Duration::from_millis(1500) };
     let duration = Duration::from_secs(60);
     let run = |seed| cpu_starvation::run(seed, schedule, duration).unwrap_or_else(|f| panic!("seed {seed}: {f}"));

@@ -1,7 +1,7 @@
 //! Tests that run simulations. This file tests the simulator binary: its output and its determinism.
 //!
-//! A unit test that reaches Raft or a whole layer would make the compiler generate that code a second time, so such
-//! tests belong here.
+//! Put any test that runs Raft or a whole layer here. As a unit test, it would make the compiler generate all that code
+//! a second time.
 
 mod layer2;
 mod raft_group;

@@ -4,7 +4,7 @@ use crate::manager::{MockManager, MockResponse, id};
 use serde_json::json;
 use swarmlite_tests::Outcome;
 
-/// Returns a plan with one change.
+/// Returns a dry-run (`?plan=1`) response with one change.
 fn plan_response() -> MockResponse {
     let plan = json!({
         "Changes": 1, "Objects": ["something changes"], "Services": [], "Unplaced": [], "Landing": [], "Steps": [],
@@ -33,7 +33,7 @@ async fn removing_a_down_node_does_not_force() -> Outcome<()> {
     browser.close().await
 }
 
-/// Responds to requests for a plan to create a service.
+/// Responds to dry runs of service creation. The name `taken` causes a conflict.
 fn respond_to_create(request: &str) -> Option<MockResponse> {
     let is_taken = request.contains("\"Name\":\"taken\"");
     let response = || {
@@ -155,7 +155,8 @@ const WITHOUT_DIGEST: [[&str; 3]; 3] = [
     ["my/away:1@sha256:aaaa", "the service keeps its current version", "\"Image\":\"my/away:1@sha256:aaaa\""],
 ];
 
-/// Responds to updates of those images. The engine reports a registry's denial as its own error.
+/// Responds to updates of the [`WITHOUT_DIGEST`] images. The engine reports a registry's denial with status 500, not
+/// 401.
 fn respond_without_digest(request: &str) -> Option<MockResponse> {
     let failed =
         |reason: &str| MockResponse::json(500, &json!({"message": format!("Head \"https://registry/v2/\": {reason}")}));

@@ -16,7 +16,7 @@ const ENV_KILLS: &str = "SWARMLITE_TEST_KILLS";
 /// The default seed for the timing of the kills. The chosen times are printed.
 const SEED: u64 = 20;
 const ENV_SEED: &str = "SWARMLITE_TEST_SEED";
-/// The number of concurrent updates. Each starts at a different time, so one kill tests this many points.
+/// The number of concurrent updates. They start at different times, so one kill interrupts each at a different stage.
 const SERVICES: usize = 5;
 const REPLICAS: usize = 6;
 /// Images of the embedded engine: one that keeps running, and one that exits with code 3 after a second.
@@ -89,7 +89,8 @@ async fn run_baseline(cluster: &Cluster) -> Outcome<(Value, Duration)> {
     }
 }
 
-/// Starts each update at its offset before the leader is killed, largest offset first. Returns the final states.
+/// Starts one update per offset, that long before it kills the leader. `offsets` must be in descending order. Returns
+/// the final states.
 async fn run_with_leader_kill(cluster: &mut Cluster, offsets: &[Duration]) -> Outcome<Vec<Value>> {
     let leader = cluster.leader().await?;
     let api = cluster.nodes[other_managers(leader)[0]].api();

@@ -1,5 +1,6 @@
-//! Tests the unmodified `docker exec` through managers whose engine does not have the container. The worker has its own
-//! engine. Its session is with one of the two managers, so requests to the other one are relayed.
+//! Tests the unmodified `docker exec` through managers whose engine does not have the container. The container runs on
+//! a worker with a separate engine. The worker has a session with only one of the two managers, so the other manager
+//! must relay its requests.
 
 use super::check_contains;
 use std::process::Command;
@@ -186,7 +187,7 @@ async fn check_event_replay(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
         let nanos = event["timeNano"].as_u64().ok_or("the event has no timestamp")?;
         let replayed = events(two, &format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)).await?;
         let rest: Vec<&str> = all.lines().skip(at).collect();
-        // Events of the same commit have the same timestamp.
+        // Events of one commit share a timestamp, so the replay may also include earlier events of that commit.
         if !replayed.trim_end().ends_with(&rest.join("\n")) {
             return Err(format!("replaying from event {at} returned:\n{replayed}\nall events:\n{all}"));
         }

@@ -139,8 +139,8 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     check_policy_fields(cli, cluster, &engine).await
 }
 
-/// Checks the settings that Docker's services lack, which labels enable if the swarm's policy allows them. Also checks
-/// the swarm's default log driver on a global service.
+/// Checks container settings that Docker's service spec lacks. Service labels set them, if the swarm's policy allows
+/// it. Also checks that a global service gets the swarm's default log driver.
 async fn check_policy_fields(cli: &Cli, cluster: &Cluster, engine: &Engine) -> Outcome<()> {
     let one = &cluster.nodes[0];
     let create = [

@@ -8,7 +8,8 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::engine::{Engine, TASK_LABEL};
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Outcome, image, wait};
 
-/// Allows for restarts: tasks start one at a time, and an agent exits if it finds no peer within three seconds.
+/// How long the agents may take to find each other. It allows for restarts: tasks start one at a time, and Portainer's
+/// agent exits if it finds no peer within three seconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const PORT: &str = "9001";
 

@@ -315,7 +315,7 @@ async fn check_in_place_update(cli: &Cli, manager: &Node) -> Outcome<()> {
     check_contains(&docker.ok(manager, &["exec", &name, "/web", "look", "/etc/site.conf"]).await?, "listen 81")
 }
 
-/// Checks configs of the maximum size, which together exceed one message between nodes.
+/// Checks several configs of the maximum size, which together exceed the size limit of one message between nodes.
 async fn check_large_configs(cli: &Cli, manager: &Node) -> Outcome<()> {
     log_step("five configs of 1000 KiB in one service");
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;

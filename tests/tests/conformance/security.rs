@@ -192,7 +192,8 @@ async fn autolock_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     cli.fails(one, &show_unlock_key, 1, "no unlock key is set").await
 }
 
-/// Kills and restarts a manager until it comes up locked. An early restart can happen before it has locked its keys.
+/// Kills and restarts a manager until it comes up locked. Retries are needed because the manager may be killed before
+/// it has encrypted its keys with the unlock key.
 async fn restart_until_locked(cluster: &mut Cluster, index: usize) -> Outcome<()> {
     for _ in 0..10 {
         cluster.nodes[index].kill()?;

@@ -11,7 +11,8 @@ pub(super) type LogStream = BoxStream<'static, Result<LogChunk, EngineError>>;
 
 /// Longer lines remain split.
 const MAX_LINE_BYTES: usize = 1 << 20;
-/// Limit on the bytes buffered while selecting the last lines. Beyond it, everything that the engine returns is sent.
+/// Limit on the bytes that `tail` buffers. Beyond it, `tail` stops counting lines and sends everything that the engine
+/// returns.
 const MAX_TAIL_BYTES: usize = 16 << 20;
 
 /// Joins fragments into lines. A fragment is a chunk that does not end with a newline.

@@ -22,7 +22,7 @@ pub(crate) struct TaskPayloads {
 /// A runner's record of its task's files.
 #[derive(Debug, Default)]
 pub(crate) struct FileState {
-    /// The version note of the written files; `None` if they have not been checked.
+    /// The `version_note` of the files on the host; `None` if they have not been checked.
     written_note: Option<String>,
     /// Whether the files were removed.
     removed: bool,

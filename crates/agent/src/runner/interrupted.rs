@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 /// Tracks whether a container's exit coincided with an engine outage.
 #[derive(Debug, Default)]
 pub(crate) struct ExitTracker {
-    /// The engine loss count when the container was last seen running or was about to start. If the count is unchanged,
-    /// the engine was up when the container exited.
+    /// The value of `engine_losses` (how often the agent lost contact with the engine) when the container was last seen
+    /// running or was about to start. If it has not changed since, the engine was up when the container exited.
     pub(super) losses_while_running: Option<u64>,
     /// Whether the container exited with code 0 because the engine stopped it, as far as is known.
     pub(super) was_interrupted: bool,
@@ -23,7 +23,7 @@ impl Runner {
         self.context.engine_losses.load(Ordering::Relaxed)
     }
 
-    /// Updates the tracker after an inspection. `losses` is the engine loss count from before the inspection.
+    /// Updates the tracker after an inspection. `losses` is the value of `engine_losses` from before the inspection.
     pub(super) async fn track_exit(&mut self, observed: &ObservedContainer, losses: u64) -> Result<(), EngineError> {
         let ObservedContainer::Present(container) = observed else { return Ok(()) };
         if container.phase == ContainerPhase::Running {

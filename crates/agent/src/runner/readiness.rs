@@ -14,13 +14,14 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a container without a health check to listen. Many never do.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same timeout for a service that publishes ports, and is therefore expected to listen.
+/// Replaces `LISTEN_TIMEOUT` for a service that has ingress ports or HTTP routes, and is therefore expected to listen.
 const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Draining ends after this long without a new connection. Until then, some node presumably still routes to the
-/// container. It is long enough that one of four containers sharing 50 connections per second rarely sees such a gap by
-/// chance.
+/// Draining ends after this long without a new connection. While connections keep arriving, some node presumably still
+/// routes to the container. A gap this long rarely occurs by chance, even if four containers share only 50 connections
+/// per second.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// The limit for draining, equal to Docker's fixed delay. Clients that still connect got the address elsewhere.
+/// Upper limit on the wait for connections to stop, equal to Docker's fixed delay. A client that still connects after
+/// that got the container's address from another source.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
 /// The state of a container's readiness wait and draining.

@@ -39,7 +39,8 @@ impl Runner {
     pub(super) async fn start(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         let Some(id) = self.container.clone() else { return Ok(()) };
         match self.start_container(directive, &id).await {
-            // A container that was never started does not keep its networks from being pruned.
+            // A prune can remove the networks of a container that has not started yet. Remove the container, so that it
+            // is created again with its networks.
             Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => {
                 (self.attempts.is_unstarted, self.observed) = (true, ObservedContainer::Unknown);
                 self.context.engine.remove(&id).await?;

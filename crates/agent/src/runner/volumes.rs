@@ -1,8 +1,9 @@
-//! Keeps a container from starting while the container of a stopped or removed task still writes to one of its named volumes.
+//! Keeps a container from starting while the container of a stopped or removed task still writes to one of its named
+//! volumes.
 //!
-//! Managers order the tasks of one slot, but not those of a removed service and its successor. The engine is the source of truth here,
-//! because a restarted agent has no record of removed tasks. Only containers that are being stopped are waited for, so tasks cannot
-//! wait for each other.
+//! Managers sequence the tasks within a slot, but not the tasks of a removed service and the service that replaces it.
+//! The engine is the source of truth here, because a restarted agent has no record of removed tasks. A task waits only
+//! for containers that are being stopped, so tasks cannot deadlock.
 
 use super::{Runner, TaskDirective};
 use crate::{names, step};

@@ -29,7 +29,7 @@ pub(crate) fn sh(script: &str) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-/// Builds an image from a static busybox, with links for these command names.
+/// Builds an image from a static busybox, with a symlink in `/bin` for each of the space-separated command `names`.
 pub(crate) fn make_image(image: &str, names: &str) {
     sh(&format!(
         "set -e; for b in /bin/busybox /usr/bin/busybox; do [ -e $b ] && busybox=$b; done; \

@@ -191,8 +191,8 @@ pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<C
     Ok(to)
 }
 
-/// Applies a client's Raft settings to the current ones. A tick count of 0 is invalid in Docker and so means
-/// "unchanged", but 0 is a valid number of old snapshots.
+/// Applies a client's Raft settings to the current ones. A tick count of 0 is invalid in Docker, so it means
+/// "unchanged" here. `keep_old_snapshots` can validly be 0, so it stays unchanged only if it is omitted.
 fn raft(sent: &RaftConfig, to: &RaftSettings) -> Result<RaftSettings, InvalidRaftSettings> {
     let or = |sent: i64, now: u32| if sent == 0 { i64::from(now) } else { sent };
     let settings = RaftSettings {

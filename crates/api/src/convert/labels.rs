@@ -113,7 +113,8 @@ pub(super) fn extensions(
     })
 }
 
-/// Validates the label of a secret, config or service that selects how new data is rolled out.
+/// Validates the [`UpdateBy`] label of a secret, config or service. The label selects how new secret or config data is
+/// rolled out to tasks.
 pub(crate) fn check_update_label(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
     UpdateBy::from_labels(labels).map(drop).map_err(Failure::invalid)
 }

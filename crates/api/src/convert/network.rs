@@ -192,8 +192,8 @@ pub(super) fn requests_in(
     Ok(requests)
 }
 
-/// Rejects attachment options that would have no effect on a swarm network. An attachment that the service already has stays valid, so
-/// that a service from an earlier release can still be updated.
+/// Rejects attachment options that would have no effect on a swarm network. The service's existing attachments are
+/// exempt, so that a service created by an earlier release can still be updated.
 pub(super) fn check_requests(state: &Snapshot, service: &str, requests: &[NetworkRequest]) -> Result<(), Failure> {
     let stored = lookup::service_exact(state, service).map_or(&[][..], |s| &s.spec.task.networks);
     let is_new = |r: &&NetworkRequest| matches!(r.network, NetworkTarget::Swarm(_)) && !stored.contains(r);
@@ -201,7 +201,7 @@ pub(super) fn check_requests(state: &Snapshot, service: &str, requests: &[Networ
     requests_out(&new).iter().find_map(unsupported_in_attachment).map_or(Ok(()), |e| Err(Failure::bad_request(e)))
 }
 
-/// Returns a warning for each attachment whose options [`check_requests`] has accepted although they have no effect.
+/// Returns a warning for each attachment that [`check_requests`] accepted although its options have no effect.
 pub(crate) fn ignored_attachment_options(requests: &[NetworkRequest]) -> impl Iterator<Item = String> {
     let warning = |a| Some(format!("ignoring an option: {}", unsupported_in_attachment(&a)?));
     requests_out(requests).into_iter().filter_map(warning)
@@ -295,8 +295,8 @@ pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> 
     })
 }
 
-/// Validates the driver options. Unknown dotted names belong to other drivers and are allowed; an unknown short name is
-/// meant for this driver and is rejected.
+/// Validates the driver options. An unknown name with a dot is assumed to belong to another driver, and is allowed. An
+/// unknown name without a dot is rejected.
 fn check_options(options: &BTreeMap<String, String>) -> Result<(), Failure> {
     if let Some(unknown) = options.keys().find(|name| !name.contains('.') && *name != NetworkSpec::ENCRYPTED) {
         return Err(Failure::bad_request(format_args!(
@@ -315,8 +315,8 @@ fn check_options(options: &BTreeMap<String, String>) -> Result<(), Failure> {
     }
 }
 
-/// Returns a warning that names the options of other drivers, or an empty text. As in Docker they are stored and have no effect:
-/// Compose files written for a bridge network often contain them.
+/// Returns a warning that lists the options meant for other drivers, or an empty string if there are none. As in
+/// Docker, such options are stored but have no effect. Compose files written for a bridge network often contain them.
 pub(crate) fn ignored_options(spec: &NetworkSpec) -> String {
     let names = spec.options.keys().map(String::as_str);
     let ignored: Vec<&str> = names.filter(|name| ![MTU, NetworkSpec::ENCRYPTED].contains(name)).collect();

@@ -75,8 +75,8 @@ fn limits_in(l: docker_api::Limit) -> Result<Limits, Failure> {
     Ok(Limits { nano_cpus: l.nano_cpus, memory_bytes: l.memory_bytes, pids: l.pids })
 }
 
-/// Splits generic resource requests into counted and named ones. A task can only request an amount of a kind, not
-/// specific resources. Named requests are accepted, as in SwarmKit, which never finds a node for them.
+/// Splits generic resource requests into counted and named ones. Only counted requests (an amount of a kind) can be
+/// scheduled. As in SwarmKit, a request for a named resource is accepted, but no node ever satisfies it.
 fn generic_in(
     requested: Vec<docker_api::GenericResource>,
 ) -> Result<(Vec<GenericRequest>, Vec<GenericResource>), Failure> {

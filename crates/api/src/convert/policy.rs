@@ -126,7 +126,8 @@ fn reserved(text: &str) -> Option<Vec<ReservedHost>> {
 
 const EXPECTED_NODES: &str = "managers, all, off, or comma-separated constraints such as node.labels.edge==true";
 
-/// Parses the constraints that select proxy nodes. The inner `None` means no node.
+/// Parses the constraints that select proxy nodes. Returns `None` for invalid text, and `Some(None)` if the proxy is
+/// off.
 fn route_nodes(text: &str) -> Option<Option<Vec<Constraint>>> {
     match text {
         "off" | "" => Some(None),

@@ -73,8 +73,8 @@ pub(crate) fn service_spec(
         route_limits: extensions.route_limits,
     };
     let is_host_or_none = |r: &NetworkRequest| !r.network.has_own_interface();
-    // Ignore Traefik labels on the network `host` or `none` instead of rejecting them: Traefik itself could not reach
-    // such a service either.
+    // If the service is on the network `host` or `none`, ignore its Traefik labels instead of rejecting them: Traefik
+    // itself could not reach such a service either.
     spec.has_traefik_routes &= !spec.task.networks.iter().any(is_host_or_none);
     if spec.task.networks.iter().any(is_host_or_none) && spec.mesh_ports().next().is_some() {
         return Err(Failure::invalid(
@@ -209,10 +209,10 @@ fn update_config(c: docker_api::UpdateConfig) -> Result<UpdateConfig, Failure> {
     })
 }
 
-/// Sets the ports' host addresses from the label, which stays as it was sent.
+/// Sets the ports' `host_ips` from the host IP label, and leaves the label unchanged.
 fn apply_host_ip_label(spec: &mut docker_api::ServiceSpec) -> Result<(), Failure> {
-    // Clients that do not know `HostIPs` would drop it in their next update, which would open the port on all
-    // addresses.
+    // Reject `HostIPs` in a spec. A client that does not know the field would drop it in its next update, which would
+    // open the port on all addresses.
     if spec.endpoint_spec.iter().flat_map(|e| &e.ports).any(|port| !port.host_ips.is_empty()) {
         return Err(Failure::invalid(format_args!(
             "EndpointSpec: HostIPs is read-only: set the service label {} instead",

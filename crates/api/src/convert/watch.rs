@@ -16,7 +16,7 @@ const ERROR_CHARS_MAX: usize = 200;
 pub(crate) struct ChangeSet {
     /// Whether any object may have changed.
     pub(crate) all: bool,
-    /// The route faults of any service may have changed.
+    /// Whether the route faults of any service may have changed.
     pub(crate) routes: bool,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) services: BTreeSet<ServiceId>,
@@ -100,7 +100,7 @@ fn job_progress(state: &Snapshot, s: &model::Service) -> Option<(u64, u64, u64)>
         Mode::Replicated { .. } | Mode::Global => return None,
     };
     let iteration = s.progress.job.map(|job| job.iteration);
-    // Count the best task of each slot, because a failed task may have a live replacement.
+    // Count each slot once, by its most successful task, because a failed task may have a live replacement.
     let mut slots = BTreeMap::new();
     for task in state.tasks_of_service(&s.id).filter(|task| task.job_iteration == iteration) {
         let rank = match task.status.state {

@@ -153,8 +153,9 @@ impl Api {
         matching.peek().is_some() && matching.all(|n| n.labels.contains_key(SWARM_NETWORK_LABEL))
     }
 
-    /// Replaces the IDs of predefined networks with their names, as moby does (`daemon/cluster/networks.go`). Clients
-    /// that consult the network list send this engine's IDs, which differ on every node.
+    /// Replaces the IDs of predefined networks with their names, as moby does (`daemon/cluster/networks.go`). A client
+    /// that looks such a network up in the network list sends the local engine's ID for it, which is not valid on other
+    /// nodes.
     pub(crate) async fn resolve_predefined_networks(&self, sent: &mut ServiceSpec) {
         // Old clients list the networks in the service spec instead of the task template.
         for endpoint in sent.task_template.networks.iter_mut().chain(&mut sent.networks) {
@@ -173,8 +174,8 @@ impl Api {
         Some(network.name)
     }
 
-    /// Replaces a service change's "network not found" error with a more specific one if the network is local to this
-    /// node's engine.
+    /// If a service change failed with "network not found" and this node's engine has a local network with that name or
+    /// ID, returns an error that explains that services need a swarm-scoped network.
     pub(crate) async fn explain_local_network<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
         let Err(failure) = result else { return result };
         let named = failure.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
@@ -228,8 +229,9 @@ impl Api {
     }
 }
 
-/// Returns whether `name` is an engine's name for a backing network of `network`. If the plain name was taken, a prefix
-/// of the network ID is appended.
+/// Returns whether `name` is an engine's name for a backing network of `network`. That is the network's own name or, if
+/// it was taken, the name followed by a dot and a prefix of the network ID. For the ingress network, the suffix can
+/// also be a number.
 fn is_backing_network_name(network: &Network, name: &str) -> bool {
     match name.strip_prefix(network.spec.name.as_str()) {
         Some("") => true,
@@ -305,8 +307,9 @@ fn drop_operational_data(settings: &mut Value, network: &Network) {
     }
 }
 
-/// Removes a `MacAddress` that the swarm derived from an earlier IP address. The engine would request it for the next start, which
-/// gets another IP address. A MAC address that the user chose stays, and the driver rejects it.
+/// Removes a `MacAddress` that the swarm derived from the container's earlier IP address. Otherwise the engine would
+/// request that MAC address at the next start, when the container gets a different IP address. A user-specified MAC
+/// address is kept, and the network driver rejects it.
 fn drop_generated_mac(settings: &mut Value, network: &Network) {
     let Some(address) = settings["MacAddress"].as_str().and_then(address_in_mac) else { return };
     let has_run = settings["EndpointID"].as_str().is_some_and(|id| !id.is_empty());

@@ -124,8 +124,8 @@ impl Api {
         })
     }
 
-    /// Returns the newest API version to advertise. The engine must also support it, because requests are proxied
-    /// there.
+    /// Returns the API version to advertise: the newest that the engine also supports, because requests are proxied to
+    /// it.
     pub(crate) async fn api_version(&self) -> ApiVersion {
         self.engine_info().await.map_or(API_MAX, |f| f.api_version())
     }

@@ -82,8 +82,8 @@ impl Api {
     }
 }
 
-/// Runs `work` on the blocking pool. The work itself holds the permit, so clients cannot exceed the limit by
-/// disconnecting.
+/// Runs `work` on the blocking pool. The permit is held until `work` finishes, even if this future is dropped, so
+/// clients cannot exceed the limit by disconnecting.
 pub(crate) async fn run_bounded<T: Send + 'static>(
     permits: Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// The maximum number of concurrent checks per manager. Each check makes every node send probes to every other node.
 pub(crate) const MAX_CONCURRENT_CHECKS: usize = 1;
-/// How long to wait for a node's report. Its probes take three seconds, and its session may have to be located first.
+/// How long to wait for a node's report. The probes take three seconds, and the manager that holds the node's session
+/// may have to be found first.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// `POST /swarmlite/networks/check`

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Kind, ObjectId, Snapshot, Transaction};
 
-/// The filters of the list.
+/// The filters that `GET /networks` accepts.
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 /// The filters of `prune`.
 const PRUNE_FILTERS: [&str; 3] = ["label", "label!", "until"];
@@ -66,7 +66,8 @@ pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failu
     .await
 }
 
-/// Validates the list's filters, with Docker's messages. An engine would do it too, but a node may have none.
+/// Validates the filters of `GET /networks`, with Docker's messages. This cannot be left to the engine, because the
+/// node may have no engine API.
 fn check_filters(filters: &Filters) -> Result<(), Failure> {
     filters.allow_only(&FILTERS)?;
     if let Some(kind) = filters.values("type").find(|kind| !matches!(*kind, "custom" | "builtin")) {
@@ -123,7 +124,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
             ..shown
         };
         match lookup::network(&state, target) {
-            // Clients make this request before they attach a service, and do not need the members.
+            // Clients send this request before they attach a service to the network, and do not need the member list.
             Ok(found) if scope == "swarm" && !verbose => Ok(with_status(convert::network(found), found)),
             Ok(found) => Ok(with_status(
                 api.describe_network(found, NetworkMembers::from_state(&state, found), verbose).await,

@@ -193,7 +193,7 @@ fn check_certificate(
 }
 
 /// `POST /secrets/{id}/update`, `POST /configs/{id}/update`: updates the labels and, unlike Docker, the data. Empty or
-/// identical data is not a change, which is what `docker stack deploy` sends for an unchanged stack.
+/// identical data leaves the data unchanged, so `docker stack deploy` of an unchanged stack has no effect.
 pub(crate) async fn update(
     api: &Api,
     mut request: Request,
@@ -218,7 +218,8 @@ pub(crate) fn build_update(
     let (labels, data) = changes(old, sent)?;
     let current = state.payload(&old.payload_id()).map(|payload| &payload.data);
     check_certificate(&old.id, &labels, data.as_ref().or(current), now)?;
-    // Removing the label is the explicit way to stop serving a certificate.
+    // Skip the `keep_https` check if the certificate label is removed: that is how a user deliberately stops serving a
+    // certificate.
     let new = data.clone().filter(|_| labels.contains_key(DependencySpec::CERTIFICATE));
     let tx = secret::update(state, old, SecretUpdate { version, labels, data }, now)?;
     match new {

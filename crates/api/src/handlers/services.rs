@@ -14,7 +14,7 @@ use store::Snapshot;
 /// The first API version that supports `GET /services?status=`.
 const STATUS_SINCE: ApiVersion = ApiVersion(1, 41);
 
-/// Clients of older versions expect a service's networks in its spec instead of its task template.
+/// The first API version with a service's networks in its task template. Older clients expect them in the service spec.
 const TASK_NETWORKS_SINCE: ApiVersion = ApiVersion(1, 25);
 
 /// `GET /services`
@@ -150,8 +150,8 @@ pub(crate) async fn remove(api: &Api, target: &str) -> Result<Reply, Failure> {
     Ok(empty())
 }
 
-/// Returns the local state if it contains a service with exactly this ID or name. The first attempt then needs no round
-/// trip to the leader.
+/// Returns the local state if it contains a service with exactly this ID or name. The first attempt at a change can
+/// then use that state, without a read from the leader.
 pub(crate) fn local_state_with(api: &Api, target: &str) -> Result<Option<Snapshot>, Failure> {
     let local_state = api.store()?.local();
     Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state))

@@ -13,7 +13,8 @@ use store::Snapshot;
 const FILTERS: [&str; 9] =
     ["name", "id", "label", "service", "node", "desired-state", "_up-to-date", "runtime", "is-task"];
 
-/// Longer lists are serialized on the blocking pool, because that can take seconds and must not delay Raft heartbeats.
+/// Lists with more tasks than this are serialized on the blocking pool, because serializing can take seconds and must
+/// not delay Raft heartbeats.
 const LONG_LIST_THRESHOLD: usize = 2_000;
 /// The maximum number of long lists serialized concurrently. Further requests wait.
 pub(crate) const MAX_CONCURRENT_LONG_LISTS: usize = 2;
@@ -84,8 +85,9 @@ impl TaskFilter {
     }
 }
 
-/// Returns the labels that the `label` filter matches, which in Docker are the service's. After the service is removed,
-/// the container's labels still name the stack, so that `stack rm` can wait for the last task.
+/// Returns the labels that the `label` filter matches. As in Docker, these are the service's labels. If the service was
+/// removed, the container's labels are used instead: they still name the stack, so `stack rm` can wait for its last
+/// task.
 fn labels<'a>(snapshot: &'a Snapshot, task: &'a Task) -> Option<&'a BTreeMap<String, String>> {
     match snapshot.service(&task.service_id) {
         Some(service) => Some(&service.spec.labels),

@@ -14,8 +14,8 @@ pub(crate) fn service<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Ar
     unique("service", target, snapshot.services().filter(|s| s.id.as_str().starts_with(target)))
 }
 
-/// Finds a service by its full ID or name, in a snapshot that may be stale. Neither is reassigned while the service
-/// exists, so a transaction that checks the service also validates this lookup.
+/// Finds a service by its full ID or name. The snapshot may be stale: a service's ID and name never change, so the
+/// lookup is still correct if the transaction's check on that service passes at commit.
 pub(crate) fn service_exact<'a>(snapshot: &'a Snapshot, target: &str) -> Option<&'a Arc<Service>> {
     let by_id = target.parse().ok().and_then(|id| snapshot.service(&id));
     by_id.or_else(|| target.parse().ok().and_then(|name| snapshot.service_named(&name)))

@@ -98,8 +98,8 @@ fn conflict_failure(conflict: Conflict) -> Failure {
         Conflict::Changed { .. } => Failure::out_of_sequence(),
         Conflict::Missing(id) => Failure::not_found(kind_name(&id), id.as_str()),
         Conflict::NameTaken { kind, name } => name_taken(kind, &name),
-        // Removal normally reports the referencing services itself. This conflict means that a reference was added
-        // concurrently.
+        // A removal of an object in use is normally rejected earlier, with the names of the services that use it. This
+        // conflict means that a reference was added concurrently.
         other @ Conflict::Referenced { .. } => Failure::rpc(Code::InvalidArgument, other),
         full @ Conflict::Full { .. } => Failure::rpc(Code::ResourceExhausted, full),
         other @ (Conflict::Exists(_) | Conflict::AddressTaken { .. }) => Failure::rpc(Code::AlreadyExists, other),

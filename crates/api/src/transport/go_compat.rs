@@ -27,10 +27,11 @@ pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of one read.
 const READ_BYTES: usize = 16 << 10;
-/// The request that hyper reads in place of a rejected one. The service takes the error from the [`Exchange`].
+/// The request that hyper reads in place of a malformed one. The hyper service then takes the actual error from the
+/// [`Exchange`] and responds with it.
 const PLACEHOLDER_REQUEST: Bytes = Bytes::from_static(b"GET / HTTP/1.1\r\nhost: refused\r\nconnection: close\r\n\r\n");
 
-/// The progress of a connection's current request and response, shared by the stream and the service.
+/// The progress of a connection's current request and response, shared by the [`GoCompatStream`] and the hyper service.
 #[derive(Clone, Default)]
 pub(crate) struct Exchange(Arc<Mutex<ExchangeState>>);
 
@@ -87,7 +88,7 @@ pub(crate) struct GoCompatStream {
 enum ReadPhase {
     Head,
     Body(BodyLength),
-    /// Input that is read only after the current response has ended.
+    /// Input that follows a complete request. It is read only after the current response has ended.
     NextTurn,
     /// Input after a rejected request, which is never read.
     Discarded,
@@ -112,7 +113,8 @@ impl Exchange {
         self.0.lock().streaming = lasts;
     }
 
-    /// Wraps a response so that the turn passes back to the client when it ends.
+    /// Wraps a response so that the turn passes back to the client when the response ends. A 101 response switches to
+    /// [`Turn::Tunnel`] instead.
     pub(crate) fn track_response(&self, reply: Reply) -> Reply {
         if reply.status() == StatusCode::SWITCHING_PROTOCOLS {
             self.set_turn(Turn::Tunnel);

@@ -277,8 +277,8 @@ impl Request {
     }
 }
 
-/// Parses a Unix time `seconds[.fraction]` to nanoseconds. As in Docker, empty or `0` means not set. A time before 1970
-/// (`--since 1970-01-01` east of Greenwich) is clamped to 0.
+/// Parses a Unix time `seconds[.fraction]` to nanoseconds. As in Docker, empty or `0` means not set. A negative time,
+/// which `--since 1970-01-01` produces in time zones east of UTC, is clamped to 0.
 pub(crate) fn unix_ns(name: &str, text: &str) -> Result<Option<u64>, Failure> {
     if text.is_empty() || text == "0" {
         return Ok(None);

@@ -38,7 +38,7 @@ impl Client {
         let io = TokioIo::new(self.connect().await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.map_err(broken)?;
         self.tasks.spawn("http connection", async move {
-            // The pending request receives the same error.
+            // A connection error can be ignored here, because the pending request also receives it.
             let _ = connection.with_upgrades().await;
         });
         let response = sender.send_request(request).await.map_err(broken)?;

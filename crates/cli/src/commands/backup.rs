@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long `rotate-gossip-key` waits. An unresponsive node delays each of the two phases by ten minutes.
+/// How long `rotate-gossip-key` waits. A rotation has two phases (distributing the new key, then switching to it), and
+/// an unresponsive node delays each by ten minutes.
 const ROTATION_WAIT_TIMEOUT: Duration = Duration::from_secs(25 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -1,5 +1,5 @@
-//! The `swarmlite dashboard` command, which serves the dashboard on the loopback interface and manages logins for the
-//! dashboard that nodes serve.
+//! The `swarmlite dashboard` command, which serves the dashboard on the loopback interface. Its `login` subcommand
+//! manages the logins for dashboards that daemons serve on `--dashboard-addr`.
 
 use super::ShowArgs;
 use super::join_token::ttl;
@@ -164,7 +164,7 @@ async fn serve(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
     }
 }
 
-/// Gives access to the daemon to browsers that opened a link printed by this command.
+/// The dashboard backend of this command. It lets a browser reach the daemon after signing in with a printed link.
 struct LocalDashboard {
     client: Client,
     port: u16,

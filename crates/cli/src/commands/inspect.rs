@@ -59,7 +59,8 @@ pub(crate) async fn show(
     for (name, path) in paths {
         match ctx.client.get_raw(path, &[]).await {
             Ok(bytes) => found.push(bytes),
-            // Docker has its own message only for services. For nodes it prints the daemon's.
+            // The Docker CLI has its own "not found" message only for services. For nodes, it prints the daemon's
+            // error.
             Err(ClientError::Daemon { status: 404, .. }) if kind == "service" => {
                 failures.push(format!("Error: no such service: {name}"));
             }

@@ -135,7 +135,8 @@ async fn show_permanent(ctx: &Context, role: &str, rotate: bool, quiet: bool) ->
             ctx.line(format!("Successfully rotated {role} join token.\n"))?;
         }
     }
-    // Fetch the swarm even without `--quiet`, so that a worker or a locked manager reports its error here.
+    // Fetch the swarm before `/info`, even without `--quiet`: on a worker or a locked manager, this is the request that
+    // fails with a useful error.
     let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
     let token = swarm::token(&swarm, role)?;
     if quiet {

@@ -158,7 +158,7 @@ async fn resolve(ctx: &Context, name: &str) -> Result<String, CliError> {
     }
     let info: Info = ctx.client.get("/info", &[]).await?;
     if info.swarm.node_id.is_empty() {
-        // Any swarm request returns the daemon's own error explaining why it is not in a swarm.
+        // Make a swarm request first, because the daemon's error explains why the node is not in a swarm.
         let _: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
         return Err(CliError::text("this node is not part of a swarm"));
     }
@@ -356,7 +356,7 @@ fn write_node(out: &mut String, node: &Node) -> fmt::Result {
         )?;
     }
     writeln!(out, "Platform:\n Operating System:\t{}\n Architecture:\t\t{}", d.platform.os, d.platform.architecture)?;
-    // Whole CPUs, as in Docker.
+    // Round down to whole CPUs, as Docker does.
     let cpus = d.resources.nano_cpus / 1_000_000_000;
     writeln!(out, "Resources:\n CPUs:\t\t\t{cpus}\n Memory:\t\t{}", size::binary(d.resources.memory_bytes))?;
     let generic = format_generic_resources(&d.resources.generic_resources);

@@ -58,10 +58,10 @@ pub(crate) async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) 
     Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
 }
 
-/// Merges the plan of another change into `merged`. Each plan covers only its own change, so the final placement is
-/// omitted, and so are notes that not all plans share.
+/// Merges the plan of another change into `merged`. Each plan covers only its own change, so the result omits the final
+/// placement and keeps only the notes that all plans share.
 pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
-    // `ends` is empty until the first merge. At that point `merged` has only `objects`, and no notes to intersect with.
+    // An empty `ends` means that this is the first merge, so `merged` has no notes to intersect with yet.
     if merged.ends.is_empty() {
         merged.notes = other.notes;
     } else {
@@ -94,7 +94,8 @@ fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {
     query.iter().cloned().chain([("plan", "1".to_owned())]).collect()
 }
 
-/// Checks that the daemon is Swarmlite's. Any other would ignore `plan` and apply the change.
+/// Checks that the daemon is a Swarmlite daemon. Any other daemon would ignore the `plan` parameter and apply the
+/// change.
 async fn ensure_plan_support(ctx: &Context) -> Result<(), CliError> {
     let server = ctx.client.server_name().await?;
     if server.starts_with(SERVER_PREFIX) {
@@ -188,7 +189,7 @@ fn services_table(services: &[DryRunService]) -> Option<String> {
             (before, after) if before == after => after.to_string(),
             (before, after) => format!("{before} -> {after}"),
         };
-        // A dip is a period with fewer running tasks than are desired both before and after the change.
+        // A dip is a period in which the number of running tasks is below both the old and the new desired count.
         let dip = if s.dip_ms == 0 { "none".to_owned() } else { format!("for {}", millis(s.dip_ms)) };
         format!("{}\t{desired}\t{}\t{dip}\n", s.service, s.least_running)
     });

@@ -74,8 +74,8 @@ pub(crate) async fn run(ctx: &Context, args: &CaArgs) -> Result<(), CliError> {
     if args.detach { Ok(()) } else { wait(ctx, args.quiet).await }
 }
 
-/// Requests a CA rotation in `spec`: to the given certificate and key (empty for an external CA), or else to a newly
-/// generated CA.
+/// Modifies `spec` to request a CA rotation. `given` is the new CA's certificate and key (the key is empty for an
+/// external CA). If it is `None`, the swarm generates a new CA.
 fn request_rotation(spec: &mut SwarmSpec, expiry: Option<GoDuration>, given: Option<(String, String)>) {
     let config = &mut spec.ca_config;
     config.node_cert_expiry = expiry.unwrap_or(config.node_cert_expiry);

@@ -1,5 +1,5 @@
 //! The policy flags of `swarm update`. Policies are stored as swarm labels, so that they can also be set through the
-//! unmodified Docker API. Without its label, a feature is denied or off.
+//! unmodified Docker API. If a label is not set, the default applies, which for most features is denied or off.
 
 use crate::context::Context;
 use crate::error::CliError;

@@ -53,7 +53,7 @@ const MAX_LISTED_NODES: usize = 3;
 /// How long the progress display waits for an explanation.
 const WHY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Marks an excluded node that is only down, and will run tasks again when it returns.
+/// Text that appears in the list of excluded nodes if a node is merely down, and will run tasks again when it returns.
 const NODE_DOWN_MARKER: &str = ": down";
 /// The start of the first line for a global service or global job without eligible nodes.
 const NO_ELIGIBLE_NODES_PREFIXES: [&str; 2] = ["it runs on 0 of 0 nodes", "done on 0 of 0 nodes"];
@@ -77,12 +77,12 @@ pub(crate) fn summary(why: &Diagnosis) -> Option<String> {
 }
 
 /// Returns the line that lists a global service's excluded nodes, if every node is excluded for a lasting reason.
-/// Returns `None` if a node is only down or an update is waiting, because the service may still get tasks.
+/// Returns `None` if a node is merely down or an update is waiting, because the service may still get tasks.
 pub(crate) fn permanent_exclusions(why: &Diagnosis) -> Option<&str> {
     exclusions(why).filter(|line| !line.contains(NODE_DOWN_MARKER))
 }
 
-/// Like [`permanent_exclusions`], but returns the line even if some nodes are only down.
+/// Like [`permanent_exclusions`], but returns the line even if some of the excluded nodes are merely down.
 fn exclusions(why: &Diagnosis) -> Option<&str> {
     let first = why.lines.first()?;
     let has_no_nodes =

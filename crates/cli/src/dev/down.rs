@@ -105,8 +105,8 @@ pub(super) async fn clean_up_containers(
     Ok(found.len())
 }
 
-/// Returns whether a container belongs to a task on the node. A container from an image made with `docker commit`
-/// inherits the labels, but has a different name.
+/// Returns whether a container belongs to a task on the node. Labels alone are not enough: a container whose image was
+/// made from a task with `docker commit` inherits them, but has a different name.
 fn is_task_of(container: &ContainerSummary, node: &str) -> bool {
     let has_label = |label: &str, text: &str| container.labels.get(label).is_some_and(|found| found == text);
     has_label(NODE_LABEL, node) && has_label(TASK_NAME_LABEL, &container.name)

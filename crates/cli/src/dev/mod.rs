@@ -3,7 +3,8 @@
 //! Each node is a real `swarmlite daemon` process with its own loopback address, socket and data directory. All nodes
 //! share one Docker Engine and identify their containers by label. All files are under one directory.
 
-// This module supervises real processes. It is not part of a node, and the simulation never runs it.
+// Direct OS calls are allowed here: this module supervises real processes, is not part of a node, and never runs in the
+// simulation.
 #![allow(clippy::disallowed_methods)]
 
 mod api;

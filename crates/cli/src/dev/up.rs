@@ -75,7 +75,7 @@ fn plan(dir: &Path, args: &UpArgs) -> Result<Cluster, DevError> {
 fn is_free(network: u8, nodes: u8) -> bool {
     (1..=nodes).all(|host| {
         let at = |port| SocketAddr::from(([127, 0, network, host], port));
-        // Workers listen only on the gossip port.
+        // Check both ports, because a worker of another dev cluster listens only on the gossip port.
         TcpListener::bind(at(CONTROL_PORT)).is_ok() && std::net::UdpSocket::bind(at(node::GOSSIP_PORT)).is_ok()
     })
 }

@@ -20,7 +20,8 @@ pub(crate) const LABELS: &str = "Label";
 // === impl GoTemplate ===
 
 impl GoTemplate {
-    /// Parses a template. Outside actions, `\t` and `\n` mean tab and newline. Docker supports this only for lists.
+    /// Parses a template. Outside `{{ }}` actions, `\t` and `\n` mean tab and newline. Docker supports these escapes
+    /// only in list commands.
     pub(crate) fn new(text: &str) -> Result<GoTemplate, TemplateError> {
         GoTemplate::with_functions(text, &FUNCTIONS)
     }
@@ -231,8 +232,8 @@ fn data(args: &[Value]) -> FuncResult {
     Ok(Value::from(text))
 }
 
-/// Like Go's `index`, returns an empty string for a missing key in a string map such as labels. A missing map is
-/// treated as empty, because the daemon omits empty maps.
+/// Implements `index`. As in Go, a missing key in a string map (such as labels) yields an empty string. A missing map
+/// is treated as empty, because the daemon omits empty maps.
 fn index(args: &[Value]) -> FuncResult {
     let is_text = |value: &Value| matches!(value, Value::String(_));
     match args {
@@ -244,7 +245,7 @@ fn index(args: &[Value]) -> FuncResult {
     }
 }
 
-/// A label's header is the last part of its name.
+/// Returns the column header for a label: the last dot-separated part of its name.
 fn label_header(args: &[Value]) -> FuncResult {
     let name = text(args, 1, "label")?;
     Ok(Value::from(name.rsplit('.').next().unwrap_or_default().replace(['-', '_'], " ")))

@@ -41,7 +41,8 @@ pub(crate) fn external_ca(text: &str) -> Result<ExternalCaFlag, String> {
     }
 }
 
-/// Converts the flags for the API. A flag without `cacert` uses `ca_cert`.
+/// Converts the flags to API objects, reading their certificate files. `ca_cert` is the certificate to use for a flag
+/// that has no `cacert=` field.
 pub(crate) async fn external_cas(
     ctx: &Context,
     flags: &[ExternalCaFlag],

@@ -53,7 +53,8 @@ pub(crate) fn or_empty<T>(
     }
 }
 
-/// Parses and normalizes `HOST[/PATH][=PORT]`. Commas are rejected, because they separate routes in the label.
+/// Parses and normalizes `HOST[/PATH][=PORT]`. Commas are rejected, because a service's routes are stored as a
+/// comma-separated label.
 pub(crate) fn route(text: &str) -> Result<String, String> {
     if text.contains(',') {
         return Err(format!(

@@ -97,8 +97,8 @@ pub(crate) fn credential_spec(text: &str) -> Result<CredentialSpec, String> {
     Ok(spec)
 }
 
-/// Validates `/dev/x[:/dev/y[:rwm]]` and returns it unchanged. Commas are rejected, because they separate devices in
-/// the label.
+/// Validates `/dev/x[:/dev/y[:rwm]]` and returns it unchanged. Commas are rejected, because a service's devices are
+/// stored as a comma-separated label.
 pub(crate) fn device(text: &str) -> Result<String, String> {
     let bad = || format!("bad format for path: {text}: expected /dev/x, /dev/x:/dev/y or /dev/x:/dev/y:rwm");
     let parts: Vec<&str> = text.split(':').collect();

@@ -1,7 +1,6 @@
 //! Splits a text into words as a shell does.
 
-/// Splits on whitespace. Single quotes preserve everything, double quotes everything except backslash escapes, and a
-/// backslash escapes the next character.
+/// Splits on whitespace, except inside quotes. A backslash escapes the next character, except inside single quotes.
 pub(crate) fn words(text: &str) -> Result<Vec<String>, String> {
     let mut out = Vec::new();
     let mut word: Option<String> = None;

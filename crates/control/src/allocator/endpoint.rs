@@ -68,8 +68,9 @@ pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
     snapshot.networks().find(|n| n.spec.ingress)
 }
 
-/// Returns true if the task is attached to the ingress network, or if the service does not need it. The specific ports
-/// and routes do not affect tasks. Returns false for a task that is still attached to a removed ingress network.
+/// Returns true if the task needs no replacement to join the ingress network: it is already attached, it has no node
+/// yet, the service does not need that network, or the swarm has none. Which ports and routes the service has does not
+/// matter. Always returns false for a task that is attached to a removed network.
 pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
     let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());
@@ -151,8 +152,8 @@ impl Allocations {
     /// Allocates addresses for a new task of the service on each of its networks.
     ///
     /// # Errors
-    /// Fails if a network has no address for the task, or had none for the service's VIP, without which clients could
-    /// not reach the task.
+    /// Fails if a network is missing or has no free address for the task. Also fails if the service got no VIP on a
+    /// network, because clients could then not reach the task.
     pub(crate) fn attach(
         &mut self,
         snapshot: &Snapshot,

@@ -46,8 +46,8 @@ fn blocks_growth(node: &Node) -> bool {
 
 /// Finds the largest free subnet with one of the prefix lengths, preferably one that no node has a route to.
 ///
-/// It is the upper half of a free block at the end of a pool. Other networks fill the pool from its start, and keep at least as
-/// many free addresses as the ingress network takes.
+/// The result is the upper half of a free block at the end of a pool. Other networks are allocated from the start of
+/// the pool, and the lower half leaves them at least as many free addresses as the ingress network takes.
 fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::RangeInclusive<u8>) -> Option<IpNet> {
     let pools = cluster.default_addr_pool.iter().filter_map(|pool| pool.parse::<IpNet>().ok());
     let pools: Vec<IpNet> = pools.filter(|pool| pool.addr().is_ipv4()).collect();
@@ -63,8 +63,8 @@ fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::Range
 /// Returns true if `user`, a service or task, has an address on the ingress network that it no longer needs.
 ///
 /// Removing a service's last published port does not restart its tasks, so they keep their addresses. Such tasks do not
-/// block the removal of the network, because the updater replaces them afterward. The updater does not do so for a job,
-/// a paused update, or an update that waits for other services, so this returns false for those.
+/// block the removal of the network, because the updater replaces them afterward. It does not replace the tasks of a
+/// job, or of a service whose update is paused or waiting for other services, so this returns false for those.
 pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectId) -> bool {
     let service = match user {
         ObjectId::Service(id) => snapshot.service(id),

@@ -166,8 +166,8 @@ fn with_prefix(network: &Network, address: IpAddr) -> Option<IpNet> {
     IpNet::new(address, subnet.subnet.prefix_len()).ok()
 }
 
-/// Returns a free address. The search starts at a random point instead of the tasks' cursor, so the two allocators
-/// rarely conflict and a freed address is rarely reused soon.
+/// Returns a free address. The search starts at a random point instead of at the cursor from which tasks get their
+/// addresses, so it rarely conflicts with a task's allocation and rarely reuses a recently freed address.
 fn find_free_address(state: &Snapshot, network: &Network, is_ipv6: bool, id: &AttachmentId) -> Option<IpNet> {
     let seed = id.as_str().bytes().fold(0_u64, |sum, b| sum.wrapping_mul(31).wrapping_add(b.into()));
     network.subnets.iter().filter(|s| s.subnet.addr().is_ipv6() == is_ipv6).find_map(|subnet| {
@@ -263,7 +263,8 @@ mod tests {
         };
         let (tx, _) = allocate(&before, &id(1), &request(10, Some("10.0.1.9")), id(100), NOW).unwrap();
         let given = after(&before, &tx.unwrap()).unwrap();
-        // The report names the allocated container and adds one that the managers do not know yet.
+        // The report lists the container that got the address, one that the managers do not know yet, and one that
+        // claims a task's address.
         let both = [reported("10.0.1.9", "web"), reported("10.0.1.8", "old"), reported("10.0.1.2", "thief")];
         let named = after(&given, &report(&given, 1, &both)).unwrap();
         let names = |state: &Snapshot| -> Vec<(String, String)> {

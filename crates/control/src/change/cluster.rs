@@ -151,7 +151,8 @@ fn apply_settings(
     let new_root = new_root(before, &settings.root_cert_pem, &settings.root_key_pem, settings.force_rotate)?;
     let ca_operation = match new_root {
         Some(root) => CaOperation::CrossSign(root),
-        // SwarmKit verifies on every update, but an unchanged external CA may be temporarily unreachable.
+        // SwarmKit verifies external CAs on every update. Skip that if they are unchanged, so that a temporarily
+        // unreachable CA does not block the update.
         None if cluster.spec.external_cas == before.spec.external_cas => CaOperation::None,
         None => CaOperation::VerifyExternal,
     };

@@ -135,9 +135,9 @@ fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> 
     if requests.iter().all(|s| s.subnet.is_some_and(|net| net.addr().is_ipv6())) {
         requests.insert(0, SubnetSpec::default());
     }
-    // Avoid subnets that nodes have routes to, because containers could not reach those hosts. The ingress network is
-    // exempt, since it routes each address individually. If the routes cover all pools, as in a large corporate
-    // network, any free subnet is used.
+    // Avoid subnets that nodes have routes to, because containers could not reach the hosts in those subnets. The
+    // ingress network is exempt, since it routes each address individually. If the routes cover all pools, as in a
+    // large corporate network, any free subnet is used.
     let routes = state.nodes().filter(|_| !spec.ingress).filter_map(|node| node.description.as_ref());
     let routed: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect();
     let free = |pools: &[IpNet], prefix: u8, taken: &[IpNet]| {

@@ -122,7 +122,8 @@ fn block_removed_node(cluster: &Arc<Cluster>, node: &Node, tx: &mut Transaction)
     cluster.removed_nodes.retain(|_, until| *until > now);
     cluster.removed_nodes.insert(node.id.clone(), cluster.certificates_expire_by(now).plus(CLOCK_SKEW));
     cluster.security.certificates.promoted_after.remove(&node.id);
-    // The node still has the gossip key, which does not identify the sender, and the keys of its encrypted networks.
+    // Rotate the keys, because the removed node still has the gossip key and the keys of its encrypted networks. The
+    // gossip key does not identify the sender, so blocking the certificate is not enough.
     cluster.request_key_rotation();
     while cluster.removed_nodes.len() > limits::REMOVED_NODES_MAX {
         let first = cluster.removed_nodes.iter().min_by_key(|(_, until)| **until).map(|(id, _)| id.clone());

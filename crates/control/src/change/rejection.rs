@@ -98,7 +98,7 @@ pub enum Rejection {
     HostIpUnsupported(NodeId),
     /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
     TooOldToManage(NodeId),
-    /// The maximum number of additional join tokens is reached.
+    /// The maximum number of additional join tokens, besides the permanent worker and manager tokens, is reached.
     TooManyTokens,
     /// A login with this name already exists.
     LoginExists(String),

@@ -120,12 +120,13 @@ pub fn update(
     service.revision_before_pending_change().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
     spec.keep_data_versions(&service.spec);
     let mut new = with_spec(service, spec);
-    // Resuming a paused update changes nothing, so the rollback target stays the spec from before that update.
+    // An update that only resumes a paused one keeps the rollback target: the spec from before the paused update.
     let is_paused = service.current_update().is_some_and(|u| u.state == UpdateState::Paused);
     if is_paused && is_same_ignoring_force(&new.spec, &service.spec) {
         new.previous_spec.clone_from(&service.previous_spec);
     }
-    // Scaling during an update continues the same update.
+    // A change that replaces no tasks, such as scaling, continues the update in progress. Keep that update's rollback
+    // target, but with the new replica count.
     let is_in_progress =
         service.current_update().is_some_and(|u| matches!(u.state, UpdateState::Updating | UpdateState::Paused));
     if !rollback

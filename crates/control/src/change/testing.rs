@@ -1,4 +1,4 @@
-//! Helpers for the unit tests of this module.
+//! Helpers for the unit tests of the `change` modules: build a state and apply transactions to it.
 
 use model::Timestamp;
 use std::sync::Arc;

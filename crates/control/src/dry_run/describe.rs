@@ -40,8 +40,8 @@ fn object(before: Option<Object>, after: Option<Object>, moves: &impl Fn(&Servic
     (!changes.is_empty()).then(|| format!("{subject}: {changes}"))
 }
 
-/// Returns the display name of an object, or `None` if it is shown elsewhere: tasks in the steps, and data with its
-/// secret or config.
+/// Returns the display name of an object, or `None` if the dry run shows it elsewhere. Tasks appear in the list of
+/// steps, and a payload appears as a change to its secret or config.
 fn subject(object: &Object) -> Option<String> {
     match object {
         Object::Cluster(_) => Some("swarm".into()),

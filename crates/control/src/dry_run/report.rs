@@ -45,7 +45,8 @@ pub(super) fn compare(
     let (kept, mut warnings) =
         volumes::dry_run_notes([base, &run_result.changed, &run_result.end], transactions, affected.keys());
     notes.0.extend(kept);
-    // Warn about tasks that are unschedulable even without the change, because `unplaced` omits them.
+    // `unplaced` omits the tasks that are unschedulable even without the change, so warn here about those that are
+    // waiting for a volume.
     warnings.extend(volumes::pending_warnings(&run_result.end, |task| {
         (options.show_all_placements || affected.contains_key(&task.service_id)) && known.contains(&as_unplaced(task))
     }));
@@ -242,7 +243,7 @@ impl Notes {
         }
     }
 
-    /// Notes a loss of quorum, which would prevent the predicted steps.
+    /// Adds a note if the change loses the managers' quorum, in which case none of the predicted steps could happen.
     fn managers(&mut self, base: &Snapshot, changed: &Snapshot) {
         let managers = |s: &Snapshot| s.nodes().filter(|n| n.spec.role == Role::Manager).count();
         let up = |s: &Snapshot| {

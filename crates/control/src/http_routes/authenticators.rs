@@ -8,8 +8,8 @@ use model::{Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
 
-/// Returns the next transaction that attaches a needed authenticator to the ingress network or unmarks one that is no
-/// longer needed, or `None` if there is nothing to do.
+/// Returns the next transaction that attaches a needed authenticator to the ingress network, or clears
+/// `is_authenticator` on a service that no middleware calls anymore. Returns `None` if there is nothing to do.
 pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let resolver = AuthenticatorResolver::new(snapshot);
     let resolved = snapshot.services().flat_map(|service| resolver.of(service)).filter_map(|(_, found)| found);

@@ -36,7 +36,7 @@ impl<'a> AuthenticatorResolver<'a> {
 
     /// Resolves `host` for `client`, the service that defines the middleware. It searches the client's own stack first,
     /// then the client's networks in the order of its spec. A name that several services share resolves to none of
-    /// them, because a service of any stack could otherwise approve requests.
+    /// them, because a service in any stack could otherwise claim the name and approve requests.
     ///
     /// This deliberately differs from [`model::resolve_name`]: it accepts no network suffix, `tasks.` prefix or
     /// container name, and it finds some services that share no network with the client.
@@ -59,9 +59,9 @@ impl<'a> AuthenticatorResolver<'a> {
         if let Some(services) = found.first() {
             return only(services);
         }
-        // A service that has a route can be found by its full name without a shared network. A client in a stack cannot
-        // find a service outside any stack this way, because it most likely means the short name of one of its own
-        // services.
+        // Without a shared network, a service can still be found by its full name if it has a route. The exception is a
+        // client in a stack that names a service outside any stack: that client most likely means the short name of a
+        // service in its own stack.
         let is_full_name = |service: &Service| stack(client).is_none() || stack(service).is_some();
         self.named(host).filter(|service| service.effective_spec().has_routes() && is_full_name(service))
     }

@@ -21,7 +21,7 @@ pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
     let Some(policy) = policy else { return Vec::new() };
     let resolver = AuthenticatorResolver::new(snapshot);
     let services = snapshot.services().map(|service| (service, resolved_labels(&resolver, service, &policy.routes)));
-    // The proxies need the tasks of an authenticator even if it has no labels.
+    // Include authenticators even if they have no labels, because the proxies need to know their tasks.
     let mut found: Vec<_> =
         services.filter(|(service, labels)| !labels.is_empty() || service.progress.is_authenticator).collect();
     found.sort_by_key(|(service, _)| (service.meta.created_at, &service.id));
@@ -33,7 +33,7 @@ pub fn labels(service: &Service, policy: &RoutePolicy) -> Labels {
     labels_of(service.effective_spec(), policy)
 }
 
-/// Returns [`labels`], and the services that the addresses of its `forwardauth` middlewares resolve to.
+/// Returns the service's [`labels`], plus one label for each `forwardauth` host that names the service it resolves to.
 pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> Labels {
     let mut labels = labels(service, policy);
     for (host, found) in resolver.of(service) {
@@ -43,7 +43,7 @@ pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Se
     labels
 }
 
-/// Returns the services with routing labels and their parsed labels, without inactive routes.
+/// Returns each service that has routing labels, paired with the parsed labels. Inactive routes are omitted.
 pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLabels)> {
     let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let mut readings = routes::read(&labels);
@@ -51,8 +51,8 @@ pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLa
     services.into_iter().zip(readings).collect()
 }
 
-/// Returns a warning for each case in which one route rejects or redirects requests meant for another, which Traefik
-/// might have served. The service may own either of the two routes.
+/// Returns a warning for each case in which one route rejects or redirects requests that are meant for another route
+/// and that Traefik might have served. Only cases in which the service `id` owns one of the two routes are reported.
 pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };

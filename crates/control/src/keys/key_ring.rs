@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// How long a key stays the primary key (SwarmKit manager/keymanager `DefaultKeyRotationInterval`).
 pub(crate) const ROTATION_INTERVAL: Duration = Duration::from_secs(12 * 3600);
-/// How long a ready node that does not acknowledge can delay a step. It has received the keys from a manager long
-/// before then.
+/// The longest time that a step waits for a ready node's acknowledgment. A node receives the keys from a manager long
+/// before this timeout.
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(600);
 /// The maximum number of keys in a ring (SwarmKit's `keyringSize`).
 pub const MAX_KEYS: usize = 3;
@@ -64,7 +64,7 @@ impl KeyRing<'_> {
             let all = ready.all(|node| node.primary == Some(first.id));
             return (all || self.age >= ACK_TIMEOUT).then_some(RotationStep::Retire);
         }
-        // IDs never repeat. Four billion rotations are enough.
+        // Key IDs are never reused, so rotation stops at `u32::MAX`, after four billion rotations.
         (is_due && newest < u32::MAX).then_some(RotationStep::Stage)
     }
 }

@@ -12,7 +12,8 @@ use store::{ObjectId, Snapshot};
 /// has an empty report, and delays a step until the timeout like any unresponsive node.
 pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Timestamp) -> Option<RotationStep> {
     let cluster = state.cluster()?;
-    // A manager of a release without networks would drop the keys.
+    // Wait until a network has been created, which requires all managers to support networks. An older manager would
+    // drop the keys.
     cluster.newest_vni?;
     let ring = &cluster.tunnel_keys;
     let (staged, age) = (elapsed(ring.staged_at, now), elapsed(ring.since, now));
@@ -20,7 +21,7 @@ pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Tim
     // The first key is created in advance, so that no container has to wait for it.
     let is_due = ring.keys.is_empty() || (ring.asked || age >= ROTATION_INTERVAL) && is_used();
     let ring = KeyRing { keys: &ring.keys, staged, age };
-    // Look up the affected nodes only if they are needed.
+    // The iterator is lazy, so the nodes are looked up only while a rotation is waiting for their reports.
     let reported = std::iter::once_with(|| nodes_with_keys(state)).flatten().map(|node| held(&node));
     ring.next_step(reported, is_due)
 }

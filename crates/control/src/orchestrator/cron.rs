@@ -14,9 +14,9 @@ use store::Snapshot;
 /// The maximum number of missed times that are counted individually. The rest of a longer gap is skipped without
 /// counting.
 const MAX_COUNTED_MISSES: usize = 1000;
-/// The furthest that a schedule's recorded progress may lie in the future. Beyond this, a wrong clock has since been
-/// corrected, and the progress is reset to now. Clock skew between managers is smaller, and running a job twice is
-/// better than not running it for as long as the clock was ahead.
+/// How far in the future a schedule's recorded progress may lie. Progress beyond this was recorded by a wrong clock
+/// that has since been corrected, so it is reset to now. Normal clock skew between managers stays below this limit. The
+/// reset may run a job twice, which is better than not running it for as long as the clock was ahead.
 const MAX_CLOCK_AHEAD: Duration = Duration::from_secs(600);
 
 /// The result of advancing a schedule.
@@ -116,7 +116,8 @@ fn unfinished_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTr
     is_running.map(|run| (run, service.completions_of(run))).collect()
 }
 
-/// Returns the next iteration number. If no run has used the current number, a service update has already advanced it.
+/// Returns the iteration number of the next run. If no run has used the current number yet, because a service update
+/// advanced it, that number is returned.
 fn next_iteration(service: &Service, slots: &Slots) -> u64 {
     let Some(job) = service.progress.job else { return 0 };
     let started = service.progress.cron.as_ref().and_then(|c| c.started);

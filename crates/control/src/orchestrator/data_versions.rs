@@ -112,7 +112,7 @@ fn rollout_timing(snapshot: &Snapshot, service: &Service, slots: &Slots) -> Roll
 }
 
 fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, given: &DataSelection) -> VersionChange {
-    // The object was removed despite all checks. The tasks will report the error.
+    // The secret or config was removed despite the transaction checks. The tasks will report the error.
     let Some(current) = snapshot.dependency(of) else { return VersionChange::Keep };
     let version = current.data_version;
     let Some(pinned) = given.version else { return VersionChange::Initial(version) };
@@ -131,8 +131,8 @@ fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, giv
     }
 }
 
-/// Replaces the deleted data versions in a restored spec with the current ones. Nothing retained the old versions while
-/// the service did not reference the secret or config.
+/// Replaces the data versions of a restored spec that have since been pruned with the current ones. They can have been
+/// pruned while the service did not reference the secret or config.
 pub(crate) fn replace_pruned_versions(snapshot: &Snapshot, spec: &mut ServiceSpec) {
     let is_pruned = |id: &PayloadId| snapshot.payload(id).is_none();
     if !spec.task.payloads().any(|id| is_pruned(&id)) {
@@ -227,8 +227,8 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
         if named_by().any(|s| s.specs().any(uses_version)) {
             continue;
         }
-        // A referencing service could start to use this version only by changing. A service that newly references the
-        // object gets the current version.
+        // A service that references the object could start to use this version only through an update, so check that
+        // each is unchanged. A service that newly references the object gets the current version.
         for service in named_by() {
             planner.check(Check::Unchanged { id: (&service.id).into(), version: service.meta.version });
         }

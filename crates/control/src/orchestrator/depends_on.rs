@@ -72,8 +72,8 @@ fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) 
     }
 }
 
-/// Stops waiting for dependencies when a user rolls the service back. A service that has never started keeps waiting,
-/// unless it is a job.
+/// Stops waiting for dependencies when a user rolls the service back. The exception is a service other than a job that
+/// has never started, which keeps waiting.
 pub(crate) fn roll_back(service: &mut Service) {
     if service.progress.waits != Some(PendingChange { before: None }) || service.spec.mode.is_job() {
         clear_wait(service);
@@ -140,7 +140,8 @@ pub(crate) fn merge_deferred(service: &Service, changed: Service) -> Service {
     Service { endpoint, previous_spec, progress: ServiceProgress { waits, ..progress }, ..service.clone() }
 }
 
-/// Removes the outdated, unassigned tasks of a new service, so that up-to-date replacements wait instead.
+/// Removes the outdated, unassigned tasks of a new service that is waiting for its dependencies, so that they are
+/// re-created with the current spec.
 pub(crate) fn remove_outdated(snapshot: &Snapshot, service: &Service, slots: &mut Slots) {
     let spec_cache = SpecMatchCache::default();
     let outdated =

@@ -25,7 +25,8 @@ pub fn is_up_to_date(snapshot: &Snapshot, service: &Service, task: &Task) -> boo
 impl SpecMatchCache {
     /// Like [`is_up_to_date`], but caches results for the tasks of one service.
     pub(crate) fn is_up_to_date(&self, snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
-        // While an update is deferred, tasks with the earlier spec can have the same version number.
+        // A matching version is not enough while an update is deferred, because tasks with the earlier spec can then
+        // have the same version number.
         if task.spec_version == service.spec_version && service.revision_before_pending_change().is_none() {
             return true;
         }

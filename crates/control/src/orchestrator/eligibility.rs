@@ -38,8 +38,8 @@ pub(crate) fn is_down(node: Option<&Arc<Node>>) -> bool {
     node.is_none_or(|n| n.status.state == NodeState::Down)
 }
 
-/// Returns the time at which a node went down. Older releases did not record it, so the fallback is the node's last
-/// change, which is no earlier.
+/// Returns the time at which a node went down. Older releases did not record it. In that case, returns the time of the
+/// node's last update, which is never earlier than the true time.
 pub(crate) fn down_since(node: &Node) -> Timestamp {
     if node.status.since == Timestamp::default() { node.meta.updated_at } else { node.status.since }
 }

@@ -1,5 +1,5 @@
 //! The job orchestrator, for services whose tasks run to completion (SwarmKit orchestrator/jobs). Each update of a job
-//! starts a new run (iteration). For a scheduled job, each scheduled time does.
+//! starts a new run (iteration). A scheduled job instead starts a run at each scheduled time.
 //!
 //! A run is stored only as its number and its tasks. A slot of a run is complete when a task has succeeded and none is
 //! active, failed when the restart policy allows no further task, and in progress otherwise.
@@ -107,7 +107,7 @@ fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState 
     let open =
         || slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible);
     let succeeded = |i: &SlotTask| i.task.status.state == TaskState::Complete;
-    // Check for active tasks before checking for success: a task that was given up when its node went down may later
+    // Check for active tasks before checking for success: a task that was replaced when its node went down may later
     // report success while its replacement is still running.
     let is_active = match slot.is_wanted() {
         true => slot.present().any(|i| i.is_wanted() && !succeeded(i)),
@@ -148,7 +148,8 @@ fn fill_slots(
     missing > to_create as u64
 }
 
-/// Stops the active tasks of other runs. Docker deletes such tasks, but a scheduled job keeps them in its history.
+/// Stops the active tasks of runs that are no longer active. Docker deletes such tasks, but a scheduled job keeps them
+/// in its history.
 fn stop_other_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     let stop = if context.service.spec.cron.is_some() { StopMode::Shutdown } else { StopMode::Remove };
     for slot in slots.values_mut().filter(|s| s.key.run.is_none_or(|run| !context.runs.contains(&run))) {

@@ -30,8 +30,8 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
     let mut spread = TaskDistribution::of(tasks, context.service.spec_version, context.now);
     standby::discount_old_tasks(slots, &mut spread);
     // A plan that exceeds its budget can be cut off after any slot that starts a task, so the stops in later slots may
-    // not be committed. With a per-node replica limit, a task that stops in such a slot therefore frees capacity only
-    // for that slot.
+    // not be committed. With a per-node replica limit, a slot that both stops and starts a task therefore frees
+    // capacity only for its own new task.
     let is_limited =
         |i: &SlotTask| i.is_unplaced() && i.task.spec.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
     let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
@@ -165,8 +165,8 @@ fn fall_back_to_stop_first(
         let (new, old) = (new.task.clone(), old.task.clone());
         let request = TaskRequirements::new(&new.spec, &new.host_ports);
         let attachments = planner.attach(context.service);
-        // Other services may free reserved resources, host ports and addresses, so wait a while for them. The other
-        // limits depend only on this service, so waiting would not help.
+        // If the task needs resources, host ports or addresses, wait a while, because other services may free some.
+        // Otherwise only this service's own limits block it, so waiting would not help.
         let timeout = if request.reserves() || attachments.is_err() {
             limits::START_FIRST_CAPACITY_TIMEOUT
         } else {

@@ -73,10 +73,13 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Returns the tasks that the updater needs to evaluate a slot: the last outdated task, the update's first failed task
-/// (which shows when the update reached the slot), its last failed task, and its latest task by time and by log index.
-/// The next task's ID derives from the latest one ([`Slot::add`]), even if the old task is still running. Without these
-/// tasks, the outcome of an update would depend on when the reaper runs.
+/// Returns the tasks that must not be pruned, because the updater needs them to evaluate the slot. Without them, the
+/// outcome of an update would depend on when the reaper runs. They are:
+///
+/// - the last outdated task;
+/// - the update's first failed task, which shows when the update reached the slot, and its last failed task;
+/// - the update's latest task, both by creation time and by log index. The next task's ID derives from the latest one
+///   ([`Slot::add`]), even if the old task is still running.
 fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId> {
     let of_update = |i: &SlotTask| i.task.spec_version == context.service.spec_version;
     let before = slot.present().rev().find(|i| !of_update(i) && i.is_dirty(context));

@@ -1,15 +1,16 @@
 //! Rebalancing: redistributes a service's tasks, one move at a time.
 //!
 //! A user requests it, or the cluster's policy does when a node starts to accept tasks. The request stays in the
-//! service's [`model::ServiceProgress::rebalance`] until it is complete. A move starts a replacement on the
-//! node that the scheduler would choose now, and stops the old task once the replacement runs. It does so whatever the
-//! service's update order, so no capacity is lost. The replacement is monitored as in an update, and the next move
-//! waits for the monitoring period and the update delay. A failed move ends the rebalance.
+//! service's [`model::ServiceProgress::rebalance`] until it is complete. A move starts a replacement on the node that
+//! the scheduler would choose now, and stops the old task once the replacement runs. It does so whatever the service's
+//! update order, so no capacity is lost. The replacement is monitored as in an update, and the next move waits for the
+//! monitoring period and the update delay. A failed move ends the rebalance.
 //!
-//! A move is made only if it improves the balance: at the first level at which the two nodes differ (the branches of
-//! the placement preferences, then the service's tasks, then all tasks), the source has more tasks even without the
-//! moved one. Rebalancing therefore terminates: each move reduces the sum of squared task counts at one level, and does
-//! not increase it at any higher level.
+//! A move is made only if it improves the balance. The source and target nodes are compared level by level, without
+//! counting the moved task: first the service's tasks in each branch of the placement preferences, then the service's
+//! tasks on the node, then all tasks on the node. At the first level where the counts differ, the source must have
+//! more. Rebalancing therefore terminates: each move reduces the sum of squared task counts at one level, and does not
+//! increase it at any higher level.
 //!
 //! Tasks that are tied to the node of a volume are never moved.
 
@@ -50,9 +51,9 @@ pub(crate) fn status_line(service: &Service) -> Option<String> {
     })
 }
 
-/// Returns the task to keep when a slot has two active tasks: the one that a move created, regardless of timestamps, or
-/// else the newest. A task from a later update takes precedence. Otherwise the update and the move would stop each
-/// other's tasks for as long as the move is monitored.
+/// Returns the task to keep when a slot has two active tasks: the one that the current move created, regardless of
+/// timestamps, or else the newest. If an update has created a task with a later spec version, that task is kept
+/// instead. Otherwise the update and the move would stop each other's tasks for as long as the move is monitored.
 pub(crate) fn task_to_keep<'s>(service: &Service, slot: &'s Slot) -> Option<&'s SlotTask> {
     let current_move = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref()).map(|m| &m.task);
     let newest = slot.newest();

@@ -107,7 +107,8 @@ pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize
 /// failures.
 fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> RestartState {
     if !newest.ended_on_its_own() {
-        // The task had not started, so moving to another node does not shorten its delay.
+        // The task was evicted, so pass on its delay unchanged. Moving to another node must not shorten the delay of a
+        // task that has not started yet.
         return RestartState { run_after: newest.task.run_after, failures: newest.task.failures };
     }
     // A spec change may have fixed the cause, so reset the backoff.
@@ -116,8 +117,8 @@ fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> RestartState {
     RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
 }
 
-/// Returns the slot's consecutive failures, including this task. The count restarts if the task ran for at least a
-/// minute and at least as long as the delay before it.
+/// Returns the slot's consecutive failures, including this task. The count is reset if the task ran for at least a
+/// minute and at least as long as its own restart delay.
 fn failures_with(service: &Service, item: &SlotTask) -> u32 {
     let (task, status) = (&item.task, &item.task.status);
     let ran = status.running_at.map_or(Duration::ZERO, |since| status.at.since(since));
@@ -174,8 +175,8 @@ pub(crate) enum ShutdownState {
     Ended,
     /// The task's node will report when it has stopped.
     Stopping,
-    /// The node went down while it was stopping the task. The task is presumed killed once the duration has passed
-    /// since the timestamp.
+    /// The node went down while it was stopping the task. The fields are the time of the stop request and the duration
+    /// after which the task is presumed killed.
     Unconfirmed(Timestamp, Duration),
 }
 

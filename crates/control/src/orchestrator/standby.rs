@@ -27,7 +27,8 @@ pub(crate) fn doubled_node(slot: &Slot) -> Option<&NodeId> {
     slot.handover().filter(|h| h.old.node_id == h.standby.node_id)?.old.node_id.as_ref()
 }
 
-/// Removes the tasks that standbys replace from the count, so that new tasks are spread as they will be after the update.
+/// Subtracts from `spread` the old tasks that standbys are about to replace, so that new tasks are placed according to
+/// the distribution after the update.
 pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut TaskDistribution) {
     slots.values().filter_map(|slot| slot.handover()?.old.node_id.as_ref()).for_each(|node| spread.subtract(node));
 }
@@ -110,8 +111,8 @@ fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Op
     }
 }
 
-/// Returns the old tasks of other services whose updates wait for capacity that only old tasks hold. Such updates and
-/// this service's may wait for each other, as when two services swap their host ports.
+/// Returns the old tasks of other services whose updates are waiting for capacity that old tasks hold. Those updates
+/// can deadlock with the update of `own`, as when two services swap their host ports.
 fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) -> Vec<&'a Task> {
     let snapshot = planner.snapshot;
     let old_tasks = |service: &ServiceId, spec: &TaskSpec, ports: &[PortConfig]| -> Vec<&'a Task> {

@@ -37,9 +37,9 @@ struct UpdateProgress {
 struct MonitorPeriod {
     /// The period for each task, from when it starts running.
     each: Duration,
-    /// Set once the last new task has started: its start time, and the extended period that applies to every new task
-    /// from then on. As in Docker, this period exceeds the update delay, so that a failure during the last delay is
-    /// noticed.
+    /// Set once the update's last new task has started. Holds that task's start time, and an extended monitoring period
+    /// that applies to every new task from then on. As in Docker, this period exceeds the update delay, so that a
+    /// failure during the last delay is noticed.
     last: Option<(Timestamp, Duration)>,
 }
 
@@ -103,9 +103,10 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     }
 }
 
-/// Returns true if a task that replaced an unassigned one has not started yet. An unassigned task is deleted without a
-/// trace, so its slot does not count as part of the update, but the user still expects the update to wait for it. The
-/// wait for a node is bounded, because data rollouts and rebalancing also wait for the update.
+/// Returns true if a task that replaced an unassigned one has not started yet. The unassigned task was deleted, so
+/// [`is_in_update`] does not count its slot, but the user still expects the update to wait for the replacement. If the
+/// replacement cannot be scheduled, the wait times out, because data rollouts and rebalancing are blocked until the
+/// update completes.
 fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
     let Some(since) = context.service.current_update().map(|u| u.started_at) else { return false };
     let mut any = false;
@@ -141,7 +142,7 @@ fn is_outdated(context: &ServiceContext<'_>, slot: &Slot) -> bool {
     slot.is_occupied() && slot.newest().is_some_and(|i| i.is_dirty(context))
 }
 
-/// Returns true if an outdated task is still active in the slot, whatever replacements are being tried.
+/// Returns true if the slot still has an outdated task that has not been told to stop, even if a replacement exists.
 pub(crate) fn keeps_old(context: &ServiceContext<'_>, slot: &Slot) -> bool {
     slot.present().any(|i| i.is_wanted() && i.is_dirty(context))
 }
@@ -333,7 +334,7 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
     };
     // An ineligible node keeps its old task, which is not a failure.
     let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s));
-    // The CLI of every release searches this message for ", but for ".
+    // Keep the text ", but for ": the CLI of every release searches this message for it.
     let message = match tolerated.count() {
         0 => message.to_owned(),
         1 => format!("{message}, but for 1 task the replacement failed and the old task is still running"),

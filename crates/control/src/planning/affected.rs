@@ -30,8 +30,8 @@ pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
     keys
 }
 
-/// Returns the key for a change that adds evidence of a volume's location, or that may end the wait for a volume's
-/// node.
+/// Returns the key to reconcile if the change shows where a local volume is, or may unblock a task that is waiting for
+/// a volume's node.
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
     let blocks_records = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
     let policy = |cluster| OnNodeLoss::from_labels(None, Some(cluster));

@@ -54,7 +54,7 @@ pub(crate) struct Planner<'a> {
     checked: BTreeSet<ObjectId>,
     wakes: BTreeMap<ServiceId, Timestamp>,
     view: Option<ClusterView>,
-    /// The nodes on which this plan stops a task. They are applied to the view when it is next used.
+    /// The nodes on which this plan stops a task. Their task counts in `view` are reduced when it is next used.
     vacated: Vec<NodeId>,
     /// Whether the view already excludes the tasks that are being moved away.
     moves_counted: bool,
@@ -80,8 +80,8 @@ pub(crate) struct ChangeGroup {
     pub(crate) owner_node: Option<NodeId>,
 }
 
-/// How long after a node starts to accept tasks it can trigger a rebalance. The join expires by time, so that services
-/// that need no rebalance do not each need a write to record that they have handled it.
+/// How long after a node starts to accept tasks it can trigger a rebalance. Because a join expires, a service that
+/// needs no rebalance does not have to be written just to record that it has handled the join.
 const JOIN_WINDOW: Duration = Duration::from_secs(600);
 
 /// The size of a change in addition to its task: the field names, IDs and versions of the change and its check.
@@ -246,15 +246,15 @@ impl<'a> Planner<'a> {
         self.transaction.changes.iter().any(|change| matches!(change, Change::Put(Object::Volume(_))))
     }
 
-    /// Adds the group if it fits, and returns false otherwise. The first group always fits, even after a change to its
-    /// service: that change may record progress that depends on the group, and would be reverted if the group were
-    /// never committed.
+    /// Adds the group if it fits, and returns false otherwise. The first group is always accepted, even if an update of
+    /// its service has used up the budget. That update may record progress that depends on the group, and would be
+    /// reverted if the group were never committed.
     pub(crate) fn add(&mut self, group: ChangeGroup) -> bool {
         let changes = group.create.len() + group.update.len() + group.remove.len();
         let puts: Vec<Arc<Task>> = group.create.iter().chain(&group.update).cloned().collect();
         let bytes = puts.iter().map(|t| self.measure(t)).sum::<usize>() + changes * CHANGE_OVERHEAD_BYTES;
         if self.has_groups && (changes > self.remaining_changes() || bytes > self.budget.bytes) {
-            // Mark the budget as exhausted: what remains is not worth a pass over all other services.
+            // Mark the budget as exhausted, because too little is left to justify reconciling the remaining services.
             self.budget.bytes = 0;
             return false;
         }

@@ -17,7 +17,7 @@ use std::cell::OnceCell;
 use std::time::Duration;
 use store::Check;
 
-/// How often a service retries published ports that another service has.
+/// How often a service tries again to allocate published ports that another service holds.
 const PORT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Plans the changes that one service needs.
@@ -89,7 +89,7 @@ fn converge(
     }
     let service = changed.as_ref().unwrap_or(effective);
     if missing_ports(service).next().is_some() {
-        // The other service may release them.
+        // Retry later, because the service that holds the missing ports may release them.
         let at = planner.now.plus(PORT_RETRY_INTERVAL);
         planner.wake(&effective.id, at);
     }

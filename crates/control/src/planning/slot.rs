@@ -150,7 +150,8 @@ impl SlotTask {
 // === impl Slot ===
 
 impl Slot {
-    /// Sorts the tasks by age. Clocks can jump, so a task that has not been told to stop is always the newest.
+    /// Sorts the tasks from oldest to newest. Timestamps are unreliable because clocks can jump, so a task that has not
+    /// been told to stop always sorts last.
     pub(crate) fn sort(&mut self) {
         self.items.sort_by(|a, b| {
             let age = |i: &SlotTask| (i.task.should_run(), i.task.spec_version, i.task.meta.created_at);
@@ -225,8 +226,8 @@ impl Slot {
         self.items.push(SlotTask { task: Arc::new(task), edit: Edit::Created });
     }
 
-    /// Derives the next task's ID. A clock jump can hide which task was last, so if the ID is taken, it is used as the
-    /// predecessor for another attempt.
+    /// Derives the next task's ID from its predecessor. After a clock jump the wrong predecessor may be chosen, which
+    /// yields an ID that is already taken. In that case, another ID is derived from the taken one.
     fn next_id(&self, context: &ServiceContext<'_>) -> TaskId {
         let node = self.key.node().and_then(|id| context.snapshot.node(id));
         let seed = TaskIdSeed {
@@ -243,9 +244,9 @@ impl Slot {
         id
     }
 
-    /// Returns the task from which the next ID is derived, normally the newest. If the newest is an old task that is
-    /// still running (start-first), failed replacements may already derive from it. The last of those is used instead,
-    /// so that no ID repeats.
+    /// Returns the task from which the next ID is derived, normally the last one in the slot. In a start-first update,
+    /// that can be the old task, which is still running, and the IDs of failed replacements may already derive from it.
+    /// The latest replacement is then returned instead, so that no ID repeats.
     fn predecessor(&self) -> Option<&SlotTask> {
         let age = |i: &&SlotTask| (i.task.spec_version, i.task.meta.created_at);
         match self.items.last() {

@@ -1,9 +1,10 @@
 //! The scheduler: selects a node for each task. It filters and ranks nodes as Docker does (SwarmKit manager/scheduler),
 //! using only a snapshot.
 //!
-//! A node *fits* if no [`Filter`] rejects it. Among the nodes that fit, the scheduler picks the branch with the fewest
-//! tasks of the service at each level of the placement preferences. Within that branch, it prefers fewer recent
-//! failures of this service version (once a node has five), then fewer tasks of this service, then fewer tasks overall.
+//! A node *fits* if no [`Filter`] rejects it. Each placement preference groups the nodes that fit into branches by
+//! label value, and at each level the scheduler picks the branch with the fewest tasks of the service. Within that
+//! branch, it prefers nodes with fewer recent failures of this service version (fewer than five count as none), then
+//! fewer tasks of this service, then fewer tasks overall.
 
 mod explain;
 mod filter;

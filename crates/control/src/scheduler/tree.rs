@@ -34,8 +34,8 @@ pub(super) enum DecisionTree {
     Nodes(BinaryHeap<Reverse<Rank>>),
     /// One branch for each value of a preference.
     Fork {
-        /// The branches that can take a task, ordered by: whether the best node has a failure penalty, the number of
-        /// the service's tasks, the best node's rank, and the branch index.
+        /// The branches that can take a task. The sort key is: whether the branch's best node has a failure penalty,
+        /// the number of the service's tasks in the branch, the best node's rank, and the index in `branches`.
         order: BinaryHeap<Reverse<(bool, usize, Rank, usize)>>,
         branches: Vec<DecisionTree>,
     },

@@ -21,7 +21,7 @@ const RETRY_DELAYS: [Duration; 5] = [
     Duration::from_secs(6 * 3600),
     Duration::from_secs(24 * 3600),
 ];
-/// The lower bound to which an approaching expiry can shorten the retry delay.
+/// The minimum retry delay when the delay is shortened because the current certificate is about to expire.
 const MIN_URGENT_RETRY_DELAY: Duration = RETRY_DELAYS[1];
 /// The longest `Retry-After` that is honored. The rate limits of Let's Encrypt last up to a week.
 pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
@@ -124,8 +124,8 @@ pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Due
     DueWork { hosts, renewal_queries, next: later.into_iter().min() }
 }
 
-/// Removes the orders for hosts that have no route or already have a certificate, and the expired certificates of hosts
-/// without a route.
+/// Removes the orders for hosts that have no route or already have a certificate. Also removes the expired ACME
+/// certificates of hosts without a route.
 pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Option<Transaction> {
     let cluster = snapshot.cluster()?;
     let policy = acme_policy(snapshot).map(|(_, policy)| policy);
@@ -243,8 +243,9 @@ pub fn record_failure(
     CertificateOrder { open, failures, error, try_at, is_limited, postponements: 0, expires_at }
 }
 
-/// Returns an order that the server postponed with `Retry-After`. The order stays open and has not failed. If the server keeps
-/// postponing it, the shortest delay doubles from one second to ten minutes.
+/// Returns the order with a postponement recorded, after the server responded with `Retry-After`. The order stays open
+/// and does not count as failed. The minimum delay starts at one second and doubles with each postponement, up to ten
+/// minutes.
 pub fn record_postponement(
     order: &CertificateOrder,
     error: String,
@@ -273,7 +274,7 @@ pub fn store_certificate(
     let labels = BTreeMap::from([(DependencySpec::CERTIFICATE.to_owned(), directory.to_owned())]);
     let named = |name: &DependencyName| state.named(Kind::Secret, name.as_str()).and_then(|object| object.dependency());
     let is_free = |name: &DependencyName| named(name).is_none_or(|old| ordered_from(&old.spec).is_some());
-    // The fallback for a name that is too long or that belongs to a user's secret.
+    // Use a hashed name if `certificate.<host>` is too long or already belongs to a user's secret.
     let short = || format!("certificate.{:016x}", hash(host)).parse().expect("letters and digits");
     let name = format!("certificate.{host}").parse().ok().filter(is_free).unwrap_or_else(short);
     let result = match named(&name) {

@@ -104,8 +104,8 @@ impl<'a> VolumeLocator<'a> {
         PlacementDecision { target, abandoned: locations }
     }
 
-    /// Returns the service's own copy of the volume, or else the copy of another service, preferably one that it can
-    /// reach.
+    /// Returns the service's own copy of the volume. If it has none, returns another service's copy, preferably one on
+    /// a node where the task can run.
     pub(crate) fn locate(
         &mut self,
         service: &ServiceName,
@@ -248,7 +248,8 @@ impl Obstacle {
         matches!(self, Obstacle::Removed | Obstacle::Drained | Obstacle::Down)
     }
 
-    /// Returns true if `start-empty` moves the task.
+    /// Returns true if a service with the `start-empty` policy responds to this obstacle by moving its task to another
+    /// node.
     fn allows_failover(self) -> bool {
         self.is_node_loss() || self == Obstacle::Excluded
     }

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
-/// The longest time between a node leaving and the leader marking it as down. Its host can join again in between.
+/// The longest time between a node leaving the swarm and the leader marking it as down. Within that time, the same host
+/// may already have joined again as a new node.
 const DOWN_DETECTED_WITHIN: Duration = Duration::from_secs(60);
 /// Docker's prefix for the error of a task whose container did not start. Agents of all releases use it.
 const START_FAILED: &str = "starting container failed";
@@ -22,7 +23,8 @@ const START_FAILED: &str = "starting container failed";
 pub(crate) enum Evidence {
     /// Tasks that have started. The result can be stored.
     Started,
-    /// Also tasks that have a node and may start at any moment. The result guides placement.
+    /// Tasks that have started, and tasks that are assigned to a node and may start at any moment. The result guides
+    /// placement.
     Assigned,
 }
 
@@ -54,8 +56,9 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
             ))
         });
     }
-    // Task history fills gaps in the record. It overrides the record only with newer evidence: a task that started and
-    // ended, or lost its node, after the record was written and before the control loops reacted.
+    // Use a service's latest task if the record has no copy for that service. Also use it if it is newer than the
+    // record and the service has no live task. That happens when a task starts and then ends, or loses its node, before
+    // the control loops have recorded its location.
     for (service, tasks) in &services {
         let latest = tasks[0];
         let is_newer = latest.should_run() && latest.has_started() && latest.meta.version > volume.meta.version;
@@ -123,7 +126,8 @@ fn add_services(volume: &mut Volume, node: &NodeId, since: Timestamp, services: 
     }
 }
 
-/// Moves copies to the new node of a host that joined again, and refreshes the identity of each host.
+/// Reassigns each copy whose host has left and joined again to that host's new node. Also refreshes the host name and
+/// engine ID of every copy.
 fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
     for copy in std::mem::take(&mut volume.copies) {
         let node = rejoined(snapshot, &copy).map_or(&copy.node, |node| &node.id).clone();

@@ -9,15 +9,14 @@ use model::{NodeId, Service, Task, TaskSpec};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};
 
-/// The maximum number of services that are searched for volumes and constraints when a group of services gets its first
-/// node.
+/// The maximum number of services linked by shared volumes whose volumes and constraints [`group_affinity`] considers.
 const GROUP_MAX: usize = 64;
 
 /// The effect of a task's volumes on its placement.
 pub(crate) enum Affinity {
     /// No effect. The task can be placed in a batch with others.
     None,
-    /// The task tries these nodes, then nodes that suit `spec`, then any node.
+    /// The scheduler tries `nodes` first, then the nodes that satisfy `spec`, then any node.
     Preferred { nodes: Vec<NodeId>, spec: Option<Box<TaskSpec>> },
     /// The task runs only on this node.
     Required(VolumeLocation),
@@ -68,7 +67,8 @@ impl Affinity {
             PlacementTarget::Any if mode.has_single_slot() => {
                 group_affinity(snapshot, &mut planner.volumes, service, task)
             }
-            // Overlapping runs of a job have the same volumes, so each must see the placement of the one before.
+            // Overlapping runs of a job share their volumes. Place the task individually instead of in a batch, so that
+            // the next run sees its placement.
             PlacementTarget::Any if mode.is_job() => Affinity::Preferred { nodes: Vec::new(), spec: None },
             PlacementTarget::Any => Affinity::None,
         }

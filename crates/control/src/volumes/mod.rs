@@ -1,7 +1,7 @@
 //! Keeps tasks on the node that holds their named local volumes.
 //!
-//! `record` stores a location once a task has started there, so a task that never starts ties nothing to its node. `affinity`
-//! passes the location to the scheduler, and `report` explains it to users.
+//! The `record` module stores a volume's location once a task has started there, so a task that never starts does not
+//! tie the volume to its node. `affinity` passes the location to the scheduler, and `report` explains it to users.
 
 mod affinity;
 pub mod anonymous_volumes;

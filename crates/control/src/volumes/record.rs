@@ -74,7 +74,8 @@ fn take_one(count: &mut usize) -> bool {
     count.checked_sub(1).map(|rest| *count = rest).is_some()
 }
 
-/// Deletes the oldest unused records beyond [`limits::UNUSED_VOLUMES_MAX`]. Only a plan that writes a record looks for them.
+/// Deletes the oldest unused records beyond [`limits::UNUSED_VOLUMES_MAX`]. Does nothing unless the plan also writes a
+/// record.
 pub(crate) fn prune(planner: &mut Planner<'_>) {
     let snapshot = planner.snapshot;
     if !planner.writes_volumes() || snapshot.volumes().len() <= limits::UNUSED_VOLUMES_MAX {

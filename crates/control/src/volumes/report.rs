@@ -111,7 +111,8 @@ pub(crate) fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) 
     bounded(lines.collect(), "more tasks wait for the node of a volume")
 }
 
-/// The pinned volumes of a new task in the slot, counted from 1. The slots of a job start at 0.
+/// Returns the volumes that would tie a new task in this slot to their node. `slot` counts from 1 in every mode, and is
+/// adjusted for jobs, whose slots start at 0.
 fn pinned_in_slot(service: &Service, slot: u64) -> impl Iterator<Item = VolumeName> {
     let mounts = service.local_mounts(slot - u64::from(service.spec.mode.is_job()));
     mounts.filter(|mount| mount.is_pinned_in(&service.spec.mode)).map(|mount| mount.name)
@@ -214,7 +215,8 @@ pub(crate) fn describe(snapshot: &Snapshot, service: &Service, slots: &Slots) ->
     lines
 }
 
-/// Returns the notes and warnings of a dry run that leads from `base` through `changed` to `end`.
+/// Returns a dry run's notes and warnings about volumes. `base` is the state before the change, `changed` the state
+/// right after it, and `end` the final state.
 pub(crate) fn dry_run_notes<'a>(
     [base, changed, end]: [&Snapshot; 3],
     transactions: &[Transaction],

@@ -65,7 +65,8 @@ pub struct PathCount {
     pub tried: usize,
 }
 
-/// Smaller clock offsets are ignored, because the responses themselves take time.
+/// The largest clock offset that is not reported as a fault. Smaller offsets may just be the latency of the probe
+/// responses.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 /// The encapsulation overhead of a container's packet between nodes, over IPv4 and over IPv6.
 const TUNNEL_OVERHEAD: [u32; 2] = [50, 70];
@@ -91,8 +92,8 @@ struct Diagnosis<'a> {
     faults: Vec<(String, BTreeSet<NodeId>)>,
 }
 
-/// Plans the probes. With several nodes in `about`, it tests the paths between them; with one, its paths to and from
-/// all others; with none, all paths.
+/// Plans the probes. If `about` has several nodes, the plan tests the paths between them. If it has one, the plan tests
+/// that node's paths to and from all others. If it is empty, the plan tests all paths.
 pub fn plan_probes(state: &Snapshot, about: &BTreeSet<NodeId>, id: &str) -> ProbePlan {
     let is_named = |node: &Node| about.contains(&node.id);
     let mut nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).filter(|n| about.len() < 2 || is_named(n)).collect();

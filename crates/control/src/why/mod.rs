@@ -302,8 +302,8 @@ impl<'a> Explainer<'a> {
             unmet.filter(|_| counts).unwrap_or_else(|| crate::scheduler::unavailable(n))
         };
         let mut ineligible: Vec<_> = ineligible.collect();
-        // Only a few reasons are listed. Start with the nodes that will run a task once they return, because users and
-        // the CLI wait for those.
+        // Only a few reasons are listed. Start with the down nodes that will run a task once they return, because those
+        // are the nodes that users and the CLI wait for.
         let fits = |n: &model::Node| spec.placement.as_ref().is_none_or(|p| p.unmet(n).next().is_none());
         ineligible.sort_by_key(|n| !(n.status.state == NodeState::Down && fits(n)));
         let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();

@@ -248,7 +248,7 @@ impl<'a> Tracer<'a> {
         }
     }
 
-    /// Returns the tasks behind the name.
+    /// Returns the destination's tasks that accept connections on this network.
     fn ready(&self, network: &Network) -> Vec<&'a Arc<Task>> {
         let is_attached = |t: &&Arc<Task>| t.attachments.iter().any(|a| a.network == network.id);
         self.started(self.to).into_iter().filter(is_attached).collect()

@@ -1,4 +1,5 @@
-//! Name resolution on the replicated state, by the same rule as the nodes' DNS servers.
+//! Resolves service and container names from the replicated state, for `network why`. It follows the same rules as the
+//! nodes' DNS servers.
 
 use model::{NameKind, NameTable, Network, NetworkAttachment, STACK_LABEL, Service, Task, resolve_name};
 use std::sync::Arc;

@@ -95,8 +95,9 @@ impl<'a> RouteHealth<'a> {
         let subject =
             format!("{} {}", join_list(&names, "and", NAMED_MAX), if names.len() == 1 { "does" } else { "do" });
         let is_starting = |(task, listeners): &(&Task, &Listeners)| {
-            // Only the route's port counts if it is bound to loopback. Other loopback ports may belong to helpers, such
-            // as a database, that start before the web server, so the task gets the longer limit.
+            // A task that has opened no port yet gets the longer limit. A port bound to loopback counts as open only if
+            // it is the route's port. Other loopback ports may belong to helpers, such as a database, that start before
+            // the web server.
             let mut candidates = port
                 .map_or([Some(Listeners::HTTP_PORT), listeners.exposed_port], |p| [Some(p), None])
                 .into_iter()

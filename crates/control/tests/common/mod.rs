@@ -369,7 +369,8 @@ impl World {
         })
     }
 
-    /// Asserts that, after the loops have run, no task is desired where it must not be.
+    /// Asserts that, after the loops have run, no task is meant to run on an unsuitable or drained node, and that no
+    /// service has too many slots.
     fn check_placement(&self) {
         let unsuited = invariants::check_node_suitability(&self.snapshot(), self.now, Duration::ZERO);
         assert!(unsuited.is_empty(), "{unsuited:#?}");
@@ -460,9 +461,9 @@ impl World {
     }
 }
 
-/// Returns true if the transaction only starts moves because of a node that joined. Whether a move helps depends on all
-/// other tasks. It is evaluated when the node joins and when the service changes, so a new leader may find that it
-/// helps by now.
+/// Returns true if the transaction only starts rebalancing moves for a node that joined. Whether a move helps depends
+/// on all other tasks, but it is evaluated only when the node joins and when the service changes. A new leader's full
+/// pass may therefore find a move that has become useful since.
 fn only_rebalances_for_join(transaction: &Transaction) -> bool {
     let moves =
         |s: &Service| s.progress.rebalance.as_ref().is_some_and(|r| r.because_of.is_some() && r.moving.is_some());
@@ -577,7 +578,7 @@ fn next_event(task: &Task) -> Option<Timestamp> {
     let (kind, after) = behavior(task.spec.image_reference());
     let waits = match task.status.state {
         TaskState::Running if task.desired > TaskState::Complete => {
-            // The task does not change between the stop request and its end.
+            // `updated_at` is the time of the stop request, because the task does not change again until it ends.
             return (kind == "stubborn").then(|| task.meta.updated_at.plus(after));
         }
         TaskState::Running => matches!(kind, "crash" | "done"),

@@ -1,4 +1,4 @@
-//! The commands that Docker Swarm does not have: dry runs, what-ifs, `why`, rebalancing and autopilot.
+//! The scenario commands that Docker Swarm does not have: dry runs, what-ifs, `why`, rebalancing and autopilot.
 
 use super::flags::{format_duration, parse_flags};
 use super::show::table;
@@ -86,7 +86,7 @@ impl Script {
         Ok(if text.is_empty() { "no problems\n".into() } else { text })
     }
 
-    /// `node rebalance SERVICE`
+    /// `rebalance SERVICE`: requests a rebalance, as `swarmlite node rebalance` does.
     pub(super) fn rebalance(&mut self, name: &str) -> Result<String, String> {
         let id = self.service_id(name)?;
         let asked_at = self.world.now;
@@ -94,7 +94,7 @@ impl Script {
         Ok(String::new())
     }
 
-    /// `policy rebalance=on-join`, `policy autopilot=10m`
+    /// `policy rebalance=on-join`, `policy autopilot=10m`: sets one cluster policy.
     pub(super) fn policy(&mut self, word: &str) -> Result<String, String> {
         let (key, value) = word.split_once('=').ok_or("KEY=VALUE is needed")?;
         let mut cluster = self.world.snapshot().cluster().expect("there is one").as_ref().clone();

@@ -1,4 +1,5 @@
-//! The flags of `service create` and `service update`, named as in `docker service`.
+//! Parses the flags of the scenario commands `service create` and `service update`, which are named as in `docker
+//! service`.
 
 use super::{duration, number};
 use model::*;

@@ -1,4 +1,4 @@
-//! The node commands.
+//! The scenario commands that add, update, fail and remove nodes.
 
 use super::flags::{bytes, cpus};
 use super::{Script, number};

@@ -1,4 +1,4 @@
-//! The service commands, which behave as in the API.
+//! The scenario commands that create, update, scale, roll back and remove services, as the API does.
 
 use super::{Script, flags, number};
 use model::{Mode, Runtime, ServiceSpec, Timestamp};

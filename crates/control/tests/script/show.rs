@@ -1,11 +1,11 @@
-//! The commands that print tables in the style of `docker service`.
+//! The scenario commands `ls`, `ps` and `status`, which print the state in the style of `docker service`.
 
 use super::Script;
 use model::{Mode, Task, TaskState};
 use std::sync::Arc;
 
 impl Script {
-    /// `ls`
+    /// `ls`: lists the services with their mode, task counts and image.
     pub(super) fn list(&self) -> String {
         let snapshot = self.world.snapshot();
         let mut rows: Vec<Vec<String>> = Vec::new();

@@ -252,7 +252,7 @@ fn late_commit_still_reports_removals() {
         let (index, changes) = (fixture.index() + 1, [5, 6].map(|n| put(task(n, 1, state))).into());
         fixture.store.apply(index, &Transaction { changes, ..Transaction::new(model::Timestamp(index)) }).unwrap();
     };
-    // One of the two tasks is new.
+    // Task 6 is new. Both tasks then fail before this manager processes either commit.
     apply(&mut fixture, TaskState::Running);
     let elsewhere = fixture.restarted().delta_for(&front, None, fixture.index()).unwrap();
     let mut known = NetworkVersion { is_from_this_manager: false, ..fixture.known(&elsewhere) };

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Size limit for one log record, including its details.
 const MAX_RECORD_BYTES: usize = 1 << 20;
 /// Sizes at which the engine splits a long line: 16 KiB for all log drivers (moby daemon/logger/copier.go) except
-/// `awslogs`, which uses the limit of its service.
+/// `awslogs`, which uses the CloudWatch event size limit.
 const LINE_SPLIT_BYTES: [usize; 2] = [16 << 10, 262_144 - 26];
 /// Maximum length of a record's timestamp prefix, including the trailing space.
 const MAX_TIMESTAMP_BYTES: usize = 36;

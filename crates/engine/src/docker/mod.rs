@@ -60,15 +60,16 @@ pub struct DockerOptions {
     pub run_dir: PathBuf,
     /// Generic resources of the host, in addition to those that the engine reports.
     pub generic: Vec<GenericResource>,
-    /// Docker's `config.json` with the node's own registry logins, for pulls that a registry rejects.
+    /// Path of Docker's `config.json`, which holds the node's own registry logins. They are tried when a registry
+    /// rejects a pull.
     pub docker_config: Option<PathBuf>,
 }
 
 /// A client for a Docker Engine. It connects on the first call, and clones share their state.
 ///
-/// The negotiated API version is discarded when the connection fails or an event stream ends. The engine may have been
-/// replaced by another version, and if systemd holds the socket no connection is refused in between. Use `describe` to
-/// check reachability.
+/// The negotiated API version is discarded when the connection fails or an event stream ends, because the engine may
+/// have been replaced by another version. With systemd socket activation no connection is refused during the restart,
+/// so the end of the stream may be the only sign. Use `describe` to check reachability.
 #[derive(Debug, Clone)]
 pub struct DockerEngine {
     endpoint: Endpoint,
@@ -192,8 +193,8 @@ impl DockerEngine {
     }
 
     /// Takes a map from volume name to driver and returns the volumes whose data is not on this node's disk. Volumes of
-    /// the `local` driver are inspected, because one that existed before its service may have options that only the
-    /// engine knows.
+    /// the `local` driver are inspected, because a volume that predates the service may have driver options (such as
+    /// NFS) that are not in the service spec.
     async fn non_local_volumes(
         &self,
         client: &Docker,
@@ -217,8 +218,8 @@ impl DockerEngine {
         Ok(non_local)
     }
 
-    /// Returns whether a running container started before this one exited. If so, an engine shutdown did not stop it,
-    /// because a shutdown stops all containers or none.
+    /// Returns whether another container that is still running was started before container `id` exited. If so, `id`
+    /// was not stopped by an engine shutdown, because a shutdown stops all containers or none.
     async fn is_outlived(&self, client: &Docker, id: &str) -> bool {
         let state = async |id: &str| {
             let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
@@ -306,8 +307,8 @@ fn error_from_status(status: u16, message: String) -> EngineError {
     }
 }
 
-/// Returns whether a conflict is about the container's name (moby daemon/errors.go, `nameConflictError`). A volume that
-/// belongs to another driver is also a conflict, but a permanent one.
+/// Returns whether a conflict is about the container's name (moby daemon/errors.go, `nameConflictError`). The engine
+/// also reports a conflict for a volume that belongs to another driver, but that error is permanent.
 fn is_name_taken(conflict: &str) -> bool {
     conflict.contains("The container name")
 }

@@ -37,7 +37,7 @@ impl Networks for DockerEngine {
         let client = self.client().await?;
         match self.call_with_timeout("remove a network", WRITE_TIMEOUT, client.remove_network(id)).await {
             Err(EngineError::NotFound(_)) => Ok(()),
-            // "network … has active endpoints"
+            // The engine rejects the removal of a network that is in use: "network … has active endpoints".
             Err(EngineError::Rejected(message) | EngineError::Conflict(message)) => Err(EngineError::Busy(message)),
             done => done,
         }
@@ -85,7 +85,7 @@ impl Networks for DockerEngine {
             let attachment =
                 endpoints.into_values().find(|attachment| attachment.endpoint_id.as_ref() == Some(&endpoint));
             let name = found.name.unwrap_or_default().trim_start_matches('/').to_owned();
-            // Since API 1.45 (Docker 26), `Aliases` holds only user-defined aliases, without the short ID and the
+            // Prefer `DNSNames`: since API 1.45 (Docker 26), `Aliases` no longer includes the short ID and the
             // hostname.
             let names =
                 attachment.and_then(|attachment| attachment.dns_names.or(attachment.aliases)).unwrap_or_default();

@@ -84,7 +84,8 @@ impl DockerEngine {
         match self.raw_request("inspect a plugin", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {
             RawResponse::Complete(status, body) if status.is_success() => {
                 match serde_json::from_slice::<Value>(&body) {
-                    // The ID is required, because only it distinguishes the plugin from a manually installed one.
+                    // The ID is required: nothing else distinguishes this plugin from a manually installed one with the
+                    // same name.
                     Ok(json) if json["Id"].as_str().is_some_and(|id| !id.is_empty()) => Ok(Some(json)),
                     _ => Err(invalid_response()),
                 }

@@ -4,9 +4,9 @@
 //! an image referenced by digest is not pulled if it is present. In addition, pulls of the same image are serialized
 //! and share a recent result, so that a dead registry or a hundred concurrent tasks cost little.
 //!
-//! The engine reports its first progress when it has the manifest. If the node already has the image, the registry gets
-//! only [`MANIFEST_TIMEOUT`] for that. Otherwise the engine decides whether a pull has failed: it may send nothing for
-//! a long time while a pull is queued or the registry is slow.
+//! The engine first reports progress once it has received the manifest. If the node already has the image, the pull
+//! waits only [`MANIFEST_TIMEOUT`] for that report. Otherwise the engine decides whether a pull has failed: it may send
+//! nothing for a long time while a pull is queued or the registry is slow.
 //!
 //! A pull that the registry rejects is retried with the node's own login, and then anonymously.
 
@@ -160,8 +160,8 @@ impl DockerEngine {
         }
     }
 
-    /// Pulls with the service's login. If the registry rejects that, tries the node's login and then none, because an expired login
-    /// also fails for a public image. Returns the first error if all are rejected.
+    /// Pulls with the service's login. If the registry rejects it, retries with the node's login and then anonymously,
+    /// because an expired login fails even for a public image. Returns the first error if every attempt is rejected.
     async fn pull_with_fallbacks(
         &self,
         reference: &ImageReference,
@@ -235,7 +235,8 @@ impl DockerEngine {
     }
 }
 
-/// True when a failed pull may succeed with another login. Engines pass the registry's wording on, mostly with status 500 or 404.
+/// Returns whether a failed pull may succeed with another login. This matches on the message, because the engine
+/// forwards the registry's error text, usually with status 500 or 404.
 fn is_login_rejected(error: &EngineError) -> bool {
     const PHRASES: [&str; 7] =
         ["unauthorized", "denied", "forbidden", "authenticat", "authoriz", "credentials", "docker login"];

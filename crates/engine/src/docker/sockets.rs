@@ -75,7 +75,8 @@ fn read_sockets(process: &Path) -> Option<Sockets> {
     Some(Sockets { listens, accepted: accepted(&list("snmp"))? })
 }
 
-/// Returns whether a socket in this state is bound to a non-loopback address. This excludes the engine's DNS server.
+/// Returns whether the socket table `list` has a socket in `state` that is bound to a non-loopback address. The
+/// engine's DNS server listens on loopback, so it does not count.
 fn has_open(list: &str, state: &str) -> bool {
     list.lines().skip(1).any(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);

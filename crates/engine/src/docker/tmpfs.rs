@@ -1,4 +1,5 @@
-//! Stores container files (secrets and configs) on a tmpfs of this host.
+//! Stores container files (secrets and configs) on a tmpfs of this host. Each node has a directory (its space), with
+//! one subdirectory per owner, such as a task.
 //!
 //! ```text
 //! <run dir>/<space>/          a dedicated tmpfs (nodev, noexec, nosuid), 0700
@@ -8,8 +9,8 @@
 //!     files/<n>               each mounted at its own target
 //! ```
 //!
-//! A process without permission to mount uses a plain directory if that is already on a tmpfs (as /run is), and fails
-//! if it is on a disk.
+//! A process that is not allowed to mount uses a plain directory instead, provided that the directory is already on a
+//! tmpfs (as /run is). It fails if the directory is on a disk.
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary, and these files are not durable state
 
 use super::DockerEngine;
@@ -131,7 +132,7 @@ impl TmpfsFiles {
     }
 }
 
-/// Translates the file's owner and group to host IDs, which are offset by those of the container's root.
+/// Translates the file's UID and GID to host IDs by adding the host UID and GID of the container's root user.
 fn with_host_ids(file: &HostFile, root: ContainerRoot) -> HostFile {
     HostFile { uid: root.uid.saturating_add(file.uid), gid: root.gid.saturating_add(file.gid), ..file.clone() }
 }

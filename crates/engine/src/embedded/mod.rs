@@ -89,7 +89,7 @@ pub(crate) struct State {
     signals: Vec<(String, String)>,
     execs: execs::ExecTable,
     networks: networks::NetworkTable,
-    /// Reported for every container.
+    /// The sockets that the engine reports for every container, set by tests.
     sockets: Option<crate::Sockets>,
     listeners: Option<model::Listeners>,
     plugins: plugins::PluginTable,

@@ -60,12 +60,12 @@ impl EmbeddedEngine {
         self.inner.with(|s, _| s.networks.0.values().cloned().collect())
     }
 
-    /// Sets the sockets reported for every container. Initially none are visible.
+    /// Sets the sockets reported for every container. Until this is called, `sockets` returns `None`.
     pub fn set_sockets(&self, sockets: Sockets) {
         self.inner.with(|s, _| s.sockets = Some(sockets));
     }
 
-    /// Sets the listening ports reported for every container. Initially none are visible.
+    /// Sets the listening ports reported for every container. Until this is called, `listeners` returns `None`.
     pub fn set_listeners(&self, listeners: model::Listeners) {
         self.inner.with(|s, _| s.listeners = Some(listeners));
     }

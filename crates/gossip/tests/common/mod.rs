@@ -164,7 +164,7 @@ pub(crate) fn addr(n: u8) -> SocketAddr {
     ([10, 0, 0, n], 7946).into()
 }
 
-/// Returns the ID of node `n`: its letter, or a digit after `z`, repeated 25 times.
+/// Returns the ID of node `n`: the n-th character of `a-z0-9`, repeated 25 times.
 pub(crate) fn node_id(n: u8) -> NodeId {
     let letter = b"abcdefghijklmnopqrstuvwxyz0123456789"[usize::from(n)];
     id(char::from(letter))

@@ -1,5 +1,8 @@
-//! Resets a client's TCP connection whose server is gone. The client receives an out-of-window ACK and replies with its
-//! sequence numbers. This host no longer knows the connection, and responds with a matching RST.
+//! Resets a client's TCP connection whose server is gone.
+//!
+//! A client accepts an RST only with the right sequence number, which this host does not know. The host therefore sends
+//! an out-of-window ACK, to which the client replies with its sequence numbers. The kernel no longer tracks the
+//! connection, so it answers that reply with a matching RST.
 
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket};
 use std::io;
@@ -21,8 +24,8 @@ fn packet(from: SocketAddrV4, to: SocketAddrV4) -> [u8; 2 * HEADER_BYTES] {
     let mut tcp = [0; HEADER_BYTES];
     tcp[..2].copy_from_slice(&from.port().to_be_bytes());
     tcp[2..4].copy_from_slice(&to.port().to_be_bytes());
-    // Sequence number 0 is rarely in the window. If it is, the client drops the packet and gets a reset on its next
-    // one.
+    // The sequence number stays 0, which is rarely in the client's window. If it is, the client ignores this ACK, and
+    // gets the reset when it next sends a packet.
     tcp[12] = (HEADER_BYTES as u8 / 4) << 4;
     tcp[13] = ACK;
     let sum = checksum(&[&from.ip().octets(), &to.ip().octets(), &[0, 6, 0, HEADER_BYTES as u8], &tcp]);

@@ -4,10 +4,10 @@
 //! interface. These rules are in our own nftables tables, where a drop is final whatever the engine's version, firewall
 //! backend or rule order.
 //!
-//! An engine's bridge can have any name, and the host's uplink can be a bridge too. The rules therefore match the
-//! bridge port that a packet leaves through: the engine names those of its containers `veth*`. The IP hook knows the
-//! connection but not the port, so it marks the packet for the bridge hook. No list of networks is involved, so a new
-//! network is isolated from its first packet.
+//! Bridge names cannot identify the engine's networks: such a bridge can have any name, and the host's uplink can be a
+//! bridge too. The rules therefore match the bridge port that a packet leaves through, which the engine names `veth*`
+//! for its containers. The IP hook knows the connection but not the bridge port, so it marks the packet, and the bridge
+//! hook drops it. No list of networks is involved, so a new network is isolated from its first packet.
 
 use crate::overlay::CONTAINER_LINKS;
 

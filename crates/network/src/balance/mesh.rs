@@ -54,9 +54,10 @@ pub struct Mesh {
     ports: PortTable,
     /// All containers on the ingress network, and whether each is ready.
     containers: BTreeMap<Ipv4Addr, bool>,
-    /// Client and container address pairs that need masquerading, because replies would not return through this node:
-    /// the client is the container itself, or the container's node. Connections from that node's other addresses are
-    /// masqueraded there, because only it knows them.
+    /// The (client, container) address pairs that need masquerading, because replies would not return through this
+    /// node. That is the case if the client is the container itself or the container's node. Only the node's mesh
+    /// address is listed here. That node masquerades connections from its other addresses itself, because only it knows
+    /// them.
     masqueraded: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// The subnets of other swarm networks. Clients from them need masquerading, because a container would reply
     /// through that network.
@@ -156,7 +157,8 @@ fn outermost(subnets: impl Iterator<Item = Ipv4Net>) -> BTreeSet<Ipv4Net> {
 // === impl MeshPeer ===
 
 impl MeshPeer {
-    /// Returns an address from a reserved range, for a node whose data path address is on none of its interfaces.
+    /// Returns a substitute address from the reserved range 240.0.0.0/4, for a node whose data path address is on none
+    /// of its interfaces.
     pub(crate) fn alias(&self) -> Ipv4Addr {
         let [.., a, b, c, d] = self.mac;
         Ipv4Addr::new(0xf0 | a, b, c, d)
@@ -343,8 +345,9 @@ impl Rules for Mesh {
         (!text.is_empty()).then(|| NftScript::new(text))
     }
 
-    /// A UDP flow that started before its port opened, or whose port now has other backends, keeps its old translation
-    /// until its entry is deleted.
+    /// Returns true if a container has disappeared or is no longer ready, or if a UDP port has changed. A UDP flow that
+    /// started before its port opened, or whose port now has other backends, keeps its old translation until its
+    /// conntrack entry is deleted.
     fn forbids_more_than(&self, previous: &Mesh) -> bool {
         if self.ports.invalidates_udp_flows(&previous.ports) {
             return true;

@@ -103,8 +103,9 @@ impl<R: Rules> RuleManager<R> {
         self.applied.as_ref().map(|previous| &previous.rules)
     }
 
-    /// Returns true if another process changed the namespace's rules after the last update or just before it. A
-    /// firewall reload takes several steps, so a check during one must be repeated.
+    /// Returns true if another process has changed the namespace's rules since the last `apply`, or if that `apply`
+    /// found them changed. The second case matters because a firewall reload takes several steps, so a check during a
+    /// reload must be repeated.
     pub async fn is_modified_externally(&self) -> bool {
         let Some(previous) = &self.applied else { return false };
         self.namespace.generation().await.is_ok_and(|now| previous.was_modified || previous.generation != Some(now))
@@ -153,7 +154,8 @@ impl<R: Rules> RuleManager<R> {
         let (is_allowed, has_pending) = (allows(), Arc::new(AtomicBool::new(false)));
         let waiting = Arc::clone(&has_pending);
         let first = self.namespace.delete_flows(move |flow| {
-            // The container may be about to reply, and an established connection is allowed to finish.
+            // Spare a flow that only lacks a reply until the second pass. Its container may be about to reply, which
+            // would make it an established connection that is allowed to finish.
             let is_pending = !is_allowed(flow) && !flow.has_reply && is_allowed(&Flow { has_reply: true, ..*flow });
             waiting.fetch_or(is_pending, Ordering::Relaxed);
             is_pending || is_allowed(flow)

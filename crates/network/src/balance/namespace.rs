@@ -128,7 +128,7 @@ impl Namespace {
 
     /// Makes conntrack accept out-of-window packets. Otherwise they keep the container's source address instead of the
     /// VIP, and the client's kernel resets the connection. Before Linux 6.1, a late duplicate is enough to cause this.
-    #[allow(clippy::disallowed_methods)] // a kernel file in this thread's namespace
+    #[allow(clippy::disallowed_methods)] // writes a sysctl of the namespace that this thread has entered
     pub(crate) async fn accept_out_of_window(&self) -> Result<(), NamespaceError> {
         let written = self.inside(|| std::fs::write(TCP_BE_LIBERAL, "1")).await?;
         written.map_err(|source| self.failed("enable nf_conntrack_tcp_be_liberal", source))

@@ -1,5 +1,5 @@
-//! A minimal netlink client for nftables and conntrack. The `conntrack` tool is missing on most nodes, and `ss` on
-//! many.
+//! A minimal netlink client for nftables and conntrack. It replaces the tools `conntrack`, which is missing on most
+//! nodes, and `ss`, which is missing on many.
 //!
 //! Lengths and types are in host byte order; addresses and ports are in network byte order.
 
@@ -54,7 +54,8 @@ pub(super) fn has_table(family: Family, name: &str) -> io::Result<bool> {
     }
 }
 
-/// Receives the kernel's change notifications. tokio's `UdpSocket` works for any datagram socket.
+/// A netlink socket that receives the kernel's change notifications. It is wrapped in tokio's `UdpSocket`, which works
+/// for any datagram socket.
 pub(crate) struct ChangeListener(UdpSocket);
 
 impl ChangeListener {

@@ -199,7 +199,7 @@ impl Chain {
             let _ = writeln!(text, "{target}");
             return;
         }
-        // Each rule takes an equal share of the connections that the previous ones left.
+        // Each rule takes 1/`left` of the connections that reach it, so all backends get an equal share.
         for (backend, left) in backends.iter().zip((1..=backends.len()).rev()) {
             let share = if left > 1 { format!(" numgen random mod {left} == 0") } else { String::new() };
             let _ = writeln!(text, "{rule}{share} {marking} dnat to {backend}{target}");

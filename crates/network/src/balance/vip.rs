@@ -89,8 +89,9 @@ impl DnsRedirect {
     /// Queries from this source address bypass the redirection and reach the engine.
     pub const ENGINE_QUERY_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
 
-    /// Returns true for a UDP flow that an earlier server answered. A resolver that reuses its socket would stay on that closed port.
-    /// An unanswered flow is kept, because its answer may still arrive.
+    /// Returns true for a UDP flow that was answered by an earlier DNS server in the container. Such a flow must be
+    /// deleted, or a client that reuses its socket would keep sending to that server's closed port. An unanswered flow
+    /// is kept, because its answer may still arrive.
     fn supersedes(self, flow: &Flow) -> bool {
         flow.protocol == protocol_number(Protocol::Udp)
             && flow.has_reply
@@ -209,8 +210,9 @@ delete chain {table} swarmlite {chain}
         })
     }
 
-    /// An established connection may continue while its container is behind the VIP. Other flows, such as UDP, must go
-    /// to a ready container. Flows to other addresses are always allowed.
+    /// An established connection may continue while its container is behind the VIP. Other flows to a VIP, such as UDP,
+    /// must go to a ready container. Flows to a removed VIP or to a replaced DNS server are forbidden, and all others
+    /// are allowed.
     fn allows(&self, before: Option<&VipRules>, flow: &Flow) -> bool {
         if self.dns.is_some_and(|dns| dns.supersedes(flow)) {
             return false;

@@ -32,14 +32,14 @@ pub(super) struct ContainerDns {
 /// The container whose queries a server handles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct DnsClient {
-    /// One of the container's networks and its address there. Queries inside the container come from a loopback
-    /// address.
+    /// One of the container's networks and its address there. This identifies the client, because queries inside the
+    /// container come from a loopback address.
     endpoint: (NetworkId, IpAddr),
     /// Whether unknown names go to the engine instead of the node's resolvers.
     forwards_to_engine: bool,
 }
 
-/// The server sockets in a container, and its network for queries to the engine.
+/// The server sockets in a container, and a [`Net`] in the container's namespace for queries to the engine.
 type Opened = (DnsSockets, Arc<dyn Net>);
 
 struct RunningServer {

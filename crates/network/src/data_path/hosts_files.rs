@@ -38,7 +38,8 @@ impl HostsFiles {
         repaired.insert(id.to_owned(), path.map(|path| (path, address)));
     }
 
-    /// Removes the repaired line of an endpoint that leaves its network. The engine only removes lines as it wrote them.
+    /// Removes the repaired line of an endpoint that leaves its network. The engine would not remove it, because the
+    /// line no longer matches the one that the engine wrote.
     pub(super) async fn remove(&self, id: &str) {
         let Some((path, address)) = self.0.lock().remove(id).flatten() else { return };
         run(move || edit(&path, &format!("{address}\t"), |_| String::new())).await;

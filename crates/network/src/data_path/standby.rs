@@ -14,11 +14,12 @@ use std::time::Duration;
 const STANDBY_TIME: Duration = Duration::from_secs(60);
 
 impl DataPath {
-    /// Answers DNS queries on the sockets that process `pid` has in containers, for a minute, and then stops the task group that this
-    /// data path was opened with. Use it instead of [`DataPath::run`]. Returns once the sockets are served.
+    /// Answers DNS queries on the sockets that process `pid` has in containers. Returns as soon as the sockets are
+    /// being served. After a minute, it stops the task group that this data path was opened with. Use it instead of
+    /// [`DataPath::run`].
     ///
     /// # Errors
-    /// The first failure to duplicate a socket. The other containers are still served.
+    /// Returns the first failure to duplicate a socket. The other containers are still served.
     pub async fn stand_in_for(&self, pid: i32) -> io::Result<()> {
         let (mut updates, dns, tasks) = (self.desired.clone(), Arc::clone(&self.dns), self.tasks.clone());
         let Some(desired) = updates.borrow_and_update().clone() else { return Ok(()) };

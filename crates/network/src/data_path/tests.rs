@@ -427,7 +427,7 @@ async fn address_comes_from_the_pools_network() {
 
 // Promise: network-names
 #[tokio::test]
-#[allow(clippy::disallowed_methods)] // the engine's files
+#[allow(clippy::disallowed_methods)] // creates real files in place of the engine's
 async fn mapped_address_in_the_hosts_file_is_repaired() {
     let (fixture, containers) = (Fixture::new(), tempfile::tempdir().unwrap());
     let write = |container: &str, text: &str| {

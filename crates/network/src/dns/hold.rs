@@ -40,7 +40,7 @@ impl DnsState {
     pub(super) async fn wait_for_release(&self, network: &NetworkId, from: IpAddr) {
         let mut changes = self.held.subscribe();
         let client = (network.clone(), from);
-        // An early response is better than none.
+        // After the timeout, respond anyway: a response without VIP rules is better than none.
         let _ = timeout(MAX_HOLD_TIME, changes.wait_for(|held| !held.contains(&client))).await;
     }
 }

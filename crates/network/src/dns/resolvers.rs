@@ -50,8 +50,8 @@ impl Resolvers {
     /// Returns the first useful response, or else the first error response. Returns `None` if no resolver responds.
     pub(super) async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let mut failed = None;
-        // A client that has received a server cookie rejects later responses without one, and this server's own
-        // responses have none.
+        // Strip the DNS cookie, so that the upstream resolver returns none. A client that has received a server cookie
+        // rejects later responses without one, and this server's own responses have none.
         let plain = without_cookie(query);
         let query = plain.as_deref().unwrap_or(query);
         let list = self.list().await;

@@ -57,7 +57,8 @@ pub fn respond(
     }
     let query = match Packet::parse(message) {
         Ok(query) => query,
-        // The parser does not know this type (TLSA, SSHFP). Treat it like TXT, for which there are no records either.
+        // The parser does not know this query type, such as TLSA or SSHFP. Answer as for TXT, of which the swarm has no
+        // records either, and restore the type in the response.
         Err(SimpleDnsError::InvalidQType(kind)) => {
             let other = u16::from(TYPE::TXT);
             let Some(known) = with_type(message, kind, other) else {

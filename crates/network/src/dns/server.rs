@@ -27,7 +27,8 @@ const ERROR_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max
 #[derive(Clone)]
 pub struct DnsServer {
     network: NetworkId,
-    /// The fixed client of a server inside a container, where the source address does not identify it.
+    /// The container's address, if this server runs inside a container. There, queries come from a loopback address,
+    /// which does not identify the client.
     client: Option<IpAddr>,
     dns: Arc<DnsState>,
     resolvers: Arc<Resolvers>,

@@ -22,7 +22,7 @@ pub struct Zones {
 #[derive(Debug, PartialEq)]
 struct Zone {
     network: Arc<Network>,
-    /// A dot and the network's name, which may follow any other name.
+    /// `.NETWORK`, the optional suffix of every name on this network.
     suffix: String,
     services: BTreeMap<ServiceId, Service>,
     /// The services by name and alias. An alias that several services share resolves to all of them.
@@ -61,8 +61,8 @@ struct Change<T> {
     new: Option<Arc<T>>,
 }
 
-/// The container that sent a query. It sees the names on all its networks through any of their servers, because the
-/// engine queries only the first one.
+/// The container that sent a query. The DNS server of any of its networks resolves the names on all of them, because
+/// the engine queries only the first server.
 #[derive(Debug)]
 pub(super) struct DnsClient<'a> {
     /// Its networks, in lookup order. The ingress network has no names and is not among them.
@@ -75,7 +75,7 @@ pub(super) struct DnsClient<'a> {
     has_egress: bool,
 }
 
-/// A service or container that has a name.
+/// A service or container that a name resolves to.
 #[derive(Debug)]
 enum Target<'a> {
     Service(&'a Service),

@@ -43,7 +43,7 @@ pub enum DriverError {
     /// The driver does not know the engine's endpoint.
     #[error("the network driver does not know endpoint {0}: restart the container")]
     UnknownEndpoint(String),
-    /// Only managers allocate addresses.
+    /// The engine requested an arbitrary address, and no manager is available to allocate one.
     #[error("cannot allocate an address because this node is not part of a swarm: specify one with `--ip`")]
     NoAddress,
     /// The address allocation failed.
@@ -63,7 +63,8 @@ pub enum DriverError {
     /// A kernel change failed.
     #[error(transparent)]
     Fabric(#[from] FabricError),
-    /// The driver cannot report a port that it chose back to the engine.
+    /// A host-mode port has no published port. The driver cannot choose one, because it has no way to report its choice
+    /// to the engine.
     #[error(
         "container port {0} needs an explicit published port, because the engine cannot choose a host-mode port for a container that also publishes ingress ports"
     )]
@@ -130,8 +131,8 @@ pub fn handle_request(mut state: DriverState, request: DriverRequest) -> (Driver
     (state, response, joins)
 }
 
-/// Grants an address. A specific address was allocated by a manager and is never rejected as in use here, because a
-/// missed release would prevent a container from restarting.
+/// Grants an address. A specific address has already been allocated by a manager, so the driver does not track whether
+/// it is in use. Otherwise, a missed release would prevent a container from restarting.
 fn request_address(pool: IpNet, address_request: RequestedAddress) -> DriverResponse {
     let address = match address_request {
         RequestedAddress::Specific(address) if !pool.contains(&address) => {

@@ -78,7 +78,8 @@ impl DataPathLauncher {
     /// requests with `allocator`.
     ///
     /// A data path that already has a state keeps it until `is_synced` reports contact with a manager, because a
-    /// restarted daemon's stored state may be stale. At that point, a data path of another build is replaced.
+    /// restarted daemon's stored state may be stale. If the data path runs a different build than the daemon, it is
+    /// also replaced only then.
     ///
     /// # Errors
     /// Returns the reason why this host has no working data path.
@@ -127,8 +128,8 @@ impl DataPathLauncher {
             if since.elapsed() >= START_TIMEOUT {
                 return Err(format!("the data path process does not respond at {}: {reason}", self.socket.display()));
             }
-            // An exiting data path closes its connections before it removes its socket. Its tunnels are down once the
-            // socket is gone, so start an unsupervised one without delay.
+            // An exiting data path closes its connections first, and removes its socket once its tunnels are down. If
+            // the socket is gone and no service manager will restart the process, start it without delay.
             let is_gone = !is_supervised && !is_started && !self.socket.exists();
             if is_gone || Instant::now() >= start_at {
                 (self.start)().map_err(|error| format!("the data path process cannot be started: {error}"))?;

@@ -22,7 +22,7 @@ pub fn build_id() -> String {
     build_id_of(&EXECUTABLE_FILES)
 }
 
-#[allow(clippy::disallowed_methods)] // the process's own files
+#[allow(clippy::disallowed_methods)] // reads the metadata of this process's own executable
 fn build_id_of(files: &[impl AsRef<std::path::Path>]) -> String {
     use std::os::unix::fs::MetadataExt as _;
     let existing = files.iter().filter_map(|file| std::fs::metadata(file).ok());

@@ -24,8 +24,8 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often to try creating a VXLAN device. The kernel removes the old one shortly after its namespace, and rejects a
-/// replacement until then.
+/// The maximum number of attempts to create a VXLAN device. The kernel removes the old device shortly after its
+/// namespace, and rejects a replacement until then.
 const MAX_TUNNEL_ATTEMPTS: u32 = 40;
 const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(50);
 

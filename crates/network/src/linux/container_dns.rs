@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 pub(super) struct ContainerNet(pub(super) Arc<OwnedFd>);
 
 /// Opens DNS sockets on the engine's resolver address. They use ephemeral ports, because the container may run its own
-/// DNS server.
+/// DNS server on port 53.
 pub(super) async fn open_sockets(sandbox: &str) -> io::Result<Option<(DnsSockets, Arc<dyn Net>)>> {
     let path = PathBuf::from(sandbox);
     let Some(namespace) = on_thread(move || open(&path)).await? else { return Ok(None) };

@@ -1,12 +1,12 @@
 //! Integration with the host's iptables firewall, in which the engine drops forwarded traffic that it does not know.
 //!
-//! Swarmlite's chain accepts packets to and from ingress containers, but only for connections that its nftables rules
-//! have already filtered and marked. An accept here cannot override a drop there. The jump to the chain follows
-//! `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's `--internal` networks take
-//! precedence.
+//! Swarmlite's iptables chain accepts packets to and from ingress containers, but only for connections that its
+//! nftables rules have already filtered and marked. An iptables accept cannot override an nftables drop. The jump to
+//! the chain follows `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's `--internal`
+//! networks take precedence.
 //!
 //! firewalld rejects traffic from other nodes to local containers unless their interfaces are in a zone that allows it.
-//! The zone is checked each time, because a firewalld reload resets it.
+//! The zone is checked whenever the firewall's state is read, because a firewalld reload resets it.
 
 use crate::balance::{Family, Namespace};
 use crate::ingress::{FirewallState, SWARMLITE_MARK_MASK, TO_CONTAINERS};
@@ -21,8 +21,8 @@ use tokio::time::timeout;
 
 /// The timeout for a command, including its wait for the iptables lock.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The jumps that must precede ours: to the user's rules, and to the engine's isolation rules in older and newer versions. An engine
-/// inserts them at the top, so they stay ahead when it starts later.
+/// The jumps that must precede ours: one to the user's rules, and one each to the isolation rules of older and newer
+/// engines. An engine inserts them at the top of `FORWARD`, so they come first even if it starts after Swarmlite.
 const ENGINE_JUMPS: [&str; 3] =
     ["-A FORWARD -j DOCKER-USER", "-A FORWARD -j DOCKER-ISOLATION-STAGE-1", "-A FORWARD -j DOCKER-FORWARD"];
 /// The name of Swarmlite's chain.
@@ -69,8 +69,8 @@ async fn set_zone(desired: FirewallState) {
     }
 }
 
-/// Adds or removes the rules for published ports. A firewall that `iptables` cannot read is a custom nftables one, and
-/// is left unchanged.
+/// Adds or removes the rules for published ports. If `iptables` cannot read the firewall, it is assumed to be a custom
+/// nftables configuration and is left unchanged.
 pub(super) async fn set(desired: FirewallState) -> io::Result<()> {
     set_zone(desired).await;
     let rules = match rules().await {

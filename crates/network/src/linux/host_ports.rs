@@ -16,7 +16,7 @@ pub(super) fn is_taken(protocol: model::Protocol, port: u16, mut addresses: impl
         socket.set_reuse_address(!is_udp)?;
         socket.bind(&SocketAddr::from((at, port)).into())
     };
-    // The bind also fails while an outgoing connection uses the port.
+    // The bind also fails while an outgoing connection uses the port, so confirm that there is a listener.
     addresses.any(|at| bind(at).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse))
         && has_listener(protocol, port)
 }

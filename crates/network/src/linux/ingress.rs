@@ -26,7 +26,7 @@ const SKIP_PRIORITY: u32 = 890;
 const MARKED_PRIORITY: u32 = 891;
 const UNREACHABLE_PRIORITY: u32 = 898;
 const END_PRIORITY: u32 = 899;
-/// After the host's default rules.
+/// The priority of the fallback rule, which comes after the host's default rules.
 const FALLBACK_PRIORITY: u32 = 32_768;
 
 /// The relevant fields of a kernel route.
@@ -121,8 +121,8 @@ async fn change(host: &Netlink, tunnel: &mut Option<u32>, change: &IngressChange
         IngressChange::RemovePolicy(policy) => host.remove_policy(policy.message()).await,
         IngressChange::AddPolicy(policy) => {
             let mut message = policy.message();
-            // systemd-networkd removes all rules except its own and the kernel's, for example when it starts or an
-            // interface goes down.
+            // Label the rule as the kernel's. systemd-networkd removes all rules except its own and the kernel's, for
+            // example when it starts or an interface goes down.
             message.attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
             host.put_policy(message).await
         }

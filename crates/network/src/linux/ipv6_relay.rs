@@ -109,7 +109,7 @@ fn bind(kind: Type, at: SocketAddrV6) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV6, kind, None)?;
     // The nftables rules handle IPv4.
     socket.set_only_v6(true)?;
-    // The address may belong to another node, or appear later.
+    // Allow binding to an address that this host does not have: it may belong to another node, or appear later.
     socket.set_freebind_v6(true)?;
     socket.set_nonblocking(true)?;
     if kind == Type::STREAM {

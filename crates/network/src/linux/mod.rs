@@ -63,8 +63,8 @@ const HOST_NAMESPACE: &str = "/proc/thread-self/ns/net";
 
 /// The minimum interval between checks of the host's rules, however often they change.
 const MIN_WATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// How often the host's rules are checked for external changes. A check is one netlink request, and one `iptables` run
-/// with `iptables-legacy`.
+/// How often the host's rules are checked for external changes. A check costs one netlink request, plus one run of
+/// `iptables` on hosts that use `iptables-legacy`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The [`Fabric`] that configures this host's kernel.

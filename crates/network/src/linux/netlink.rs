@@ -23,7 +23,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-/// How often a dump is attempted if concurrent changes interrupt it.
+/// The maximum number of attempts for a dump that concurrent changes interrupt.
 const MAX_DUMP_ATTEMPTS: usize = 10;
 
 /// A netlink connection. It is closed on drop, because it keeps its namespace alive.
@@ -212,7 +212,7 @@ impl Netlink {
     }
 
     pub(super) async fn remove_route(&self, mut route: RouteMessage) -> io::Result<()> {
-        // The scope must match the route's, unless it is this wildcard.
+        // The kernel deletes a route only if the scope matches. `NoWhere` matches every scope.
         route.header.scope = RouteScope::NoWhere;
         ignore_not_found(self.request(RouteNetlinkMessage::DelRoute(route), NLM_F_ACK).await)
     }

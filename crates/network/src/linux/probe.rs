@@ -1,5 +1,5 @@
-//! Connectivity probes on the data path port, which the kernel's tunnels own. Probes are sent as ordinary datagrams and
-//! received with a raw socket, which sees everything that the host's firewall admits.
+//! Connectivity probes on the data path port. The kernel's tunnels already listen on that port, so probes are sent as
+//! ordinary datagrams but received with a raw socket, which sees everything that the host's firewall admits.
 
 use super::LinuxFabric;
 use crate::fabric::{Fabric as _, FabricError};

@@ -65,7 +65,7 @@ impl ProcessSockets {
             let line = line?;
             let fields: Vec<&str> = line.split_whitespace().collect();
             let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
-            // Listeners come first, and a container may have very many connections.
+            // The table lists listeners first. Stop after them, because a container may have very many connections.
             if protocol == "tcp" && state != LISTENING {
                 break;
             }

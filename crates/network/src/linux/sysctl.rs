@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 /// The required settings as directory, name and value.
 const SETTINGS: [(&str, &str, &str); 4] = [
     ("ipv4/conf", "forwarding", "1"),
-    // Lets local processes reach published ports at 127.0.0.1. A rule blocks others from doing so.
+    // Lets local processes reach published ports at 127.0.0.1. An nftables rule keeps containers and other nodes from
+    // reaching loopback addresses.
     ("ipv4/conf", "route_localnet", "1"),
     // The ingress network is IPv4 only, and containers must not reach the host over IPv6.
     ("ipv6/conf", "disable_ipv6", "1"),

@@ -46,7 +46,8 @@ fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverStat
         port: desired.port,
         mtu: overlay_mtu(&DriverNetwork::from(network), uplink),
         mac: Mac(own.mac),
-        // A data path address that is on no local interface may belong to another host.
+        // A data path address that is on no local interface may belong to another host, such as a NAT router, so use an
+        // alias instead.
         address: if uplink.local == desired.data_path { own.address } else { own.alias() },
     });
     result.peers =

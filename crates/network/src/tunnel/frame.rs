@@ -17,7 +17,7 @@ const IPV6: [u8; 2] = [0x86, 0xdd];
 const NEEDS_CHECKSUM: u8 = 1;
 const FIN_AND_PUSH: u8 = 0x09;
 
-/// The offload work that the kernel has left undone for a frame.
+/// The work that the kernel has left to the device for a frame: computing the checksum and segmenting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Offload {
     /// Whether the checksum covers only the pseudo-header so far.

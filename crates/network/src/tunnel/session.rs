@@ -33,7 +33,8 @@ const MAX_SESSIONS: usize = 262_144;
 /// A random session identifier.
 pub(super) type SessionId = [u8; 12];
 
-/// The id of a network key, and a session under it. Both are authenticated, unlike a datagram's source address.
+/// Identifies a session by the ID of its network key and its session ID. Both are authenticated, unlike a datagram's
+/// source address.
 type SessionKey = (u32, SessionId);
 
 /// The highest accepted datagram number of each inactive session.
@@ -122,7 +123,8 @@ impl PacketHeader {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    /// Includes the receiver's address, so that the datagram cannot be replayed to another node.
+    /// Returns the AEAD associated data: the header and the receiver's address. The address prevents a datagram from
+    /// being replayed to another node.
     fn associated_data(&self, to: IpAddr) -> Aad<[u8; HEADER_BYTES + 16]> {
         let to = match to {
             IpAddr::V4(v4) => v4.to_ipv6_mapped(),
@@ -231,7 +233,8 @@ impl Decryptor {
         Ok(segment)
     }
 
-    /// Reduces the oldest active session to its highest number. Returns `false` if there is none.
+    /// Moves the oldest active session to the history, which keeps only its highest datagram number. Returns `false` if
+    /// no session is active.
     fn deactivate_oldest(&mut self) -> bool {
         let Some(id) = self.order.pop_front() else { return false };
         self.history.extend(self.active.remove(&id).map(|session| (id, session.window.newest())));

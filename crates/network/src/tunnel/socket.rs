@@ -54,7 +54,7 @@ impl TunnelSocket {
             if sent.is_ok() {
                 return;
             }
-            // The path does not support GSO, or not with this size.
+            // The path does not support GSO, or not with this size, so send the datagrams one by one.
         }
         for datagram in datagrams.chunks(datagram_size) {
             if let Err(error) = self.send_blocking(|| self.socket.send_to(datagram, to)) {

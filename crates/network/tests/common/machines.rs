@@ -23,7 +23,7 @@ pub(crate) struct Machine {
     pub(crate) address: String,
     pub(crate) dir: PathBuf,
     cgroup: String,
-    /// The `unshare` process. Its child is the host's init process, with which all others exit.
+    /// The `unshare` process. Its child is the host's init process, whose exit ends all other processes of the host.
     init: Child,
     /// The PID of the host's init process.
     first: u32,
@@ -135,8 +135,8 @@ impl Machine {
         let init = command.stdin(Stdio::null()).spawn().unwrap();
         let first = until("the host's init process starts", || child_of(init.id()));
         let root = PathBuf::from(format!("/proc/{first}/root"));
-        // Until the mounts exist, the path leads to the real host's directory, which may also have the plugins
-        // directory.
+        // Wait for the marker directory `own`. Until the mounts exist, `root` shows the real host's `/run/docker`,
+        // which may also contain `plugins`.
         until("the host's directories exist", || fs::metadata(root.join("run/docker/own")).map_err(|e| e.to_string()));
         let socket = UnixListener::bind(root.join("run/docker/plugins/swarmlite.sock")).unwrap();
         let cgroup = namespace.to_owned();

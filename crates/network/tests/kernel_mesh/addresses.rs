@@ -45,7 +45,8 @@ impl MeshFixture {
 fn kernel_published_port_answers_over_ipv6() {
     let mut fixture = MeshFixture::new("v6");
     fixture.enable_ipv6();
-    // The client accepts UDP replies only from the address that it sent to.
+    // Give a node a second address. A UDP reply must come from the address that the client sent to, or the client drops
+    // it.
     ip(&format!("-n {} addr add fd00::121/64 dev eth0 nodad", fixture.lab.host(NODES[0])));
     for to in ["[fd00::21]:8080", "[fd00::121]:8080", "[fd00::23]:8080"] {
         fixture.assert_open(CLIENT, to);
@@ -150,12 +151,13 @@ fn kernel_host_mode_port_is_bound_to_its_address() {
 #[ignore = "requires root"]
 fn kernel_ten_thousand_ports_open_and_close() {
     let mut fixture = MeshFixture::new("tt");
-    // IPv4 only: the nodes share this process, and its limit of open files.
+    // Publish on IPv4 only. IPv6 needs a socket for each port, and all nodes share this process's limit of open files.
     fixture.bind("0.0.0.0");
     let mut original = Vec::new();
     fixture.edit_ports(|ports| {
         original.clone_from(ports);
-        // Over TCP the targets are shifted; over UDP they equal the published ports, and stay below the tunnel's.
+        // The TCP target ports differ from the published ports. The UDP ones equal them, and stay below the tunnel's
+        // port 4789.
         let tcp =
             (0..6000).map(|n| PortConfig { published_port: 10_000 + n, target_port: 1 + n, ..original[0].clone() });
         let udp = (1..=4000).map(|n| PortConfig { published_port: n, target_port: n, ..original[1].clone() });
@@ -164,7 +166,7 @@ fn kernel_ten_thousand_ports_open_and_close() {
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:10079"), all_seeing(CLIENT));
     fixture.assert_closed(CLIENT, "10.1.0.23:10080");
     assert!(CONTAINERS.contains(&udp_responder(&fixture.lab.udp_socket(CLIENT, "10.1.0.23:80")).unwrap().as_str()));
-    // The lowest port, which names the chain, goes away.
+    // Remove the lowest port. The shared nftables chain is named after it, so the chain is replaced.
     fixture.edit_ports(|ports| drop(ports.remove(0)));
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:10079"), all_seeing(CLIENT));
     fixture.edit_ports(|ports| *ports = original);

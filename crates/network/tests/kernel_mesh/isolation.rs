@@ -61,7 +61,8 @@ fn kernel_task_reaches_only_published_ports_on_bridges() {
 fn kernel_upgrade_restores_isolation_and_keeps_connections() {
     let mut fixture = MeshFixture::new("iu");
     fixture.add_bridge("br-internal", "veth1a2b3c4", DATABASE);
-    // An engine with an internal network, and the chain of the previous release.
+    // Install the rules of an engine with an internal network, and the `SWARMLITE` chain as the previous release wrote
+    // it.
     fixture.iptables(&[
         "-P FORWARD DROP",
         "-N DOCKER-USER",

@@ -172,7 +172,7 @@ fn set_group(socket: &Path, gid: Option<u32>, named: Option<&str>) -> Result<(),
     let Some(gid) = gid else { return Ok(()) };
     match (std::os::unix::fs::chown(socket, None, Some(gid)), named) {
         (Ok(()), _) => Ok(()),
-        // The daemon is not root, and the host happens to have the default group.
+        // Not fatal, because no group was configured: the default group happens to exist, but the daemon is not root.
         (Err(error), None) => {
             tracing::warn!(%error, group = DEFAULT_GROUP, "failed to change the group of the API socket");
             Ok(())

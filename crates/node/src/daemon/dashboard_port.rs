@@ -123,8 +123,8 @@ impl DashboardBackend for BrowserSession {
         self.tasks.spawn_graceful("dashboard API pipe", async move {
             tokio::select! {
                 biased;
-                // Revoking the login ends everything in progress, including followed logs and shells, whose connection
-                // the API has already handed off.
+                // Revoking the login ends everything in progress. Closing this pipe also ends followed logs and shells,
+                // whose connection the API has already handed off.
                 () = wait_for_revocation(&node, login) => {}
                 _ended = tokio::io::copy_bidirectional(&mut outside, &mut inside) => {}
             }

@@ -1,6 +1,6 @@
-//! The node's networking: the engine's network driver on a socket, and the kernel configuration behind it. A separate
-//! data path process runs both, because the engine calls the driver whenever it has containers, whether or not a daemon
-//! is running.
+//! Starts and runs the node's networking: the network driver that the engine calls over a socket, and the kernel
+//! configuration behind it. Both run in a separate data path process, because the engine calls the driver whenever it
+//! has containers, whether or not a daemon is running.
 
 use crate::daemon::api_listener::{bind_socket, remove_socket};
 use crate::daemon::data_dir::lock_file;
@@ -83,7 +83,8 @@ async fn connect(
     Ok(())
 }
 
-/// Lets the daemon answer containers' DNS queries while the data path is replaced. The driver's `state` file is only read.
+/// Returns a callback with which the daemon answers containers' DNS queries while the data path process is being
+/// replaced. The callback reads the driver's `state` file but never writes it.
 fn stand_in(state: PathBuf, desired: watch::Receiver<Option<Arc<DesiredNetworks>>>, tasks: Tasks) -> StandIn {
     Box::new(move |pid| {
         let (state, desired, tasks) = (state.clone(), desired.clone(), tasks.child());
@@ -132,7 +133,7 @@ pub enum DataPathExit {
 
 /// Runs the host's data path until `stop` resolves, or until no daemon or container needs it. Calls `ready` once it
 /// serves daemons and the engine. If the host lacks a prerequisite for networking, the process keeps running and
-/// reports that to both.
+/// reports the problem to the daemons and the engine.
 ///
 /// # Errors
 /// Fails if the socket for daemons cannot be opened.
@@ -194,8 +195,8 @@ pub async fn run_data_path(
     Ok(if is_replaced { DataPathExit::Replaced } else { DataPathExit::Done })
 }
 
-/// Stops the data path process of a directory whose daemons are permanently gone, and reverts its changes. Returns
-/// `false` if containers still need it.
+/// Stops the data path process that uses `dir` and reverts its changes to the host. Call it once the daemons that used
+/// the process are permanently gone. Returns `false` if containers still need it.
 ///
 /// # Errors
 /// Fails if the process cannot be reached.

@@ -1,4 +1,5 @@
-//! Reports a node's gossip keys to the leader through gossip, and through the node's API.
+//! Reports which gossip keys this node has: to the leader through gossip metadata, and to clients through the node's
+//! API.
 
 use crate::storage::state::Membership;
 use control::key_ring::KeyReport;

@@ -32,7 +32,7 @@ const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// The poll interval for attachments of removed nodes. A removal wakes the task earlier.
 const ATTACHMENTS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Attaches to the ingress network the services that `forwardauth` middlewares name.
+/// Attaches services to the ingress network when a `forwardauth` middleware refers to them.
 const AUTHENTICATORS: LeaderTask = LeaderTask {
     name: "forwardauth services",
     min_interval: DEFAULT_MIN_INTERVAL,

@@ -15,8 +15,8 @@ use store::{Changes, Event, Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The minimum interval of most tasks. A pass may visit all nodes, and in a large cluster every node's report is a
-/// separate commit.
+/// The minimum interval between two passes of most tasks. It limits CPU use in a large cluster, where a pass may visit
+/// all nodes and every node's report is a separate commit that would trigger one.
 pub(crate) const DEFAULT_MIN_INTERVAL: Duration = Duration::from_millis(250);
 /// The backoff after a failed proposal.
 const RETRY_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Duration::from_secs(2) };
@@ -106,8 +106,8 @@ impl<'a> TaskRunner<'a> {
             earliest = Instant::now() + self.task.min_interval;
             tokio::select! {
                 biased;
-                // No leader task depends on container tasks. If the store closes, the manager stops, and the leader
-                // with it.
+                // No leader task depends on swarm tasks, so changes to those are skipped. A closed store needs no
+                // handling, because the manager then stops and drops this loop.
                 () = self.changes.next_non_task_change() => {}
                 Ok(()) = self.gossip.changed() => {}
                 () = tokio::time::sleep(delay) => {}

@@ -1,4 +1,5 @@
-//! Renews the member's certificate when the managers or its age require it, and switches the node to the role in it.
+//! Renews the member's certificate when it ages or the managers request it, and switches the node to the role that the
+//! new certificate grants.
 
 use super::{Member, RETRY_DELAY};
 use crate::member::join::new_raft_id;
@@ -102,8 +103,8 @@ impl Member {
         }
     }
 
-    /// Trusts the root CAs that the managers name, provided that this node's certificate chains to one of them.
-    /// Otherwise they arrive with the next certificate.
+    /// Trusts the root CAs from the managers' session update, provided that this node's certificate chains to one of
+    /// them. Otherwise the node adopts those root CAs together with its next certificate.
     async fn update_trust(self: &Arc<Self>, session_info: &SessionInfo, state: &mut RenewalState) {
         let (roots, version) = (&session_info.root_certificate_pem, session_info.cluster_version);
         let identity = self.identity();

@@ -102,7 +102,8 @@ impl Member {
         }
     }
 
-    /// Returns the lock that the key file should have, or `None` if it already has it.
+    /// Returns the autolock setting to apply to the key file, in the form of [`desired_unlock_key`], or `None` if no
+    /// change is needed.
     async fn pending_lock_change(&self, manager: &Manager) -> Result<Option<Option<UnlockKey>>, String> {
         let Some(local) = desired_unlock_key(&manager.client.local()) else { return Ok(None) };
         if self.keys.matches_lock(local.as_ref()).await {

@@ -82,8 +82,8 @@ impl UnfinishedJoin {
     }
 }
 
-/// Returns whether the engine is in Docker's own swarm mode. An engine that does not respond counts as not being in it: the agent
-/// reports that failure itself.
+/// Returns whether the engine is in Docker's own swarm mode. Returns false if the engine does not respond, because the
+/// agent reports that failure.
 pub(crate) async fn engine_is_in_swarm_mode(context: &NodeContext) -> bool {
     matches!(tokio::time::timeout(ENGINE_TIMEOUT, context.engine.is_in_swarm_mode()).await, Ok(Ok(true)))
 }
@@ -257,7 +257,8 @@ pub(crate) async fn plan_init(
     Ok(NewCluster { membership, identity, cluster, node })
 }
 
-/// Validates a join request and resolves its managers. `secret` identifies this node across joins with this token.
+/// Validates a join request and resolves its managers' addresses. `secret` lets the managers recognize this node when
+/// it retries a join with the same token.
 pub(crate) async fn plan_join(
     config: &NodeConfig,
     context: &NodeContext,

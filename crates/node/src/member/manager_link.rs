@@ -147,9 +147,9 @@ impl ManagerConnector for ManagerLink {
         }
     }
 
-    /// Resolves immediately when the certificate has a new issuer, because the old root CA is about to lose trust.
-    /// After an ordinary renewal, the session continues until shortly before the old certificate expires, with jitter
-    /// so that nodes do not all reconnect together.
+    /// Resolves when the session should reconnect to use the node's new certificate. If the issuer has changed, it
+    /// resolves immediately, because the old root CA will soon be untrusted. After an ordinary renewal, it resolves
+    /// shortly before the old certificate expires, with jitter so that nodes do not all reconnect together.
     async fn outdated(&self) {
         let Some(used) = self.used.lock().clone() else { return std::future::pending().await };
         let margin = used.expiry() / 20;
@@ -280,7 +280,7 @@ mod tests {
         // The next session uses the new certificate.
         link.channel().await.unwrap();
         assert!(tokio::time::timeout(minutes(20), link.outdated()).await.is_err());
-        // A change in the trusted roots has no effect, but a new issuer does, immediately.
+        // A change in the trusted roots does not end the session, but a new issuer ends it immediately.
         let signers = identity::CertificateSigner::anonymous(env.clone());
         let rotating = signers.begin_rotation(&cluster, api::NewRoot::Generated).await.unwrap();
         let now = identities.borrow().clone().unwrap();

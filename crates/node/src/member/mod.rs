@@ -56,7 +56,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct MemberParts {
     pub(crate) membership: Membership,
     pub(crate) identity: Identity,
-    /// The context with encryption at rest.
+    /// The node's context, with an encrypted disk and encrypted Raft logs.
     pub(crate) context: NodeContext,
     pub(crate) keys: DiskKeys,
     pub(crate) data_key_max_age: Duration,

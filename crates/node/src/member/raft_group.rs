@@ -34,9 +34,9 @@ impl From<String> for JoinFailure {
 // === impl Member ===
 
 impl Member {
-    /// Requests to join the Raft group until that succeeds, and repeats the request periodically. A removed member is
-    /// not notified, so a node that was demoted and promoted again before it noticed would otherwise wait for a leader
-    /// forever.
+    /// Asks to join the Raft group until that succeeds, then repeats the request periodically. The repetition is needed
+    /// because Raft does not notify a removed member. A node that was demoted and promoted again before it noticed
+    /// would otherwise wait for a leader forever.
     pub(super) async fn stay_in_group(self: Arc<Self>, manager: Arc<Manager>) {
         loop {
             let view = manager.raft.view();

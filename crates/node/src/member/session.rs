@@ -57,7 +57,7 @@ impl Member {
     }
 
     /// Saves the membership. The write completes even if the caller is dropped, and stopping the member waits for it.
-    /// Otherwise the file could reappear after `leave` has removed it, as a membership without keys.
+    /// Otherwise a late write could re-create the file after `leave` has removed it and the keys that decrypt it.
     pub(crate) async fn save(&self) {
         let (layout, disk) = (self.layout.clone(), self.context.env.disk.clone());
         let membership = self.membership.borrow().clone();

@@ -66,8 +66,9 @@ impl Node {
         Err(SwarmError::Internal(text))
     }
 
-    /// Retries the start. The new group may already be on disk, with a new Raft ID, so a rollback is impossible.
-    /// Whether the intent is still pending or was carried out, the next start produces a running cluster.
+    /// Tries again to start the member after a failure that cannot be rolled back, because the new group may already be
+    /// on disk with a new Raft ID. If this fails too, the next daemon start produces a running cluster, whether or not
+    /// the saved intent was already carried out.
     async fn finish(&self, keys: DiskKeys, failed: &OpenError) -> Result<NodeId, SwarmError> {
         match self.resume_with(keys).await {
             Ok(member) => {
@@ -113,7 +114,8 @@ fn left_disk_unchanged(error: &OpenError) -> bool {
     matches!(error, OpenError::ForceNew(e) if e.left_disk_unchanged())
 }
 
-/// Rejects the request on a worker, which has no state, and while a majority is alive, which needs no new cluster.
+/// Fails on a worker, which has no state to recover from. Also fails if a majority of the managers is alive, because no
+/// new cluster is needed then.
 async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
     let Some(manager) = member.manager() else {
         return Err(SwarmError::Invalid(

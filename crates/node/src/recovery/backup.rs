@@ -39,7 +39,8 @@ const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The maximum size of a backup: the largest snapshot that Raft sends (512 MiB), plus overhead.
 pub const BACKUP_BYTES_MAX: usize = (512 << 20) + (1 << 20);
-/// The associated data of the key check, which only the right key decrypts.
+/// The associated data of the key check: an empty encrypted message in the header, used to tell a wrong key from a
+/// damaged file.
 const KEY_CHECK: &[u8] = b"backup key check";
 
 /// The key that encrypts a backup. `Debug` does not print it.

@@ -45,7 +45,8 @@ pub enum ForceNewError {
     Conflict(#[from] store::Conflict),
 }
 
-/// The recorded request. It is written before any change and removed after the last.
+/// A pending `--force-new-cluster` request. Its file is written before the first change to the disk and removed after
+/// the last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForceNewIntent {
     /// The node's new Raft ID.
@@ -74,7 +75,8 @@ pub(crate) fn new_cluster_transaction(
 ) -> Option<Transaction> {
     let mut cluster = model::Cluster::clone(state.cluster()?);
     let newest = cluster.gossip_keys.iter().map(|k| k.id).max().unwrap_or_default();
-    // The ID also follows the clock, so that a cluster created later has the higher one, even from an older copy.
+    // The ID is at least the Unix time in seconds, so that a cluster created later gets a higher ID, even from an older
+    // copy of the state.
     let seconds = u32::try_from(now.since(Timestamp(0)).as_secs()).unwrap_or_default();
     cluster.gossip_keys.insert(0, SharedKey { id: newest.saturating_add(KEY_IDS_AHEAD).max(seconds), key });
     cluster.gossip_keys.truncate(MAX_KEYS);
@@ -89,7 +91,7 @@ pub(crate) fn new_cluster_transaction(
     }
     let mut tx = Transaction::new(now);
     tx.update(cluster);
-    // A backup does not know which nodes are alive now.
+    // This node is missing from the state only when a backup is restored. The node states in a backup may be stale.
     let is_restored = state.node(&new_manager.node_id).is_none();
     for node in state.nodes().filter(|n| n.id != new_manager.node_id) {
         if node.spec.role == Role::Worker && node.manager.is_none() {
@@ -281,7 +283,7 @@ mod tests {
                 after.node(&id(new_manager)).unwrap().manager,
                 Some(ManagerStatus { raft_id: 99, addr: me.addr })
             );
-            // A backup does not know which workers are alive.
+            // After a restore, the worker's state is reset to unknown.
             let mut worker = Node::clone(before.node(&id(3)).unwrap());
             if new_manager == 9 {
                 worker.status.state = NodeState::Unknown;

@@ -73,7 +73,7 @@ struct EncryptedLogs {
 
 impl DiskKeys {
     /// Creates the first data key and writes the key file, locked from the start with `unlock_key` if there is one.
-    /// `context` is the unencrypted one.
+    /// `context` must provide the raw disk, without encryption.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -87,7 +87,7 @@ impl DiskKeys {
         Ok(DiskKeys::from_store(store, layout, context))
     }
 
-    /// Reads the key file. `context` is the unencrypted one.
+    /// Reads the key file. `context` must provide the raw disk, without encryption.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is invalid.
@@ -143,15 +143,16 @@ impl DiskKeys {
     /// Unlocks the key file after a demotion. The removed Raft log may stay recoverable on disk for a while, so the
     /// keys that encrypted it are retired while the file is still locked, and are never stored in plaintext.
     pub(crate) async fn unlock_worker(&self, now: Duration, tasks: &Tasks) -> Result<(), RetireError> {
-        // Retiring first guarantees space for a new key, however often this is retried.
+        // The key file holds a limited number of keys. Retiring first makes room for the new one, however often this is
+        // retried.
         self.retire_older(false, None, tasks).await?;
         self.store.rotate(now).await?;
         self.retire_older(false, None, tasks).await?;
         Ok(self.store.relock(None, now).await.map(drop)?)
     }
 
-    /// Re-encrypts everything on disk with the current data key, and deletes the older keys. A manager needs its Raft
-    /// member for this, because log entries are not rewritten but covered by a snapshot and purged. That is the only
+    /// Re-encrypts everything on disk with the current data key, and deletes the older keys. A manager must pass
+    /// `raft`, because old log entries are not re-encrypted: Raft takes a snapshot and purges them. That is the only
     /// slow step, and it is canceled when `tasks` stops.
     pub(crate) async fn retire_older(
         &self,

@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
 
-/// How long a write or a read waits for a leader. Docker's proposal timeout is 25 s with 10 s elections; ours take one
-/// second.
+/// How long a write or a read waits for a leader. Docker waits 25 s, but its elections take 10 s and ours take about
+/// one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval for retrying while the view does not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
@@ -227,15 +227,16 @@ impl StoreClient for RaftStore {
     }
 }
 
-/// The store for one term's leader. All of the leader's own decisions use it: the control loops, failure detection, key
-/// and CA rotation, and manager changes. A proposal is appended to this manager's log in that term, or not at all.
+/// The store through which the leader of one term makes all of its own decisions: the control loops, failure detection,
+/// key and CA rotation, and manager changes. A proposal is appended to this manager's log in that term, or not at all.
 ///
-/// The leader plans from what it knows. If a plan were forwarded to its successor, or to itself in a later term, it
-/// could combine with plans made there and, for example, replace twice as many tasks as allowed or close one slot too
-/// many. A transaction's checks do not prevent this, because two plans may have no object in common. An entry of this
-/// term, however, precedes the first entry of every later leader, and a new leader applies that entry before it decides
-/// anything ([`crate::leader`]). Every later leader therefore sees this term's plans before making its own, and none of
-/// this term's can be committed afterward.
+/// A leader plans from the state that it has seen. If its proposal were committed in a later term, it could combine
+/// with that term's proposals and, for example, replace twice as many tasks as allowed or remove one task slot too
+/// many. A transaction's version checks do not prevent this, because the two proposals may have no object in common.
+///
+/// Restricting proposals to one term does prevent it. An entry of this term precedes the first entry of every later
+/// leader, and a new leader applies its first entry before it decides anything ([`crate::leader`]). Every later leader
+/// therefore sees this term's proposals before making its own, and none of them can be committed afterward.
 pub(crate) struct LeaderStore {
     store: Arc<RaftStore>,
     term: u64,
@@ -265,7 +266,8 @@ impl StoreClient for LeaderStore {
         match classify(outcome)? {
             Attempt::Committed(index) => Ok(index),
             Attempt::Unknown(reason) => Err(ProposeError::Unknown { reason }),
-            // The term may continue, if the successor does not take over or the majority responds again.
+            // Not `Deposed`, because the term may continue: the leadership transfer may fail, or the majority may
+            // respond again.
             Attempt::Retry => Err(ProposeError::NoLeader { waited: Duration::ZERO }),
         }
     }
@@ -286,7 +288,7 @@ pub(crate) async fn propose_locally(raft: &Raft<TokioRuntime>, transaction: Byte
         }
         Err(raft::ProposeError::Stopped(_)) => Outcome::NotLeader(not_leader(None)),
         Err(raft::ProposeError::Unknown { reason }) => Outcome::Unknown(reason),
-        // Every proposer checks the size before it sends.
+        // This should not happen, because every proposer checks the size before it sends.
         Err(e @ raft::ProposeError::TooLarge { .. }) => Outcome::Unknown(e.to_string()),
     };
     pb::ProposeResponse { outcome: Some(outcome) }

@@ -1,6 +1,6 @@
 //! The data directory's layout and the membership file, which a node keeps across restarts. The file's presence means
 //! that the node is in a swarm. It is written last on init or join and removed first on leave, so a crash never leaves
-//! something that looks like a membership.
+//! the file without the rest of the node's state.
 
 use bytes::Bytes;
 use model::{ClusterId, NodeId, RaftTicks, SharedKey};

@@ -42,7 +42,7 @@ pub enum CaBehavior {
     Promotes,
     /// Omits the managers' attestation.
     Unattested,
-    /// Its profile `CA` has no `ca_constraint`.
+    /// Cannot issue CA certificates, because its `CA` profile has no `ca_constraint`.
     Unconstrained,
 }
 

@@ -26,7 +26,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a control message in flight may take at shutdown.
 pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The sockets and the initial configuration of a proxy process. The sockets belong to no runtime yet.
+/// The sockets and the initial configuration of a proxy process. The sockets are not yet registered with a Tokio
+/// runtime.
 pub struct ProxyProcess {
     /// Identifies the proxy's build and ports. It is computed early, because an unprivileged process cannot read its
     /// own executable.
@@ -54,7 +55,7 @@ struct ProxyState {
     config: Mutex<Config>,
     /// Signals a change of the configuration.
     config_changed: Notify,
-    /// The connection to the proxy that took over, which keeps sending the set of live containers.
+    /// The connection to the proxy that took over. That proxy keeps sending the set of live containers to this one.
     next: parking_lot::Mutex<Option<UnixStream>>,
     /// The number of daemons that need this proxy.
     daemon_count: AtomicUsize,
@@ -117,8 +118,8 @@ impl ProxyProcess {
         entry_points.shutdown(CONTROL_TIMEOUT).await;
         others.spawn("follow next proxy", Arc::clone(&state).follow_next(others.clone()));
         let limit = if is_taken_over { TAKEOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
-        // The previous proxy receives the next one's updates only through this one, so this one must stay even if it is
-        // otherwise idle.
+        // After a takeover, this proxy relays container updates from its successor to its predecessor. It must
+        // therefore keep running until the predecessor exits, even if it has no connections left.
         let forwarded = timeout(limit, OptionFuture::from(forwarding.filter(|_| is_taken_over)));
         let ((), _elapsed) = tokio::join!(state.proxy.stop(limit), forwarded);
         others.stop();

@@ -31,7 +31,7 @@ pub enum ProxyCommand {
     #[serde(rename = "Tell")]
     Configure(Config),
     /// Replaces only the set of live containers. It is sent only to a proxy of the same build or to one that was taken
-    /// over. An older release would not understand it, but has disconnected by then.
+    /// over. Releases that do not know this message close the connection after a takeover, so they never receive it.
     Containers(Option<BTreeSet<IpAddr>>),
     /// A node no longer serves routes.
     Leave,

@@ -143,7 +143,7 @@ impl ChannelCache {
     }
 }
 
-/// Resolves when the dialer's generation changes.
+/// Resolves when [`Dial::generation`] changes, which means that existing channels must be replaced.
 fn generation_changed(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'static {
     let mut generation = dial.generation();
     generation.iter_mut().for_each(watch::Receiver::mark_unchanged);

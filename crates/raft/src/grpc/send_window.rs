@@ -14,8 +14,8 @@ const MAX_QUEUE_DELAY: Duration = Duration::from_millis(30);
 /// The bounds on the size of one chunk.
 const CHUNK_MIN: u64 = 2 << 10;
 const CHUNK_MAX: u64 = 64 << 10;
-/// How long a minimum RTT is valid. The path may have changed by then, so it is measured again with almost nothing in
-/// flight.
+/// How long a measured minimum RTT is valid. After that, the network path may have changed, so the RTT is measured
+/// again with almost nothing in flight.
 const MIN_RTT_LIFETIME: Duration = Duration::from_secs(10);
 /// How long a measured delivery rate is valid.
 const MAX_RATE_LIFETIME: Duration = Duration::from_secs(1);

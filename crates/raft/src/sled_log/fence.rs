@@ -1,8 +1,8 @@
-//! The fence: a file outside sled that records the minimum that sled must contain.
+//! The fence: a file outside sled that records how many votes and log entries sled must at least contain.
 //!
 //! After a power cut, sled can open empty without an error. A voter that has lost its vote may vote twice, and one that
-//! has lost entries may elect a leader that lacks them. The fence therefore also records what was acknowledged, and a
-//! log that holds less is rejected.
+//! has lost entries may elect a leader that lacks them. The fence therefore keeps a separate record of what was
+//! acknowledged, and a log that holds less fails to open.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 pub(super) struct Fence {
     /// The number of votes written so far.
     pub votes: u64,
-    /// The index through which entries were in the log or purged from it, or zero if there were none.
+    /// The index of the last entry that the log is known to have held, even if it was purged later. Zero if there was
+    /// none.
     pub floor: u64,
 }
 

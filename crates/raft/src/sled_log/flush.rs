@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::Duration;
 
-/// The number of entries after which the fence's floor is raised even under load.
+/// The fence is normally updated while the thread is idle. Under load, it is updated once the log is this many entries
+/// ahead of it.
 const FLOOR_STEP: u64 = 1024;
 /// The idle time after which the fence catches up with the durable state. It is delayed because an election is a series
 /// of votes, and each would otherwise wait for the previous fence write.

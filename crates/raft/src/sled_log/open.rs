@@ -35,7 +35,7 @@ type Bounds = Option<(u64, u64)>;
 /// Verifies that entries are consecutive and complete, with valid checksums.
 #[derive(Default)]
 struct EntryVerifier {
-    /// The index that must come next, or `None` for any index if nothing was purged.
+    /// The index that must come next. `None` accepts any first index, which applies if nothing was purged.
     next: Option<u64>,
     bounds: Bounds,
     /// An incomplete entry. No other entry may follow it.

@@ -130,7 +130,8 @@ fn health(field: &Field<'_>) -> HealthConfig {
         }
     });
     if health.flag("disable") {
-        // Accept the other keys without an error: they may come from a file that this one overrides.
+        // Consume the other keys, so that they are not reported as unknown: they may come from a file that this one
+        // overrides.
         let _ = ["interval", "timeout", "start_period", "start_interval", "retries"].map(|key| health.take(key));
         health.end();
         return HealthConfig { test: vec!["NONE".to_owned()], ..HealthConfig::default() };

@@ -177,7 +177,8 @@ fn generic_resource(field: &Field<'_>) -> GenericResource {
     GenericResource { discrete, ..GenericResource::default() }
 }
 
-/// Reads a list of device requests, of which a service supports one. Under `gpus`, the `gpu` capability is implied.
+/// Reads a list of device requests and converts the first, because a service supports only one. `is_implied` is true
+/// for the service-level `gpus` key, whose requests need not list the `gpu` capability.
 pub(super) fn first_gpu(list: &Field<'_>, is_implied: bool) -> Option<String> {
     let requests = list.items();
     let (first, others) = requests.split_first()?;

@@ -23,7 +23,7 @@ pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// The label with a service's image as written in its file, without the resolved digest.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 
-/// The label with a service's dependencies, for which the swarm waits.
+/// The label that lists a service's dependencies. The swarm waits for them before it starts or updates the service.
 pub const DEPENDS_ON_LABEL: &str = "swarmlite.depends-on";
 
 /// The objects of a stack.
@@ -146,10 +146,11 @@ fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
     }
 }
 
-/// Reports services that publish the same port where at least one uses the routing mesh. The swarm would reject the
-/// second only after the first was created.
+/// Reports services that publish the same port, if at least one of them uses the routing mesh. Otherwise the swarm
+/// would reject the second service only after the first had been created.
 fn check_ports(all: &[StackService], field: &Field<'_>) {
-    // The first service that publishes a port in any mode, and the first that publishes it on all nodes.
+    // For each port: the first service that publishes it in any mode, and the first that publishes it on all nodes
+    // (through the routing mesh).
     let (mut any, mut on_all_nodes) = (BTreeMap::new(), BTreeMap::new());
     for spec in all.iter().map(|service| &service.spec) {
         let ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);

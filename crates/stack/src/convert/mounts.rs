@@ -222,8 +222,8 @@ fn tmpfs_mount(field: &Field<'_>) -> Option<Mount> {
             _ => match word {
                 "ro" => read_only = true,
                 "exec" => options.options = vec![vec![word.to_owned()]],
-                // This is the default. Omitting it keeps the mount compatible with old engines, which accept no
-                // options.
+                // `noexec` is the default. Omitting it keeps the mount compatible with old engines, which accept no
+                // tmpfs options.
                 "noexec" => options.options.clear(),
                 "rw" | "nosuid" | "nodev" => {}
                 _ => field.note(format_args!(

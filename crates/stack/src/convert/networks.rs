@@ -39,7 +39,7 @@ fn definition(scope: StackScope<'_>, key: &str, field: &Field<'_>) -> NetworkDef
     let mut network = field.section();
     let (name, is_external) = resolve_name(scope, &mut network, key);
     if is_external {
-        // Many files repeat the driver of an external network, which needs no note.
+        // Many files also specify the driver of an external network. Ignore it without a note.
         let _ = network.take("driver");
         network.end_external();
         return NetworkDefinition { name, create: None };

@@ -44,8 +44,8 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
     without_repeats(ports)
 }
 
-/// Removes duplicates of a published port, such as `0.0.0.0:80:80` and `[::]:80:80`. Conflicting entries are kept, so
-/// that the API rejects them.
+/// Removes exact duplicates of a published port. Entries that differ are kept: those that differ only in their host IP
+/// are merged later, and the API rejects the ones that conflict.
 fn without_repeats(ports: Vec<PortConfig>) -> Vec<PortConfig> {
     let mut first = BTreeMap::new();
     let mut kept: Vec<PortConfig> = Vec::new();

@@ -123,8 +123,8 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
         ..ServiceSpec::default()
     };
     deploy.end();
-    // Host IPs are stored in a label, which the file may also set directly. Loading the label back validates it against
-    // the ports.
+    // Host IPs are stored in a label, which the file may also set directly. Store them, load the label back to validate
+    // it against the ports, and then store the result.
     spec.store_host_ips();
     if let Err(error) = spec.load_host_ips() {
         field.error(error);

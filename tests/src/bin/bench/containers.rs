@@ -1,5 +1,5 @@
 //! Benchmarks that need running containers: worker failover, task restarts after leader changes, and service creation
-//! (rows 3, 4 and 5).
+//! (rows 3 to 5 of the results table).
 
 use crate::failover::LeaderLoss;
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};

@@ -1,5 +1,5 @@
-//! Benchmarks the cost of encryption at rest (row 11). Alternates between the normal build and a build without
-//! encryption.
+//! Benchmarks the cost of encryption at rest (row 11 of the results table). Alternates between the normal build and a
+//! build without encryption.
 
 use crate::failover::{self, LeaderLoss};
 use crate::hosts::BenchCluster as _;

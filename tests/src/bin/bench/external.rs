@@ -1,5 +1,5 @@
-//! Benchmarks that need no cluster: scheduler speed, binary size and the 1,000-node fleet (rows 8, 10 and 14). The
-//! results come from the output of other tools and from file sizes.
+//! Benchmarks that need no cluster: scheduler speed, binary size and the 1,000-node fleet (rows 8, 10 and 14 of the
+//! results table). The values come from the output of other tools and from file sizes.
 
 use crate::plan::BenchPlan;
 use crate::table::{Measurement, Product, ResultTable};

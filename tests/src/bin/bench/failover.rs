@@ -1,4 +1,4 @@
-//! Benchmarks how long writes pause when the leader is lost (rows 1 and 2).
+//! Benchmarks how long writes pause when the leader is lost (rows 1 and 2 of the results table).
 
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Benchmarks the resource usage of an idle manager (row 9).
+//! Benchmarks the resource usage of an idle manager (row 9 of the results table).
 
 use crate::hosts::{self, BenchCluster, MANAGERS};
 use std::time::Duration;

@@ -184,8 +184,8 @@ impl Unit {
 // === impl Target ===
 
 impl Target {
-    /// Returns whether a result meets the target, or `None` if that cannot be decided. `advantage` is how many times as
-    /// good it is as Docker Swarm's.
+    /// Returns whether a result meets the target, or `None` if that cannot be decided. `advantage` is the factor by
+    /// which the result is better than Docker Swarm's.
     pub(crate) fn is_met(self, value: f64, advantage: Option<f64>) -> Option<bool> {
         match self {
             Self::AtMost(_, limit) => Some(value <= limit),

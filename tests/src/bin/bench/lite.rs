@@ -76,7 +76,7 @@ impl OwnedEngine {
     }
 }
 
-/// Returns `Namespaces` when running as root, which they require, and `Loopback` otherwise.
+/// Returns `Namespaces` when running as root, and otherwise `Loopback`, because creating namespaces requires root.
 fn network_kind() -> NetworkKind {
     if rustix::process::geteuid().is_root() { NetworkKind::Namespaces } else { NetworkKind::Loopback }
 }

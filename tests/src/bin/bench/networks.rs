@@ -1,4 +1,5 @@
-//! Benchmarks networking (row 15) between a manager and a worker, each with its own engine, and an external client.
+//! Benchmarks networking (row 15 of the results table). The setup is a manager and a worker, each with its own engine,
+//! and an external client.
 
 use crate::hosts::TIMEOUT;
 use crate::plan::BenchPlan;

@@ -1,5 +1,5 @@
 //! Benchmarks the HTTPS performance of Swarmlite's proxy and of other proxies, with the same backend on the same host
-//! (row 17).
+//! (row 17 of the results table).
 
 use crate::idle::memory;
 use crate::plan::Rounds;
@@ -269,7 +269,7 @@ fn create_certificate(dir: &Path, host: &str) -> Outcome<String> {
     Ok(read("cert.pem")? + &read("key.pem")?)
 }
 
-/// Returns a TLS client that trusts that certificate and does not resume sessions.
+/// Returns a TLS client that trusts `cert.pem` in `dir` and does not resume sessions.
 fn tls_client(dir: &Path) -> Outcome<TlsConnector> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(dir.join("cert.pem")).map_err(to_message)?).map_err(to_message)?;

@@ -1,4 +1,4 @@
-//! Benchmarks a manager's write and read throughput (rows 6 and 7).
+//! Benchmarks a manager's write and read throughput (rows 6 and 7 of the results table).
 
 use crate::hosts::{self, BenchCluster, MANAGERS};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ pub(crate) enum ManagerRole {
 /// A request: method, path, body.
 type RawRequest = (&'static str, String, String);
 
-/// Alternately creates and removes services without replicas from concurrent clients. Returns acknowledged writes per
-/// second.
+/// Runs concurrent clients that each alternately create and remove a service with zero replicas. Returns acknowledged
+/// writes per second.
 pub(crate) async fn writes<H: BenchCluster>(
     hosts: &H,
     role: ManagerRole,

@@ -1,4 +1,4 @@
-//! Benchmarks rolling updates and scaling (rows 12 and 13).
+//! Benchmarks rolling updates and scaling (rows 12 and 13 of the results table).
 
 use crate::containers;
 use crate::hosts::{self, BenchCluster, TIMEOUT};

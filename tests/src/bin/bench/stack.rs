@@ -1,4 +1,5 @@
-//! Benchmarks deploying a stack of 50 services to a manager and a worker with the unmodified `docker` CLI (row 16).
+//! Benchmarks deploying a stack of 50 services to a manager and a worker with the unmodified `docker` CLI (row 16 of
+//! the results table).
 
 use crate::hosts::TIMEOUT;
 use crate::networks::{HostPair, docker};

@@ -110,7 +110,7 @@ impl ResultTable {
         }
     }
 
-    /// Returns how many times as good Swarmlite's result is as Docker Swarm's.
+    /// Returns the factor by which Swarmlite's result is better than Docker Swarm's.
     fn advantage(&self, line: &Benchmark) -> Option<f64> {
         let (ours, theirs) = (self.value(Product::Lite, line.id)?, self.value(Product::Swarm, line.id)?);
         let (good, bad) = if line.unit.more_is_better() { (ours, theirs) } else { (theirs, ours) };

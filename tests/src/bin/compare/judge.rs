@@ -1,4 +1,5 @@
-//! Finds the differences between the two products' outputs, and matches them against the known differences.
+//! Finds the differences between the outputs of Docker Swarm and Swarmlite, and matches them against the list of known
+//! differences.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

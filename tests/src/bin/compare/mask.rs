@@ -60,8 +60,8 @@ fn is_hexadecimal(word: &str) -> bool {
     word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns whether the swarm allocated this address, which depends on the other objects. The ingress network's subnet
-/// and gateway are always the same.
+/// Returns whether the swarm allocated this address from its pool, so that it varies with the objects created before
+/// it. Excludes the ingress network's subnet and gateway, which are always the same.
 fn is_from_pool(word: &str) -> bool {
     word.parse::<Ipv4Addr>().is_ok_and(|address| match address.octets() {
         [10, 0, 0, 0 | 1] => false,
@@ -86,7 +86,7 @@ fn mask_words(line: &str) -> String {
         // Logs name a task as `web.1.SHORTID@node`.
         match word.rsplit_once('.') {
             Some((name, id)) if char == '@' && id.len() == SHORT_ID_LEN => masked.extend([name, ".ID"]),
-            // A container's short ID. Only inside a JSON string, because elsewhere it could be a number.
+            // A container's short ID. It is masked only inside a JSON string, because elsewhere it could be a number.
             None if char == '"' && word.len() == SHORT_ID_LEN && is_hexadecimal(&word) => masked.push_str("CONTAINER"),
             _ => masked.push_str(&masked_word(&word)),
         }

@@ -122,7 +122,7 @@ impl Side {
         Ok(Self { version, host, cli, hostname, known })
     }
 
-    /// Runs the commands of a section. A successful `until` step yields `None`.
+    /// Runs the commands of a section. A successful `until` step, which polls for an expected output, yields `None`.
     pub(crate) async fn run_steps(&self, steps: &[ScriptStep]) -> Vec<Outcome<Option<MaskedOutput>>> {
         let mut limit = UNTIL_TIMEOUT;
         let mut output = Vec::new();

@@ -100,8 +100,8 @@ async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     let leader = cluster.leader().await?;
     let mut order: Vec<usize> = (0..cluster.nodes.len()).collect();
     order.sort_by_key(|node| (!cluster.nodes[*node].manager, *node == leader));
-    // A leader that runs the first release replaces the tasks of global services on a node whose daemon restarts. Only
-    // the leader and the nodes that are upgraded after it must therefore keep their tasks.
+    // A leader that runs the first release replaces a node's global-service tasks when that node's daemon restarts. The
+    // followers may therefore lose their tasks, so check only the leader and the nodes upgraded after it.
     let after_the_leader = &order[order.iter().position(|node| *node == leader).unwrap_or_default()..];
     let undisturbed: BTreeSet<String> = after_the_leader.iter().map(|node| cluster.nodes[*node].id.clone()).collect();
     let undisturbed = |mut tasks: RunningTasks| {

@@ -1,4 +1,4 @@
-//! A local ACME server for tests. Pebble behaves like Let's Encrypt.
+//! Runs a local ACME server for tests: Pebble, which behaves like Let's Encrypt.
 
 use super::{TIMEOUT, command_in, curl};
 use std::path::Path;
@@ -29,8 +29,8 @@ pub(super) struct AcmeSetup<'a> {
 // === impl AcmeSetup ===
 
 impl AcmeSetup<'_> {
-    /// Starts Pebble and its DNS server, with their files in `dir`. ACME clients must trust `ca.pem`, and HTTPS clients
-    /// `root.pem`.
+    /// Starts Pebble and its DNS server, with their files in `dir`. ACME clients must trust `ca.pem`, which signed
+    /// Pebble's own certificate. HTTPS clients must trust `root.pem`, the root of the certificates that Pebble issues.
     pub(super) async fn start(&self, dir: &Path, programs: &Path) -> Outcome<[BackgroundProcess; 2]> {
         self.start_with(dir, programs, PORT, VALIDITY).await
     }

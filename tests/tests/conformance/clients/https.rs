@@ -1,4 +1,4 @@
-//! Deploys the stack files from the guide to Traefik and Portainer.
+//! Deploys the stack files from `docs/guides/traefik-and-portainer.md`, and checks that the nodes serve HTTPS.
 
 use super::acme_server::AcmeSetup;
 use super::{TIMEOUT, curl};

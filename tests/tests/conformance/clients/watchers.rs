@@ -1,4 +1,5 @@
-//! Tests service discovery by Prometheus through the API, and by agents through DNS, as Portainer's agents do it.
+//! Tests two kinds of service discovery: through the API, as Prometheus does it, and through DNS, as Portainer's agents
+//! do it.
 
 use super::{TIMEOUT, attach_sandbox, command_in, curl, two_hosts};
 use serde_json::Value;

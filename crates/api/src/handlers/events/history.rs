@@ -43,7 +43,8 @@ struct Ring {
     /// Incremented each time this node becomes a manager. Log indexes are comparable only within one epoch.
     epoch: u64,
     cluster: Option<ClusterId>,
-    /// The latest timestamp. Timestamps never decrease, so a client that has seen one has seen all earlier events.
+    /// The timestamp of the latest event. Event timestamps never decrease, so a client that has seen an event has also
+    /// seen all events with an earlier timestamp.
     latest_unix_ns: u64,
 }
 
@@ -62,8 +63,9 @@ pub(super) struct HistoryEntry {
 pub(super) struct HistoryReader {
     history: EventHistory,
     next: u64,
-    /// The sequence number of the first event recorded after the request. Events that precede the request, by this
-    /// number or by log `index`, are returned only if `since_unix_ns` includes them.
+    /// The sequence number of the first event recorded after the request. An event precedes the request if its number
+    /// is lower than this, or if it was committed at or before `index` in the same `epoch`. Such events are returned
+    /// only if `since_unix_ns` includes them.
     replay_end: u64,
     epoch: u64,
     index: u64,
@@ -149,8 +151,8 @@ impl EventHistory {
         self.0.recording.send_replace(true);
     }
 
-    /// Waits until changes are being recorded, which otherwise starts shortly after the node becomes a manager. Call
-    /// this before making or awaiting a change, so that its event is not lost.
+    /// Waits until changes are being recorded. On its own, recording starts only shortly after the node becomes a
+    /// manager. Call this before making or awaiting a change, so that the change's event is not lost.
     pub(crate) async fn wait_until_recording(&self) {
         let mut recording = self.0.recording.subscribe();
         if *recording.borrow_and_update() {
@@ -412,7 +414,8 @@ mod tests {
         tracked.objects.insert(config(1, 1, 500).id(), config(1, 1, 500));
         let history = EventHistory::default();
         history.start_recording(&Snapshot::default(), &tracked);
-        // The timestamp is clamped, as it would be on a manager that saw the first change.
+        // The event's time (400) is raised to the state's latest time (500), as on a manager that had recorded the
+        // earlier change.
         history.add(2, 400, "", &[created(2)]);
         assert_eq!(replayed(&history, 2, Some(0)), named(&[("create c2", 500)]));
         history.0.ring.lock().cluster = Some("c".repeat(25).parse().expect("an id"));

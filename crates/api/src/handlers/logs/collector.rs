@@ -24,7 +24,7 @@ const TASKS_MAX: usize = 1000;
 const MAX_CONCURRENT_READS: usize = 50;
 /// The delay before reopening the broken stream of a task that is still running.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a node may send nothing while the tail of all tasks is being collected.
+/// The idle timeout for each task's log stream while the `tail` lines of all tasks are being collected.
 const TAIL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for the readers to stop after the request has ended.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -29,7 +29,7 @@ struct Cidr {
 }
 
 /// Assigns ranges, gateways and auxiliary addresses to the subnets that contain them. As in `docker`, a single subnet
-/// is sent unchanged, and the daemon validates it.
+/// with nothing to assign is not parsed here, and the daemon validates it.
 pub(super) fn subnets(flags: SubnetFlags) -> Result<Vec<IpamConfig>, String> {
     let (subnets, ranges) = (opts::non_empty(flags.subnet), opts::non_empty(flags.ip_range));
     let gateways = opts::non_empty(flags.gateway);

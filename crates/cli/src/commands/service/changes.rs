@@ -1,4 +1,5 @@
-//! Applies the flags that are more than a single value: ordered or keyed lists, and flags that interact.
+//! Applies the service flags that do more than set one field of the spec: ordered or keyed lists, and flags that
+//! interact.
 
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
@@ -129,7 +130,8 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
     let named = flags.many::<PortSelector>("publish-rm");
     let unmatched: Vec<&PortSelector> = named.iter().filter(|named| !named.remove_from(ports)).collect();
     for named in unmatched {
-        // Ports that this same command adds are meant to stay, so do not suggest them.
+        // The error suggests a similar port to remove. Skip ports that this command adds, because they are meant to
+        // stay.
         if let Some(port) = ports.iter().find(|p| named.shares_number(p) && !added.contains(&key(p))) {
             return Err(CliError::text(format!(
                 "--publish-rm {}: the service does not publish this port, but it does publish {port}; to remove that port, specify it exactly",
@@ -178,8 +180,8 @@ pub(super) fn generic_resources(flags: &Flags, _: &mut Removals, spec: &mut Serv
     Ok(())
 }
 
-/// Applies `--log-driver` and `--log-opt`. A new driver discards the old options. Options without a driver apply to the
-/// current driver, whereas Docker ignores them.
+/// Applies `--log-driver` and `--log-opt`. A new driver discards the old options. `--log-opt` without `--log-driver`
+/// applies to the current driver, whereas Docker ignores it.
 pub(super) fn log_driver(flags: &Flags, spec: &mut ServiceSpec) {
     let options = || to_map(&flags.many("log-opt"));
     match (flags.text("log-driver").as_str(), &mut spec.task_template.log_driver) {

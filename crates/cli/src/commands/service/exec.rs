@@ -117,7 +117,7 @@ async fn find_container(ctx: &Context, name: &str) -> Result<String, CliError> {
     }
     let not_running =
         || CliError::text(format!("task {name} is not running; run `swarmlite task why {name}` for the reason"));
-    // A task name such as `web.2`. Service names can contain dots, so they were tried first.
+    // Try a task name such as `web.2`. The service lookup comes first, because service names can also contain dots.
     if let Some((service_name, slot)) = name.rsplit_once('.')
         && let Some(service) = find_service(ctx, service_name).await?
     {
@@ -175,7 +175,7 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
     let (mut from, mut to) = tokio::io::split(stream);
     let input = async {
         if interactive {
-            // The command may exit before it has read all input.
+            // Ignore errors, because the command may exit before it has read all input.
             let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to).await;
             let _ = to.shutdown().await;
         }
@@ -185,7 +185,7 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
         while start.tty && resized.recv().await.is_some() {
             if let Some([rows, columns]) = terminal::size() {
                 let query = [("h", rows.to_string()), ("w", columns.to_string())];
-                // The command may already have exited.
+                // Ignore errors, because the command may already have exited.
                 let _ = ctx.client.post(&format!("{path}/resize"), &query, &serde_json::json!({})).await;
             }
         }

@@ -1,4 +1,4 @@
-//! Flags that Docker does not have and that need more than copying their value into a label.
+//! Applies the Swarmlite-only service flags that need more logic than copying their value into a label.
 
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
@@ -46,7 +46,7 @@ pub(super) fn devices(flags: &Flags, removals: &mut Removals, spec: &mut Service
 /// Applies `--route`. All routes are stored in one label and identified by host and path.
 pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let text = spec.labels.remove(ROUTE_LABEL).unwrap_or_default();
-    // Invalid entries written by other clients are kept, and the daemon rejects them with a reason.
+    // Keep invalid entries that other clients wrote, so that the daemon rejects them and reports why.
     let route_key = |route: &str| {
         route.parse::<NativeRoute>().map_or(route.to_owned(), |r| NativeRoute { port: None, ..r }.to_string())
     };

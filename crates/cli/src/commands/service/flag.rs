@@ -153,8 +153,8 @@ impl Flag {
         let name = self.arg.get_id().to_string();
         let help = self.arg.get_help().map(ToString::to_string).unwrap_or_default();
         let help = lowercase_initial(&help);
-        // Help text after the first comma gives the syntax of a value to add. Omit it for `--…-rm`, which often takes
-        // only a name.
+        // The help text after the first comma describes the syntax of a value to add. Omit that part for `--…-rm`,
+        // which often takes only a name.
         let subject = help.split_once(", ").map_or(help.as_str(), |(subject, _)| subject);
         let add = self.arg.long(format!("{name}-add")).short(None).help(format!("Add or update: {help}"));
         let rm = Arg::new(format!("{name}-rm")).long(format!("{name}-rm")).help(format!("Remove: {subject}"));

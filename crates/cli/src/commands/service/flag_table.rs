@@ -1,6 +1,7 @@
-//! The flags of `service create` and `service update`. Each row gives the parser, the spec field and the help text. A
-//! flag that is not a simple value, boolean, map or sorted list names the function that applies it. A flag with neither
-//! a field nor a function controls the command itself, or is applied together with other flags in `spec.rs`.
+//! The table of flags for `service create` and `service update`. Each row gives the parser, the spec field and the help
+//! text. Flags other than simple values, booleans, maps and sorted lists name a function that applies them. If a row
+//! has neither a field nor a function, the flag either controls the command itself or is applied together with other
+//! flags in `spec.rs`.
 //!
 //! `service inspect --pretty` is implemented separately in `pretty.rs`, because Docker shows only about half of these
 //! settings, in its own order and format.

@@ -11,8 +11,8 @@ pub(crate) struct Flags {
     is_create: bool,
 }
 
-/// Arguments of `service create` (flags, image, command and arguments) if `CREATES`, otherwise of `service update`
-/// (flags and service).
+/// The arguments of `service create` if `CREATES` is true, otherwise those of `service update`. In addition to flags,
+/// `create` takes an image and a command, and `update` takes a service.
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceArgs<const CREATES: bool>(pub(crate) Flags);
 

@@ -83,7 +83,7 @@ fn service_row(service: &Service) -> Row {
 }
 
 /// Returns the MODE and REPLICAS columns. REPLICAS shows the running and desired task counts, followed by the per-node
-/// maximum or, for a job, the completed count. There is no space for both.
+/// maximum. A job shows its completed count instead of that maximum, because there is no space for both.
 fn mode_and_replicas(service: &Service) -> (&'static str, String) {
     let mode = &service.spec.mode;
     let status = service.service_status.clone().unwrap_or_default();

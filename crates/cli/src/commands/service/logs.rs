@@ -69,7 +69,7 @@ fn tail(text: &str) -> Result<String, String> {
     if text == "all" { Ok(text.to_owned()) } else { opts::uint(text).map(|n| n.to_string()) }
 }
 
-/// A log line, with the origin parsed from its details.
+/// A log line. The node, service and task IDs come from the `KEY=VALUE` details that precede the message.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct LogLine<'a> {
     time: Option<&'a str>,
@@ -99,7 +99,7 @@ pub(crate) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
         ("follow", flag(args.follow)),
         ("timestamps", flag(args.timestamps)),
         ("tail", args.tail.clone()),
-        // The details identify a line's task. TTY output is passed through unchanged.
+        // Request the details to identify each line's task, unless the output is printed unchanged (`--raw` or a TTY).
         ("details", flag(args.details || !args.raw && !tty)),
     ];
     if !since.is_empty() {

@@ -23,7 +23,8 @@ pub(super) fn secrets(flags: &Flags, removals: &mut Removals, spec: &mut Service
     Ok(())
 }
 
-/// Applies `--config`. A runtime config is removed only together with the credential spec that uses it.
+/// Applies `--config`. `--config-rm` skips runtime configs: such a config holds the credential spec, and is removed
+/// only together with it.
 pub(super) fn configs(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let configs = &mut container(spec).configs;
     removals.remove_each(flags, "config-rm", |named| {

@@ -122,7 +122,8 @@ fn is_auth_error(error: &ClientError) -> bool {
     matches!(*status, 401 | 403) || message.split([':', '\n']).any(is_rejection)
 }
 
-/// Converts a platform. `arm` is dropped because, without its variant, it cannot be matched against nodes.
+/// Converts an image platform to a placement platform. The architecture `arm` is cleared, because it cannot be matched
+/// against nodes without its variant (such as `v7`).
 fn platform(p: ImagePlatform) -> Platform {
     let architecture = if p.architecture.eq_ignore_ascii_case("arm") { String::new() } else { p.architecture };
     Platform { architecture, os: p.os }
@@ -139,8 +140,9 @@ impl UnpinnedImage {
         spec: &mut ServiceSpec,
         existing: &ServiceSpec,
     ) -> Option<String> {
-        // If this command sent no credentials, nodes may still be able to pull a newer image with the credentials of an
-        // earlier deployment, so leave the image unpinned. If it sent credentials that were rejected, they cannot.
+        // If this command sent no credentials, leave the image unpinned: nodes may still pull a newer image with the
+        // credentials of an earlier deployment. If it sent credentials that were rejected, the nodes' pulls would fail
+        // too.
         if self.is_unauthorized && !auth.iter().any(|(_, header)| is_login(header)) {
             return None;
         }

@@ -77,7 +77,7 @@ pub(crate) fn update(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     apply_flags(flags, removals, spec)?;
     let task = &mut spec.task_template;
     let Some(plugin) = &task.plugin_spec else { return Ok(()) };
-    // Drop the empty container spec that the accessors created for a plugin service.
+    // This is a plugin service. Drop the empty container spec that the `spec_fields` accessors may have created.
     if task.container_spec.take().is_none_or(|container| container == ContainerSpec::default()) {
         return Ok(());
     }

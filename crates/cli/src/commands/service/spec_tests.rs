@@ -151,7 +151,7 @@ fn each_flag_matches_docker_json() {
     }
 }
 
-/// A command line for which Docker 28.2 sent the JSON below.
+/// A command line with most flags. [`everything`] returns the JSON that Docker 28.2 sent for it.
 const EVERYTHING: &str = "--name full --replicas 3 -l a=b --label c --container-label x=y --hostname h1 -e A=1 -e B=2 -w /w \
     -u 1000:1000 --group g1 --mount type=bind,src=/a,dst=/b,readonly --stop-signal SIGINT --stop-grace-period 30s --limit-cpu 0.5 \
     --limit-memory 64m --limit-pids 10 --reserve-cpu 0.25 --reserve-memory 32m --health-cmd curl --health-interval 5s \

@@ -1,4 +1,5 @@
-//! Compares a service with its definition in a Compose file. Any difference causes an update, which reruns a job.
+//! Compares a service with its definition in a Compose file. Differences that are only default values are ignored,
+//! because any difference causes an update, and updating a job reruns it.
 
 use docker_api::{Mount, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
@@ -91,7 +92,7 @@ mod tests {
         assert!(!is_equivalent(&job(Some(2), Some(2)), &job(None, None)));
     }
 
-    // The first argument is the daemon's spec, and the second is the file's.
+    // Where the two arguments differ only by defaults, the first is the daemon's spec and the second is the file's.
     #[test]
     fn default_mount_options_are_ignored() {
         let with = |mount: Mount| {

@@ -306,7 +306,7 @@ impl<'a> Deployment<'a> {
             for object in objects {
                 let existing = find_secret_or_config(self.ctx, kind, &object.name).await?;
                 if let Some(existing) = existing.as_ref().filter(|existing| !self.owns(&existing.spec.labels)) {
-                    // The object belongs to something other than this stack. Dry-run the update, so that a rejection is
+                    // The existing object does not belong to this stack. Dry-run its update, so that a rejection is
                     // found before anything changes.
                     self.check_secret_or_config_update(kind, object, existing).await?;
                 }
@@ -381,9 +381,9 @@ impl<'a> Deployment<'a> {
             self.update_service(&self.existing[&spec.name].id, &spec, &[]).await?;
         }
         for (service, resolved) in order.into_iter().map(|at| (&stack.services[at], &resolved[at])) {
-            // A secret or config is updated together with the first service that uses it, normally just before it. If
-            // the service must wait for a changed dependency, update the service first, so that the rollout of the new
-            // data waits too.
+            // Update each secret or config together with the first service that uses it. Normally the data is updated
+            // just before the service. If the service must wait for a changed dependency, update the service first, so
+            // that the rollout of the new data also waits.
             let waits = service.depends_on.keys().any(|name| self.changed.contains(name));
             let own = to_update.extract_if(.., |(kind, object, _)| uses(&service.spec, kind, &object.name)).collect();
             if waits {

@@ -14,8 +14,9 @@ const ALL_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// Adapts the services that use a host IP for the first time to what the swarm supports. `existing` holds the stack's
 /// current services.
 ///
-/// Earlier releases publish a port on all IPv4 addresses, so `0.0.0.0` is omitted for them. Any other address fails the
-/// deployment before it changes anything. Docker ignores host IPs, so for a Docker daemon this only prints a note.
+/// Earlier releases do not support host IPs and publish every port on all IPv4 addresses. For such a swarm, the host IP
+/// `0.0.0.0` is dropped, and any other host IP fails the deployment before it changes anything. Docker ignores host
+/// IPs, so for a Docker daemon this only prints a note.
 pub(super) async fn adapt(
     ctx: &Context,
     stack: &mut Stack,

@@ -136,7 +136,7 @@ async fn find<T: DeserializeOwned>(
     name_of: impl Fn(&T) -> &String,
 ) -> Result<Option<T>, CliError> {
     match ctx.client.get(&format!("/{kind}/{}", escape(name)), &[]).await {
-        // The name may instead have matched the ID prefix of another object.
+        // Compare the name, because the daemon may have matched `name` as the ID prefix of another object.
         Ok(found) => Ok(Some(found).filter(|found| name_of(found) == name)),
         Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
         Err(error) => Err(error.into()),

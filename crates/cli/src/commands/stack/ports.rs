@@ -21,7 +21,8 @@ pub(super) fn order(desired: &[ServiceSpec], existing: &BTreeMap<String, Service
             }
         }
     }
-    // Unblocked services come first, then those that only wait for a port, then those in a cycle.
+    // Unblocked services come first, then those that wait only for a port, then those that wait for a dependency. A
+    // blocked service is picked only if there is a cycle.
     let rank = |waits: [usize; 2], at: usize| (waits[0] > 0, waits != [0, 0], at);
     let mut left: BTreeSet<_> = waits.iter().enumerate().map(|(at, waits)| rank(*waits, at)).collect();
     let mut ordered = Vec::new();
@@ -71,8 +72,9 @@ pub(super) fn with_moving_ports<'a>(
     ordered.iter().copied().filter(|spec| involved.contains(&spec.name)).collect()
 }
 
-/// Returns interim specs for services that must release ports before their turn: one of two services that swap ports,
-/// and services whose own update may wait for a dependency. Jobs keep their ports, because any update reruns them.
+/// Returns interim specs for services that must release ports before their own update is applied. Each spec is the
+/// existing one without those ports. This is needed when two services swap ports, and when a service's update may wait
+/// for a dependency. Jobs get no interim spec, because any update reruns them.
 pub(super) fn early_releases(ordered: &[&ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<ServiceSpec> {
     let without = |(at, late): (usize, &&ServiceSpec)| {
         let mut spec = existing.get(&late.name)?.spec.clone();
@@ -87,8 +89,9 @@ pub(super) fn early_releases(ordered: &[&ServiceSpec], existing: &BTreeMap<Strin
     ordered.iter().enumerate().filter_map(without).collect()
 }
 
-/// Replaces the ports that `holders` will release with automatically assigned ones. A plan is requested per service,
-/// while the holders still have their ports, and a port's number does not affect placement.
+/// Replaces the ports that `holders` will release with automatically assigned ones, for `--plan`. Each service is
+/// planned separately while the holders still have their ports, so the real port numbers would conflict. A port's
+/// number does not affect placement.
 pub(super) fn unpin_released_ports<'a>(spec: &mut ServiceSpec, holders: impl Iterator<Item = &'a Service>) {
     let own = spec.name.clone();
     let released = PortSet::of(holders.filter(|s| s.spec.name != own).flat_map(|s| ports(&s.spec)));

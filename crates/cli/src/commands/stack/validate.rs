@@ -26,15 +26,16 @@ pub(super) fn validate_offline(ctx: &Context, stack: &Stack) -> Vec<Diagnostic> 
 /// already exists.
 ///
 /// If the daemon is too old to have the validation endpoint, only the offline checks run. If the stack does not fit
-/// into one request, the offline checks run first, and the daemon then checks it without secret and config data, if
-/// that fits.
+/// into one request, the offline checks run first. The daemon then checks the stack without its secret and config data,
+/// unless that request is still too large.
 pub(super) async fn against_swarm(
     ctx: &Context,
     stack: &Stack,
     changes: ValidateRequest,
     exists: impl Fn(&str, &str) -> bool,
 ) -> Result<(), CliError> {
-    // Docker accepts some things that Swarmlite does not, such as other network drivers.
+    // Skip validation for a Docker daemon, which accepts some things that Swarmlite does not, such as other network
+    // drivers.
     if changes == ValidateRequest::default() || !ctx.client.is_swarmlite().await? {
         return Ok(());
     }
@@ -79,7 +80,8 @@ fn as_written(stack: &Stack, changes: &ValidateRequest) -> ValidateRequest {
     ValidateRequest { services: services.cloned().collect(), ..changes.clone() }
 }
 
-/// Replaces new secrets and configs with placeholders, and drops the others. Services only need the names to exist.
+/// Shrinks the request by replacing the data of new secrets and configs with a placeholder, and dropping existing ones.
+/// To validate services, the daemon only needs to know that these objects will exist.
 fn without_data(mut changes: ValidateRequest, exists: impl Fn(&str, &str) -> bool) -> ValidateRequest {
     let placeholder = |name| SecretOrConfigSpec { name, data: Data(vec![0]), ..Default::default() };
     for (kind, objects) in [("secret", &mut changes.secrets), ("config", &mut changes.configs)] {

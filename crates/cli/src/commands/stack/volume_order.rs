@@ -1,7 +1,8 @@
-//! The creation order of new services that share volumes.
+//! Chooses the order in which to create new services that share volumes.
 //!
-//! The leader places a service as soon as it exists, and its volumes then stay on that node. If `backup` mounts the volumes of `app`
-//! and `db`, creating these two first would spread the volumes over two nodes, and `backup` could never run.
+//! The leader schedules a service as soon as it exists, and the service's volumes then stay on the chosen node. Suppose
+//! that `backup` mounts the volumes of both `app` and `db`. If `app` and `db` were created first, their volumes could
+//! end up on two different nodes, and `backup` could never run.
 
 use super::deploy::volumes;
 use docker_api::{Service, ServiceSpec};

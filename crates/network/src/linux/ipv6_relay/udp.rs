@@ -34,7 +34,7 @@ type FlowKey = (SocketAddrV6, Ipv6Addr);
 struct Flow {
     backend: SocketAddrV4,
     socket: Arc<UdpSocket>,
-    /// Signals each datagram from the client. Dropping it ends the flow.
+    /// Signals each datagram from the client, which restarts the idle timeout. Dropping the sender ends the flow.
     activity: watch::Sender<()>,
 }
 

@@ -2,7 +2,7 @@ use super::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// A TCP segment on the wire: its sequence number, whether it has the final flags, and its payload.
+/// A TCP segment on the wire: its sequence number, whether FIN or PSH is set, and its payload.
 type TcpSegment = (u32, bool, Vec<u8>);
 
 /// Builds a TCP frame as the kernel passes it, to be split into segments of `size` bytes.
@@ -148,7 +148,7 @@ proptest! {
 
     #[test]
     fn malformed_input_does_not_panic(mut bytes in vec(any::<u8>(), 0..200), kind in 0_u8..6, transport in 0_u8..90) {
-        // Make the input resemble a frame often enough.
+        // Plant a plausible offload type and transport offset, so that many inputs get past header parsing.
         if let Some(offload) = bytes.first_chunk_mut::<OFFLOAD_BYTES>() {
             (offload[1], offload[6], offload[7]) = (kind, transport, 0);
         }

@@ -50,14 +50,15 @@ pub struct ProxyConfig {
     pub command: Vec<OsString>,
 }
 
-/// Stops the proxy of a directory whose daemons are permanently gone.
+/// Stops the proxy that uses `dir`. Call it once the daemons that used the proxy are permanently gone.
 pub async fn retire_proxy(dir: &Path) {
     if let Err(error) = leave(&Layout::new(dir).proxy_socket()).await {
         tracing::warn!(%error, "failed to ask the proxy to stop");
     }
 }
 
-/// Tells the proxy, if there is one, that a node no longer needs it. It exits unless another node on this host does.
+/// Tells the proxy, if one is running, that this node no longer needs it. The proxy exits unless another node on this
+/// host still needs it.
 async fn leave(socket: &Path) -> io::Result<()> {
     match handshake(socket).await {
         Ok((mut stream, _)) => frames::write(&mut stream, &ProxyCommand::Leave).await,
@@ -283,7 +284,7 @@ impl ProxySupervisor {
         timeout(START_TIMEOUT, connecting).await.map_err(timed_out)?
     }
 
-    /// Returns the error that a new proxy gets when it opens its ports.
+    /// Checks whether the proxy's ports can be bound. If not, returns the error that a new proxy would get.
     fn port_error(&self) -> Option<String> {
         let error = |port| ports::check(port).err().map(|source| DaemonError::RoutePort { port, source }.to_string());
         error(self.config.options.http_port).or_else(|| error(self.config.options.https_port))
@@ -349,7 +350,7 @@ mod tests {
         let (networks, tasks) = (NodeNetworks::default(), Tasks::new());
         let mut supervisor = ProxySupervisor {
             socket: Layout::new(&keep.dir).proxy_socket(),
-            // Exits without opening the socket, as a proxy does that cannot bind its port.
+            // `false` exits without opening the socket, like a proxy that cannot bind its port.
             config: ProxyConfig { options: keep, command: vec!["false".into()] },
             routing: networks.routing.subscribe(),
             desired: networks.for_data_path(&tasks),

@@ -161,10 +161,10 @@ mod tests {
         let second = Tasks::new().spawn_graceful("the second one", serving);
         let (mut third, _) = handshake(&socket).await.unwrap();
         take_over(&mut third).await.unwrap();
-        // The limit outlasts any scheduling delay, but is only half the time that the second proxy would keep running
-        // if it missed the first one's exit.
+        // This limit exceeds any scheduling delay. It is below the drain timeout, so the test fails if the second proxy
+        // does not notice that the first has exited.
         let limit = TAKEOVER_DRAIN_TIMEOUT / 2;
-        // The second proxy is idle, so it would exit before the last update unless it stayed for the first.
+        // The second proxy is idle, but must keep running to forward all of these updates to the first.
         for number in 1..=100 {
             let containers = Some(BTreeSet::from([IpAddr::from([10, 0, 0, number])]));
             frames::write(&mut third, &ProxyCommand::Containers(containers.clone())).await.unwrap();

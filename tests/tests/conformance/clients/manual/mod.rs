@@ -23,8 +23,8 @@ const EXCEPTIONS: [(&str, &str); 8] = [
     ("swarmlite swarm update --acme-server letsencrypt ", "needs the public ACME server; routes.rs uses a local one"),
     ("curl --silent --head https://hello.example.org", "needs public DNS and a publicly trusted certificate"),
 ];
-/// Parts of the lines that are printed only because the test's hosts cannot reach a registry. They are ignored
-/// unless the page shows them.
+/// Fragments of warnings that appear only because the test's hosts cannot reach a registry. Output lines that contain
+/// one are ignored, unless the page shows them too.
 const OFFLINE_WARNINGS: [&str; 4] = [
     "could not be accessed on a registry",
     "its digest. Each node will access",
@@ -119,7 +119,8 @@ struct Reader<'a> {
     dir: tempfile::TempDir,
     /// The sample values in the page's commands and output, each with its real value.
     replacements: Vec<(String, String)>,
-    /// The `export` and `unset` commands so far. They are repeated before each command, which has its own shell.
+    /// The `export` and `unset` commands so far. They are replayed before each command, because every command runs in a
+    /// new shell.
     variables: String,
 }
 
@@ -164,7 +165,7 @@ impl<'a> Reader<'a> {
         if command.starts_with("export ") || command.starts_with("unset ") {
             self.variables.push_str(&format!("{command}\n"));
         }
-        // The reader copies join tokens from the output.
+        // Use the printed join token in place of the page's sample token from now on, as a reader would.
         let token = |text: &str| text.split_whitespace().find(|word| word.starts_with("SWMTKN-")).map(String::from);
         self.replacements.extend(token(documented).zip(token(&printed)));
         Ok(())

@@ -46,8 +46,8 @@ fn commands(block: &[&str]) -> Outcome<Vec<Step>> {
     Ok(steps)
 }
 
-/// Checks that every documented line was printed, and no other unless the page omits lines. The order is ignored,
-/// because the rows of a table move with the leader and the placement of tasks.
+/// Checks that every documented line was printed. Additional lines are an error, unless the page marks an omission with
+/// `…`. The order is ignored, because the order of table rows depends on the leader and on task placement.
 pub(super) fn compare(documented: &str, printed: &str) -> Outcome<()> {
     let stable_lines =
         |text: &str| -> Vec<String> { text.lines().map(stable_part).filter(|line| !line.is_empty()).collect() };

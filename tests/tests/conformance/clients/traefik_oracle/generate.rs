@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 const HOSTS: [&str; 3] = ["a.test", "x.a.test", "x1.a.test"];
 const PATHS: [&str; 5] = ["/admin", "/admin/public", "/app", "/app/admin", "/."];
-/// Conditions that make the proxy block a route, and rules that Traefik rejects or that only Traefik accepts.
+/// Rule conditions that the proxy does not support, so it blocks the route. Traefik accepts some and rejects others.
 const UNSUPPORTED: [&str; 12] = [
     "ClientIP(`127.0.0.0/8`)",
     "!ClientIP(`198.51.100.0/24`)",

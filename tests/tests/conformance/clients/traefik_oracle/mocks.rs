@@ -47,7 +47,8 @@ fn header<'a>(request: &'a Request<Incoming>, name: &str) -> &'a str {
 pub(super) async fn task(name: &'static str) -> Fallible<u16> {
     serve(move |request| {
         let path = routes::normal_path(request.uri().path()).unwrap_or_default();
-        // `stripprefix` turns `/app` into `/`, and in Traefik 3 into an empty path, so a later `addprefix` differs by a slash.
+        // When `stripprefix` removes the whole path, the proxy leaves `/` and Traefik 3 leaves an empty path. A later
+        // `addprefix` then differs by a trailing slash, so ignore that slash.
         let path = path.trim_end_matches('/');
         let (user, login) = (header(request, "x-user"), header(request, "authorization"));
         Response::builder().header("x-served", format!("{name} {path} user={user} login={login};")).body(String::new())

@@ -1,7 +1,9 @@
-//! A differential test: the proxy and the real Traefik receive the same generated labels and requests. The proxy may block more than
-//! Traefik if it warns, but never less.
+//! A differential test: Swarmlite's proxy and the real Traefik receive the same generated labels and requests. The
+//! proxy must block every request that Traefik blocks. It may block others only if it warns about the labels, or in two
+//! documented cases (see `is_documented`).
 //!
-//! Traefik has TLS enabled for all routers on port 443, and no redirect on port 80. `SWARMLITE_ORACLE_SEEDS=FIRST..END` selects other seeds.
+//! Traefik has TLS enabled for all routers on port 443, and no redirect on port 80. `SWARMLITE_ORACLE_SEEDS=FIRST..END`
+//! selects other seeds.
 
 mod generate;
 mod mocks;
@@ -156,8 +158,8 @@ impl Traefik {
     fn start(program: &Path, dir: &Path, api: u16, authenticator: u16) -> Fallible<Traefik> {
         let ports = [crate::free_port()?, crate::free_port()?, crate::free_port()?];
         let mut command = Command::new(program);
-        // The host `gate` has no DNS entry, so Traefik reaches the authenticator as its HTTP proxy instead. Other
-        // traffic is unaffected, because Go never uses the HTTP proxy for 127.0.0.1.
+        // The host `gate` has no DNS entry, so make the forward-auth service Traefik's HTTP proxy, which delivers those
+        // requests to it. Other traffic is unaffected, because Go never uses the HTTP proxy for 127.0.0.1.
         command.env_clear().env("HTTP_PROXY", format!("http://127.0.0.1:{authenticator}"));
         for (name, port) in ["web", "websecure", "office"].into_iter().zip(ports) {
             command.arg(format!("--entrypoints.{name}.address=127.0.0.1:{port}"));

@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
 /// After this long without progress, ask the daemon for the reason, and repeat at this interval.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a service must appear finished before that is reported, because a recent change takes a moment to have
-/// effect.
+/// How long a service must stay in a final state before the command reports it. A recent change takes a moment to have
+/// any effect.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The maximum length of a task error, so that its line does not wrap on a narrow terminal.
 const MAX_ERROR_CHARS: usize = 75;
@@ -75,7 +75,7 @@ struct ProgressWatcher {
     rollback_message: Option<String>,
     /// The terminal width, if there is a terminal.
     columns: Option<usize>,
-    /// Whether a scheduled job was triggered to run now.
+    /// Whether `--force` triggered an immediate run of a scheduled job.
     runs_now: bool,
     /// Whether all tasks must be running even after the update has completed.
     require_all_running: bool,
@@ -86,7 +86,7 @@ pub(crate) async fn wait(ctx: &Context, id: &str, quiet: bool) -> Result<(), Cli
     watch(ctx, id, quiet, ProgressWatcher::default()).await
 }
 
-/// Like [`wait`], after `--force`, which runs a scheduled job immediately.
+/// Like [`wait`], for use after `--force`. That flag runs a scheduled job immediately, so this also waits for the run.
 pub(crate) async fn wait_for_run(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
     watch(ctx, id, quiet, ProgressWatcher { runs_now: true, ..ProgressWatcher::default() }).await
 }
@@ -162,7 +162,8 @@ impl ProgressWatcher {
         }
         let finished = modes::finished_tasks(service, tasks, nodes);
         let is_completed = match self.update_status(service) {
-            // The update may have continued past failures and left a failed task that is not replaced.
+            // Keep watching if an update continued past failures and left a failed task that will not be replaced, or
+            // if all tasks must be running.
             Some(Outcome::Converged) if finished.failed.is_some() || self.require_all_running => true,
             Some(outcome) => return outcome,
             None => false,
@@ -258,8 +259,8 @@ impl ProgressWatcher {
         self.converged_at.is_none() && !self.tracker.job_running && idle >= self.stall_timeout()
     }
 
-    /// Returns how long to wait without progress before asking. It is shorter while there are no tasks, because that
-    /// may be the final state.
+    /// Returns how long to wait without progress before asking the daemon for the reason. The wait is shorter while the
+    /// service has no tasks, because it may never get any.
     fn stall_timeout(&self) -> Duration {
         if self.tracker.started { STALL_TIMEOUT } else { SETTLE_TIME }
     }

@@ -14,7 +14,7 @@ const STATES: [&str; 9] =
 const COMPLETE: &str = "complete";
 const TERMINAL_STATES: [&str; 6] = [COMPLETE, "shutdown", "failed", "rejected", "remove", "orphaned"];
 
-/// The slots or nodes whose last task has ended and is not replaced, because of the restart policy or because the
+/// The slots or nodes whose last task has ended and will not be replaced, because of the restart policy or because the
 /// service is a job.
 #[derive(Debug, Default)]
 pub(super) struct FinishedTasks<'a> {
@@ -36,7 +36,7 @@ pub(super) struct ProgressTracker {
     nodes: BTreeSet<String>,
     /// Whether a job has a running task, which may take arbitrarily long.
     pub(super) job_running: bool,
-    /// Whether all tasks of a service that is not a job have completed successfully and are not restarted.
+    /// Whether all tasks have completed successfully and will not be restarted. Always false for a job.
     pub(super) ended: bool,
 }
 
@@ -49,7 +49,7 @@ struct PollState<'a> {
 }
 
 /// Finds the slots or nodes that will get no further task. The leader shuts down an ended task and creates its
-/// replacement in one transaction, so a slot never merely appears abandoned.
+/// replacement in one transaction, so a poll cannot see the shutdown without also seeing any replacement.
 pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[Node]) -> FinishedTasks<'a> {
     let mode = &service.spec.mode;
     let is_job = super::super::spec::is_job(mode);
@@ -296,7 +296,7 @@ fn current_by_key<'a, K: Ord>(
     min_per_key(tasks, key, order)
 }
 
-/// Picks the least advanced task of each job slot. The others have failed.
+/// Picks the least advanced task of each job slot or node. Any other tasks there are earlier attempts that failed.
 fn least_advanced_by_key<'a, K: Ord>(tasks: &[&'a Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &'a Task> {
     min_per_key(tasks.iter().copied(), key, |t: &Task| rank(&t.status.state))
 }

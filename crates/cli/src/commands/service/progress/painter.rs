@@ -1,4 +1,4 @@
-//! Renders progress lines: in place on a terminal, and appended elsewhere.
+//! Renders progress lines. On a terminal they are redrawn in place; otherwise each change is printed as a new line.
 
 use super::ProgressLines;
 

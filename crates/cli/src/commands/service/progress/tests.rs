@@ -228,7 +228,7 @@ fn wait_ends_when_tasks_are_not_restarted() {
     let failed = Outcome::Failed(message.to_owned());
     let tasks = [ended(1, "running", "running"), ended(2, "failed", "shutdown")];
     assert_eq!(repeat(&service, &tasks).1, failed);
-    // Until an update completes, it decides whether to continue, pause or roll back after such a failure.
+    // While an update is in progress, its failure action decides whether to continue, pause or roll back.
     assert_eq!(repeat(&replicated(2, json!({"State": "updating"})), &tasks).1, Outcome::InProgress);
     assert_eq!(repeat(&replicated(2, json!({"State": "completed"})), &tasks).1, failed);
     // A task that is about to be restarted, or has only just ended, has not failed permanently.
