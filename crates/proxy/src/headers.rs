@@ -106,8 +106,10 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
         .filter_map(|name| name.trim().parse().ok())
         .collect();
     let upgrade = named.contains(&UPGRADE).then(|| headers.get(UPGRADE).cloned()).flatten();
-    // An h2c upgrade would let the client send any path and header to the task, bypassing the routes.
-    let upgrade = upgrade.filter(|protocol| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c"));
+    // An h2c upgrade would let the client send any path and header to the task, bypassing the routes. The header
+    // is a list, and backends differ in how they split it, so any mention of h2c drops it.
+    let mentions_h2c = |list: &HeaderValue| list.as_bytes().windows(3).any(|text| text.eq_ignore_ascii_case(b"h2c"));
+    let upgrade = upgrade.filter(|list| !mentions_h2c(list));
     let accepts_trailers = headers.get_all(TE).iter().any(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
     named.into_iter().for_each(|name| drop(headers.remove(name)));
     HOP_BY_HOP.iter().for_each(|name| drop(headers.remove(name)));
@@ -221,8 +223,10 @@ mod tests {
         assert_eq!(strip_hop_by_hop(&mut all), None, "`Connection` does not request an upgrade");
         assert_eq!(all, headers(&[("host", "a.org"), ("te", "trailers"), ("accept", "x")]));
 
-        let mut all = headers(&[("connection", "upgrade"), ("upgrade", "h2c")]);
-        assert_eq!((strip_hop_by_hop(&mut all), all.len()), (None, 0));
+        for list in ["h2c", "H2C, websocket", "websocket,h2c", "h2c/1"] {
+            let mut all = headers(&[("connection", "upgrade"), ("upgrade", list)]);
+            assert_eq!((strip_hop_by_hop(&mut all), all.len()), (None, 0), "{list}");
+        }
         let mut all = headers(&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")]);
         let protocol = strip_hop_by_hop(&mut all).unwrap();
         assert_eq!((protocol.as_bytes(), all.len()), (&b"websocket"[..], 0));
