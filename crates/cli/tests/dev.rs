@@ -9,6 +9,12 @@ use std::sync::{Mutex, MutexGuard};
 /// Serializes the tests, because two clusters that start concurrently could pick the same addresses.
 static ADDRESSES: Mutex<()> = Mutex::new(());
 
+/// Waits until no other test runs a `dev` cluster. Hold the guard until the cluster is down.
+pub(crate) fn lock_addresses() -> MutexGuard<'static, ()> {
+    // A failed test leaves nothing behind that affects others, so ignore poisoning.
+    ADDRESSES.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
 struct DevCluster {
     dir: tempdir::Dir,
     /// Held until the cluster is down.
@@ -38,8 +44,7 @@ mod tempdir {
 
 impl DevCluster {
     fn new(name: &str) -> DevCluster {
-        // A failed test leaves nothing behind that affects others, so ignore poisoning.
-        let guard = ADDRESSES.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let guard = lock_addresses();
         DevCluster { dir: tempdir::Dir::new(name), _guard: guard }
     }
 

@@ -74,6 +74,7 @@ fn text(bytes: &[u8]) -> String {
 // Promise: restore-whole
 #[test]
 fn restore_recovers_services_and_secrets() {
+    let _addresses = crate::dev::lock_addresses();
     let dir = std::env::temp_dir().join(format!("swarmlite-disaster-{}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("created");
     let mut cluster = TestCluster { dir, daemon: None };
