@@ -528,7 +528,7 @@ impl Raft<TokioRuntime> {
         let (out, receiver) = tokio::sync::watch::channel(first);
         let stalls = self.stalls.clone();
         tasks.spawn("raft view", async move {
-            // openraft publishes metrics on every tick, fifty times a second. Each update wakes all watchers, even on
+            // openraft publishes metrics on every tick, dozens of times a second. Each update wakes all watchers, even on
             // an idle manager, so the view is published only for changes that they could act on.
             while metrics.changed().await.is_ok() {
                 let changed = {

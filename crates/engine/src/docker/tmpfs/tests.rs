@@ -124,6 +124,7 @@ async fn file_owners_are_offset_by_container_root() {
 
 // Promise: secret-signal
 #[tokio::test]
+#[ignore = "requires root"]
 async fn put_keeps_unchanged_files_and_updates_changed() {
     let run = RunDir::new();
     let t1 = file_set("t1");

@@ -122,6 +122,7 @@ mod tests {
 
     // Promise: proxy-update
     #[tokio::test]
+    #[ignore = "requires root"]
     async fn concurrent_takeovers_are_serialized() {
         let directory = tempfile::tempdir().unwrap();
         let unused = |_| ports::open(0).and_then(|port| ports::number(&port)).unwrap();
@@ -140,6 +141,7 @@ mod tests {
 
     // Promise: rollout-lost
     #[tokio::test]
+    #[ignore = "requires root"]
     async fn replaced_proxies_receive_container_updates() {
         let directory = tempfile::tempdir().unwrap();
         let socket = Layout::new(directory.path()).proxy_socket();
