@@ -9,7 +9,7 @@ use tokio::sync::watch;
 /// The key-value metadata of each live node, including this one.
 pub type NodeMetadata = BTreeMap<NodeId, BTreeMap<String, String>>;
 
-/// The metadata keys that every node publishes.
+/// The keys of the metadata that nodes publish.
 pub mod metadata_key {
     /// The gRPC `host:port` of a manager, or the host of a worker.
     pub const ADDR: &str = "node.addr";

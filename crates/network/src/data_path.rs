@@ -345,8 +345,8 @@ impl DataPath {
         if joins.is_none() { answer } else { result.map_err(DriverError::from).and(answer) }
     }
 
-    /// Rejects a join if another local container has the same address. A killed engine leaves stale endpoints behind,
-    /// which may belong to the container that is starting.
+    /// Rejects a join if another local container has the same address. Endpoints in the joining container's own
+    /// sandbox, or in one that no longer exists, are ignored, because a killed engine leaves stale endpoints behind.
     async fn check_address_free(&self, endpoint: &str, sandbox: &str) -> Result<(), DriverError> {
         let (shared, desired) =
             (self.state.borrow().address_conflicts(endpoint, sandbox), self.desired.borrow().clone());
@@ -426,9 +426,9 @@ impl DataPath {
         Ok(())
     }
 
-    /// Converges the kernel to the desired state, and then attaches the joining container, if any. In that case, it
-    /// fails only if the attachment fails, because unrelated errors must not affect the container. After any failure,
-    /// the observed state is discarded.
+    /// Converges the kernel to the desired state, and then attaches the joining container, if any. A join fails only if
+    /// the uplink lookup, the attachment or the anti-spoofing update fails, because unrelated errors must not affect
+    /// the container. After any failure, the observed state is discarded.
     async fn converge(self: &Arc<Self>, networks: &mut KernelState, joins: Option<&Join>) -> Result<(), FabricError> {
         let Some(mut known) = networks.observed.take() else { return Ok(()) };
         let (state, desired) = (Arc::clone(&self.state.borrow()), self.desired.borrow().clone());

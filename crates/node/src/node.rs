@@ -337,7 +337,7 @@ impl Node {
         }
     }
 
-    /// Joins a cluster and waits up to [`JOIN_TIMEOUT`] for the join to complete.
+    /// Joins a cluster. Waits up to [`JOIN_TIMEOUT`] for admission, and as long again for the node to become ready.
     pub(crate) async fn join_swarm(&self, options: JoinOptions) -> Result<(), SwarmError> {
         let changing = self.begin_change()?;
         let secret = self.join_secret(&options.join_token);

@@ -115,7 +115,8 @@ impl RaftConfig {
             removed_leader_step_down: openraft::StepDownPolicy::After(50),
             // A peer that was down must rejoin replication soon after it recovers.
             backoff: "50ms 100ms 200ms ..500ms".into(),
-            // A restarted leader must win an election: its state machine starts from the snapshot.
+            // A restarted leader must be elected again, because its state machine restarts from the snapshot and may
+            // lack committed entries.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };
@@ -166,7 +167,7 @@ mod tests {
             for election in 0..=50 {
                 let slow = base.clone().with_ticks(heartbeat, election);
                 assert!(slow.to_openraft().is_ok(), "{heartbeat} {election}");
-                // The lease survives two lost heartbeats, and a healthy member responds in time to be considered
+                // The lease survives one lost heartbeat, and a healthy member responds in time to be considered
                 // reachable.
                 assert!(slow.heartbeat * 2 < slow.election_max, "{heartbeat} {election}");
                 assert!(

@@ -167,7 +167,7 @@ pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
 // === Waiting for predecessors ===
 
 /// Whether a task that was told to stop may still be running. Two tasks of one slot write to the same volume, so the
-/// next one starts only once this one is known to have stopped, however long that takes.
+/// next one waits for this one to stop. The wait has no time limit unless the node is down or removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ShutdownState {
     /// The task has stopped, or waiting would reveal nothing: its node was removed, or went down before the task was

@@ -10,7 +10,8 @@ const SHORT_ID_LEN: usize = 12;
 const POOL_MAC_PREFIX: &str = "02:42:0a:00:";
 const CONTAINER_ID_LEN: usize = 64;
 
-/// Masks one output. `known` maps values specific to this side, such as its hostname, to their placeholders.
+/// Masks one output. `known` maps values specific to the swarm that produced it, such as a hostname, to their
+/// placeholders.
 pub(crate) fn mask(text: &str, known: &[(String, String)]) -> String {
     let mut text = text.replace('\t', "  ");
     for (word, placeholder) in known.iter().filter(|(word, _)| !word.is_empty()) {
