@@ -79,8 +79,9 @@ impl HttpClient for AcmeHttpClient {
                 timeout(RESPONSE_TIMEOUT, pending).await.unwrap_or_else(|_| Err("the request timed out".into()));
             let mut response = response.map_err(|reason| Error::Other(format!("{url}: {reason}").into()))?;
             retry_after.record(&mut response, clock.unix_now());
-            // Report the status here. The library would report a parse error for a load balancer's error page, or for
-            // an error response to a request that is not a POST, such as fetching the directory.
+            // Turn the status of a busy server (429 or 503) into an error here, unless the response is a JSON reply to
+            // a POST. `instant-acme` would otherwise report a misleading parse error, both for a load balancer's error
+            // page and for an error response to any other request, such as fetching the directory.
             if is_busy(response.status()) && !(is_post && response.body().trim_ascii_start().starts_with(b"{")) {
                 return Err(Error::Other(format!("{url}: {}", response.status()).into()));
             }

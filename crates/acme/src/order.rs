@@ -138,8 +138,8 @@ impl OrderDriver<'_> {
     async fn record_failure(&self, host: &str, failure: &OrderError, retry_after: &RetryAfter) {
         tracing::warn!(host, "failed to obtain a certificate: {failure}");
         let error_type = if let OrderError::Rejected(problem) = failure { problem.r#type.as_deref() } else { None };
-        // Let's Encrypt also uses this error type when it is overloaded, but with status 503. That case does not get
-        // the long backoff.
+        // Let's Encrypt also returns `RATE_LIMITED` when it is overloaded, but then with status 503. The long
+        // `RATE_LIMIT_BACKOFF` does not apply in that case.
         let backoff =
             (error_type == Some(RATE_LIMITED) && !retry_after.was_unavailable()).then_some(RATE_LIMIT_BACKOFF);
         let delay =
@@ -320,7 +320,8 @@ impl OrderDriver<'_> {
                 Ok(order) => return Ok(order),
                 Err(instant_acme::Error::Api(problem)) if is_transient(&problem) => return Err(problem.into()),
                 Err(error) if retry_after.when_busy().is_some() => return Err(error),
-                // The server does not support this, does not know the certificate, or has already replaced it.
+                // The server does not support the `replaces` field, does not know the old certificate, or has already
+                // replaced that certificate.
                 Err(error) => tracing::debug!(host, %error, "ordering without naming the replaced certificate"),
             }
         }

@@ -150,7 +150,8 @@ impl AssignmentSet {
         payloads.map(|p| (p.id.clone(), p.data.clone())).collect()
     }
 
-    /// Applies an update, or rejects it without changing anything. `accept_stale` is an injected bug.
+    /// Applies an update, or rejects it without changing anything. If `accept_stale` is set, an update that is older
+    /// than the current set is not rejected as stale. That is a deliberate bug, which the simulation must detect.
     pub(crate) fn apply(&mut self, update: AssignmentUpdate, accept_stale: bool) -> ApplyOutcome {
         let stale = self.position.is_some_and(|have| !update.position.may_replace(have));
         if stale && !accept_stale {

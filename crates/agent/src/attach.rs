@@ -136,7 +136,8 @@ impl NodeNetworks {
         known.filter(|network| network.spec.attachable).cloned().collect()
     }
 
-    /// Returns the known subnets that this host routes outside the swarm's networks.
+    /// Returns the subnets to which this host has routes, excluding the default route and the swarm's own networks. The
+    /// result is empty if networks are simulated or the routes cannot be read.
     pub async fn routes(&self) -> Vec<IpNet> {
         let Some(underlay) = &self.underlay else { return Vec::new() };
         underlay.routes().await.unwrap_or_else(|error| {
@@ -436,8 +437,8 @@ async fn is_created_by_other_node(context: &AgentContext, network: &Network) -> 
 /// Removes the engine networks that no task on this node needs. One that still has a container is left for the next
 /// sweep.
 pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<NetworkId>) -> Result<(), EngineError> {
-    // On a shared engine, this agent cannot tell which networks the other nodes need. They are removed when the cluster
-    // is torn down.
+    // On a shared engine, this agent cannot tell which networks the other nodes need, so it removes none here. The
+    // networks are removed when the cluster is torn down.
     if context.config.shares_engine() || !context.networks.may_have_networks.load(Ordering::Relaxed) {
         return Ok(());
     }

@@ -5,8 +5,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use tokio::sync::Notify;
 
-/// Maximum number of statuses per request. With [`model::limits::STATUS_TEXT_BYTES_MAX`] per text, this is far below
-/// the message size limit.
+/// Maximum number of statuses per request. Each text in a status has at most [`model::limits::STATUS_TEXT_BYTES_MAX`]
+/// bytes, so a full request stays far below the message size limit.
 pub(crate) const MAX_BATCH: usize = 500;
 
 /// The unacknowledged statuses. There is one entry per task, which bounds its size. A superseded status is never sent,

@@ -1,9 +1,9 @@
 //! Attaches standalone containers, which users start directly on this node's engine, to swarm networks.
 //!
-//! The managers allocate their addresses, as for tasks. The engine requests an address when it starts such a container,
-//! without identifying the container. The agent therefore looks it up afterward and reports it to the managers, which
-//! inform the other nodes. Every report is complete, so no state needs to be kept and a lost report is corrected by the
-//! next.
+//! The managers allocate the addresses of these containers, as they do for tasks. The engine requests an address when
+//! it starts such a container, without identifying the container. The agent therefore finds out afterward which
+//! container has the address, and reports that container to the managers, which inform the other nodes. Every report
+//! lists all of the node's attachments, so no state needs to be kept, and the next report makes up for a lost report.
 
 use crate::{AgentContext, TASK_LABEL};
 use async_trait::async_trait;
@@ -340,7 +340,8 @@ impl Reporter {
             self.members.clear();
         }
         let driver = standalone.driver();
-        // Drop removed endpoints first: the address may soon be reused, and the engine may be slow to respond.
+        // Drop the addresses of removed endpoints before querying the engine, because such an address may soon be
+        // reused and the engine may be slow to respond.
         standalone.outward.send_if_modified(|known| {
             let before = known.len();
             known.retain(|_, engine_endpoint| driver.endpoints.contains_key(engine_endpoint));
@@ -467,8 +468,9 @@ fn build_report(
         let is_known = |e: &&Arc<EndpointRecord>| {
             is_local_standalone(e, desired) && e.is_ready && e.addresses.iter().any(|a| addresses.contains(a))
         };
-        // A task's container is reported only if a user connected it manually. A missing task record does not prove
-        // that, because the managers may not have announced a starting task yet.
+        // A task's container is reported only if a user connected it to this network manually. The lack of a task
+        // record for the address is not proof of a manual connection, because the managers may not have announced a
+        // starting task yet.
         let is_allocated_here = || addresses.iter().any(|a| allocated_here.contains(&(network.clone(), *a)));
         let is_known_to_managers = || desired.endpoints_on(network).any(|e| is_known(&e));
         match member {

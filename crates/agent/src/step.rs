@@ -353,7 +353,8 @@ pub fn on_error(
     attempts: u32,
     now: Timestamp,
 ) -> ErrorOutcome {
-    // A task that is waiting for its container reports why. A running task is unaffected by an unavailable engine.
+    // Show the error in the task's status only if it keeps the container from being prepared or started. A task that is
+    // already running is unaffected by an unavailable engine.
     let blocks_task = matches!(action, Action::Prepare | Action::Start);
     let retry = || ErrorOutcome::Retry {
         after: RETRY.delay(attempts),

@@ -148,8 +148,9 @@ impl Worker {
                 }
             }
             WorkerMessage::Finished(id) => {
-                // A stale set may have reassigned the task meanwhile. Its runner has ended, so it gets a new one, which
-                // sees the terminal status.
+                // A stale assignment set may have assigned the task to this node again in the meantime. The task's
+                // runner has ended, so a new runner will be started. Copy the terminal status into the set, so that the
+                // new runner sees it.
                 if let Some(ended) = self.runners.remove(&id)
                     && let Some(task) = self.set.task_mut(&id)
                 {
@@ -161,8 +162,8 @@ impl Worker {
                 let has_container = |r: &&RunnerHandle| runner::container_of(&r.status) == Some(event.id.as_str());
                 match self.runners.values().find(has_container) {
                     Some(runner_handle) => runner_handle.wakeup.notify_one(),
-                    // The agent knows the IDs of its own containers before they start. An unknown container may have
-                    // replaced that of any task, so wake all runners.
+                    // The agent knows the IDs of its own containers before they start, so something else created this
+                    // container. It may have replaced the container of any task, so wake all runners.
                     None if event.action == "start" => self.runners.values().for_each(|r| r.wakeup.notify_one()),
                     None => {}
                 }

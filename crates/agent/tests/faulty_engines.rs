@@ -132,7 +132,8 @@ async fn long_engine_outage_suspends_the_session() {
     }
     let (_, first) = session(&fixture);
     let faults = fixture.engine.faults();
-    // Several short outages, each about as long as an engine restart or upgrade, do not add up to end the session.
+    // The session survives several short outages, each about as long as an engine restart or upgrade, because their
+    // durations are not added together.
     for _ in 0..3 {
         faults.stop_engine(false);
         tokio::time::sleep(Duration::from_secs(30)).await;

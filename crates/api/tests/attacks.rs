@@ -367,7 +367,8 @@ async fn attack_18_stream_permits_are_limited_and_released() {
 #[tokio::test]
 async fn attack_19_removed_node_list_is_bounded() {
     let world = manager().await;
-    // Simulate earlier removals. The cluster object records each until the node's certificate expires.
+    // Simulate earlier node removals. The cluster object keeps a record of each removed node until that node's
+    // certificate expires.
     let mut cluster = model::Cluster::clone(world.store.local().cluster().expect("a cluster"));
     let gone = |n: usize| -> model::NodeId { support::id('r', n).parse().expect("an id") };
     for n in 0..10_000 {

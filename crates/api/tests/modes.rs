@@ -141,7 +141,7 @@ async fn updating_a_scheduled_job_does_not_run_it() {
     let version = world.version_of("/services/job").await;
     world.post(&format!("/services/job/update?version={version}"), &spec).await.ok(200);
     assert_eq!(service(&world, "job").progress, before.progress);
-    // Without its schedule, the update starts a new iteration as for any job.
+    // An update that removes the job's schedule starts a new iteration, like an update of any unscheduled job.
     spec["Labels"] = json!({});
     let version = world.version_of("/services/job").await;
     world.post(&format!("/services/job/update?version={version}"), &spec).await.ok(200);

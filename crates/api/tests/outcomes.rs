@@ -179,7 +179,8 @@ async fn service_status_writes_cause_no_conflict() {
         message: String::new(),
         spec_version,
     };
-    // Update progress and job runs do not change the user's spec, but they do advance the version that clients poll.
+    // Recording the progress of an update or the run of a job does not change the user's spec, but it does advance the
+    // version that clients poll.
     for n in 1..4 {
         write_status(&world, |s| s.update_status = Some(status(UpdateState::Updating, s.spec_version))).await;
         write_status(&world, |s| s.progress.job = Some(JobRun { iteration: n, last_execution: Timestamp(n) })).await;

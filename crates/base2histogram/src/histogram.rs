@@ -71,9 +71,9 @@ impl<T> Histogram<T> {
         self.counts.iter().fold(0, |sum, n| sum.saturating_add(*n))
     }
 
-    /// Returns an upper bound of the percentile `p`: the largest value in the bucket of the exact result. It is at most
-    /// 25% too high and never exceeds the largest recorded value. Returns 0 if the histogram is empty. `p` is clamped
-    /// to 0..=1, and NaN is treated as 0.
+    /// Returns an upper bound of the percentile `p`: the upper end of the bucket that contains the exact percentile.
+    /// The result is at most 25% too high and never exceeds the largest recorded value. Returns 0 if the histogram is
+    /// empty. `p` is clamped to 0..=1, and NaN is treated as 0.
     pub fn percentile(&self, p: f64) -> u64 {
         // NaN casts to 0.
         let rank = ((p.clamp(0.0, 1.0) * self.total() as f64).ceil() as u64).max(1);

@@ -1,8 +1,8 @@
 //! A histogram of `u64` values with exponentially growing buckets, for percentiles without storing the values.
 //!
-//! **Owns** the part of the API of the published crate `base2histogram` 0.2.3 that openraft 0.10.0-alpha.37 uses:
-//! [`Histogram`], [`PercentileStats`] and [`AsciiChart`]. `[patch.crates-io]` in the root manifest substitutes it for
-//! that crate.
+//! **Owns** a reimplementation of part of the published crate `base2histogram` 0.2.3. It covers the API that openraft
+//! 0.10.0-alpha.37 uses: [`Histogram`], [`PercentileStats`] and [`AsciiChart`]. `[patch.crates-io]` in the root
+//! manifest replaces the published crate with this crate.
 //!
 //! **Why it exists.** On first use, the published crate builds and keeps lookup tables for all sixteen of its bucket
 //! widths: 26.7 MB in each manager, more than everything else together. openraft uses one width in one histogram. This

@@ -141,7 +141,7 @@ pub fn parse_api_certificate(leaf: &CertificateDer<'_>) -> Result<ApiCertificate
     let leaf = parse(leaf)?;
     let mut access = ApiAccess::Admin;
     for unit in leaf.subject().iter_organizational_unit() {
-        // A unit that is not valid text could mean anything, so grant the least privilege.
+        // An organizational unit that is not valid text could mean anything, so grant only viewer access.
         match unit.as_str() {
             Ok(MANAGER_OU) => return Err(InvalidApiCertificate::NodeCertificate(MANAGER_OU)),
             Ok(WORKER_OU) => return Err(InvalidApiCertificate::NodeCertificate(WORKER_OU)),

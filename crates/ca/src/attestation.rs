@@ -17,7 +17,8 @@ use x509_parser::prelude::X509Certificate;
 /// The prefix of an attestation name. It is followed by 16 hex digits of the index, a hyphen and 32 hex digits of the
 /// MAC, which together form one DNS label.
 const PREFIX: &str = "swarm-grant-";
-/// The MAC is half of an HMAC-SHA-256, because a DNS label has at most 63 characters.
+/// The length of the MAC. The HMAC-SHA-256 output is truncated to half its length, so that the attestation name fits in
+/// a DNS label, which has at most 63 characters.
 const MAC_BYTES: usize = 16;
 /// A domain separator, in case the key is ever used for another purpose.
 const PURPOSE: &[u8] = b"swarmlite certificate grant 1";

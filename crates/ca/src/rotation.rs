@@ -149,8 +149,8 @@ pub fn cross_sign(new: &RootCa, old: &RootCa, now: Duration, rand: &dyn Rand) ->
     Ok(crossed_pem)
 }
 
-/// Builds the JSON request for an external CA that holds the old root's key to cross-sign the new root (SwarmKit
-/// `CrossSignRootCA`). The new root must include its key.
+/// Builds the JSON request that asks an external CA to cross-sign the new root (SwarmKit `CrossSignRootCA`). The
+/// external CA holds the old root's key. `new` must include the new root's key.
 ///
 /// # Errors
 /// Fails if the new root is unusable.

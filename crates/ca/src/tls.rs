@@ -329,8 +329,8 @@ impl ServerCertVerifier for ManagerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // A joining node does not accept a certificate that is not valid yet, so that clock skew is reported before it
-        // becomes a member.
+        // Unlike a member, a joining node rejects a server certificate that is not valid yet. Clock skew is therefore
+        // reported before the node joins the cluster.
         let now = if self.cluster.is_some() {
             verification_time([end_entity].into_iter().chain(intermediates), now)
         } else {

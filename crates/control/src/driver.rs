@@ -46,9 +46,10 @@ pub struct DriverSettings {
 /// Runs the control loops until `stop` resolves, or until the node is no longer the leader or a manager. Start it when
 /// the node becomes the leader. It is safe to stop at any point.
 ///
-/// The client must accept proposals only in the term in which the driver was started ([`ProposeError::Deposed`] ends
-/// the driver). A later driver then sees all effects of an earlier one, and none can arrive afterward. Checks alone
-/// cannot ensure this: two plans can each replace different tasks, and together replace too many.
+/// `client` must accept proposals only in the Raft term in which the driver was started ([`ProposeError::Deposed`] ends
+/// the driver). A later driver then sees all effects of an earlier driver, and no proposal of the earlier driver can be
+/// applied afterward. The checks in a transaction cannot ensure this on their own: two plans can each replace different
+/// tasks, and together replace too many.
 pub async fn run(client: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, stop: impl Future<Output = ()>) {
     run_with(client, clock, DriverSettings::default(), stop).await;
 }
@@ -274,7 +275,8 @@ impl Driver {
                     self.failures = 1;
                     return Ok(());
                 }
-                // When thousands of tasks are starting, one of them always changes while a large plan is computed.
+                // Make the next plan smaller. When thousands of tasks are starting, a large plan would always conflict,
+                // because some task changes while the plan is being computed.
                 self.budget = self.budget.halved();
             }
             ProposeError::TooLarge(error) => {

@@ -99,8 +99,9 @@ fn host_port_change_replaces_tasks() {
 
 #[test]
 fn failing_update_pauses() {
-    // Each case is (bad image, old tasks left running). A rejected task leaves all four running. A task that runs and
-    // then ends has already replaced one, and its failure pauses the update before the next old task is stopped.
+    // Each case is (bad image, old tasks left running). If the new task is rejected, all four old tasks keep running.
+    // If the new task runs and then ends, it has already replaced one old task, and its failure pauses the update
+    // before the next old task is stopped.
     for (bad, left) in [("crash", 3), ("reject", 4), ("done", 3)] {
         let mut world = World::with_nodes(3);
         let id = world.create_service("web", 4, image("v1"));
@@ -133,7 +134,8 @@ fn failure_after_monitor_period_does_not_pause() {
     let new = world.running(&id).into_iter().find(|t| t.spec.image_reference() == "v2").unwrap();
     world.set_status(&new.id, TaskState::Failed);
     world.run_for(SECOND * 6);
-    // Its replacement is an ordinary restart, whose failure does not count either.
+    // The failed task is replaced by an ordinary restart. A failure of that replacement does not count against the
+    // update either.
     let restarted = world.running(&id).into_iter().find(|t| t.slot == new.slot).unwrap();
     world.set_status(&restarted.id, TaskState::Failed);
     world.settle();
@@ -312,7 +314,8 @@ fn start_first_backs_off_after_late_failure() {
     world.settle();
     world.set_image(&id, "reject");
     world.control();
-    // The task outlives its monitoring period, but the loops never see it running, so the old task stays.
+    // The new task runs for longer than its monitoring period before it fails. The control loops never see it running,
+    // so they keep the old task.
     let first = world.active(&id).into_iter().find(|t| t.spec.image_reference() == "reject").unwrap();
     world.set_status(&first.id, TaskState::Running);
     world.pass(SECOND * 10);

@@ -379,8 +379,8 @@ fn partly_pruned_run_does_not_restart() {
     assert!(iterations.len() >= 5, "{iterations:?}");
 }
 
-/// Regression test: when two slots swapped nodes in one plan and only the first fit the transaction, its node exceeded
-/// the replica limit.
+/// Regression test: one plan swapped the nodes of two slots, but only the first slot's change fit in the transaction.
+/// The node that received this slot then exceeded the replica limit.
 // Promise: S18
 #[test]
 fn truncated_plan_respects_max_replicas() {
@@ -408,8 +408,8 @@ fn budget_cases() -> impl Iterator<Item = (usize, usize, u64)> {
     (1..5).flat_map(|nodes| (1..9).flat_map(move |changes| (0..6).map(move |concurrent| (nodes, changes, concurrent))))
 }
 
-/// Regression test: when a task on a down node later reported success, its slot counted as complete, so another slot
-/// was started while its replacement was still running.
+/// Regression test: a task on a down node was replaced, and later reported success. Its slot then counted as complete,
+/// so another slot was started although the replacement task was still running.
 #[test]
 fn late_success_does_not_exceed_job_concurrency() {
     let mut world = World::with_nodes(2);

@@ -100,7 +100,8 @@ fn parse_address_request(request: &GiveAddressRequest) -> Option<AddressRequest>
     Some(AddressRequest { network: request.network_id.parse().ok()?, address, is_ipv6: request.ipv6 })
 }
 
-/// Decodes and validates a node's report, which every manager stores and other nodes receive.
+/// Decodes and validates the attachments that a node reports. They must be validated because every manager stores them
+/// and other nodes receive them.
 fn parse_attachments(request: &ReportPlacesRequest) -> Option<Vec<ReportedAttachment>> {
     let read = |bytes: &Vec<u8>| model::persisted::decode::<ReportedAttachment>(bytes).ok();
     let is_name = |name: &String| name.len() <= MAX_NAME_BYTES && !name.chars().any(char::is_control);

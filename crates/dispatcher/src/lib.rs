@@ -83,7 +83,8 @@ pub struct DispatcherBugs {
     pub count_down_as_ready: BugSwitch,
     /// Disables the mass-failure guard.
     pub disable_mass_failure_guard: BugSwitch,
-    /// Sends an agent all its assignments from this manager's stale state, even if the agent has a newer one.
+    /// Sends an agent all its assignments from this manager's stale state, even if the agent already has assignments
+    /// from a newer state.
     pub serve_from_behind: BugSwitch,
     /// Sends every secret and config to every node.
     pub grant_everything: BugSwitch,

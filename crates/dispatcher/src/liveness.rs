@@ -25,9 +25,11 @@ const CLONE_CHANGE_WINDOW: Duration = Duration::from_secs(30);
 /// Interval between warnings about a cloned node.
 const CLONE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Up to this many nodes, all take part in gossip. In a larger swarm about this many do, including all managers. The
-/// limit exists because each gossip message lists every node that its sender knows. A message has space for twice this
-/// number, because a restarted node is listed twice for a while.
+/// The target number of nodes that take part in gossip. In a swarm of at most this size, all nodes take part. In a
+/// larger swarm, about this many nodes take part, including all managers.
+///
+/// The limit exists because each gossip message lists every node that its sender knows. A message has space for twice
+/// this number of nodes, because a restarted node is listed twice for a while.
 pub const MAX_GOSSIP_NODES: usize = 400;
 /// The number of trailing ID characters that determine a node's rank, and the number of possible ranks. In a large
 /// swarm, the nodes with the lowest ranks take part in gossip. IDs are random, in base 36.
@@ -121,8 +123,9 @@ enum NodeDecision {
 impl SessionRecords {
     /// Records a session report received at `now`. Reports may be late or out of order, and the latest heartbeat wins.
     ///
-    /// Returns `false` if the manager must resend the description, because this report was out of order or an earlier
-    /// session's description has replaced it.
+    /// Returns `false` if the reporting manager must resend the node's description. That happens if this report carried
+    /// the description but arrived out of order, or if a late report from an earlier session has overwritten the
+    /// recorded description.
     pub fn record(
         &mut self,
         node: &NodeId,
@@ -369,10 +372,12 @@ fn apply_decision(
 
 /// Returns the mass-failure guard if more than half of the ready nodes are unresponsive.
 ///
-/// Nodes that fail together time out up to a heartbeat period apart, so each would appear to fail alone. The guard
-/// therefore counts a node as unresponsive 1.25 periods before its grace period ends, which is still later than a
-/// healthy node's next report would arrive. A node that a new leader has not heard from counts immediately, because
-/// until the reports arrive (within a period) the leader cannot tell which nodes have failed.
+/// Nodes that fail together reach their timeouts up to one heartbeat period apart, so each would appear to fail alone.
+/// The guard therefore counts a node as unresponsive 1.25 periods before its grace period ends. A healthy node is not
+/// counted, because its next report arrives before that time.
+///
+/// A new leader immediately counts every node that it has not heard from as unresponsive. The first reports take up to
+/// a period to arrive, and until then the leader cannot tell which nodes have failed.
 fn mass_failure_guard(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: Duration) -> Option<MassFailureGuard> {
     if inputs.injected_bugs.disable_mass_failure_guard.is_on() {
         return None;

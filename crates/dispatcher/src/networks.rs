@@ -84,9 +84,9 @@ impl NetworkMembership {
 
     /// Applies a commit and returns the nodes to notify. `snapshot` must be at least as new as the commit.
     pub(crate) fn commit(&mut self, commit: &Commit, snapshot: &Snapshot) -> BTreeSet<NodeId> {
-        // Records are built from the snapshot. If that is newer than the commit (`is_late`), an object may have been
-        // added and removed in between, and other managers may have sent it to their agents. It is then recorded as
-        // changed even if its record here is unchanged.
+        // Records are built from the snapshot. If the snapshot is newer than the commit (`is_late`), an object may have
+        // been added and removed between the two, and other managers may have sent the object to their agents. In that
+        // case, the object is added to the change history even if its record on this manager is unchanged.
         let at = snapshot.index();
         let is_late = at > commit.index;
         let (mut changed, mut affects_all) = (BTreeSet::new(), false);

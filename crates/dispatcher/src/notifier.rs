@@ -82,9 +82,9 @@ impl ChangeNotifier {
                     return;
                 }
             }
-            // A commit appears in the snapshot slightly before it appears in the change stream. Subscribing waits until
-            // the commit is published, so after the throwaway subscription below the stream has every commit up to
-            // `index`.
+            // A commit appears in the snapshot slightly before it appears in the change stream. A call to
+            // `store.changes()` waits until that commit is published to the stream. The subscription below is created
+            // only for this wait: afterward, `changes` has received every commit up to `index`.
             let index = self.store.local().index();
             drop(self.store.changes());
             while let Some(event) = changes.try_next() {

@@ -72,7 +72,8 @@ pub trait RelayProtocol: Clone + Send + Sync + 'static {
     /// Builds the notification that cancels a request, or `None` if the agent detects the cancellation without one.
     fn close(id: &str) -> Option<Self::Notification>;
     /// Builds the argument of a `Relay` call to another manager, and an optional first input message. Several managers
-    /// may claim to have the agent, so that message is held back and sent only to the first manager that responds.
+    /// may claim to be connected to the agent, so the input message is held back and sent only to the first manager
+    /// that responds.
     fn relayed(
         node: &NodeId,
         request: Self::Request,
@@ -93,7 +94,8 @@ pub enum ResponseProgress {
     Finished,
 }
 
-/// The other managers, for requests to agents that have their session there. The node implements this trait.
+/// A client for the other managers. It relays requests to agents whose session is with one of those managers. The node
+/// implements this trait.
 #[async_trait]
 pub trait OtherManagers<P: RelayProtocol>: Send + Sync + 'static {
     /// Returns their addresses.

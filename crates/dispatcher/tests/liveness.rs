@@ -194,7 +194,8 @@ async fn guard_holds_while_majority_is_unresponsive() {
     let after = Duration::from_secs(3);
     let (written, guard, _) = evaluate(&[GOOD, GOOD, gone(3000), unheard, unheard], after, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));
-    // They count from the start of the leadership, because the leader cannot tell them from failed nodes.
+    // Those two nodes count as unresponsive as soon as the leadership starts, because the leader cannot distinguish
+    // them from failed nodes.
     let early = Duration::from_millis(900);
     let (written, guard, _) = evaluate(&[GOOD, GOOD, gone(3000), unheard, unheard], early, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));

@@ -1,6 +1,6 @@
-//! Tests of `DockerEngine` against a real dockerd; see `support` for how it is located. They fail with an explanation
-//! if there is none. They need root only for its socket, build their image offline from a static busybox, and clean up
-//! after themselves.
+//! Tests of `DockerEngine` against a real dockerd; see `support` for how dockerd is located. The tests fail with an
+//! explanation if no dockerd is found. They need root only to access the dockerd socket. They build their image offline
+//! from a static busybox, and clean up after themselves.
 
 use crate::support::{IMAGE, client, engine, host, make_image, tmpfs, with_fixture};
 use bollard::query_parameters::RemoveImageOptionsBuilder;

@@ -51,13 +51,14 @@ pub struct GossipConfig {
     pub listen_addr: SocketAddr,
     /// UDP address at which others reach this node.
     pub advertise_addr: SocketAddr,
-    /// The cluster keys. The first encrypts, and all decrypt. To rotate without loss, distribute a new key behind the
-    /// old one first, and then move it to the front. While the list is empty, nothing is sent or received.
+    /// The cluster keys. The first key encrypts, and all keys decrypt. To rotate keys without losing messages, first
+    /// append the new key to the list on every node, and then move it to the front. While the list is empty, nothing is
+    /// sent or received.
     pub keys: watch::Receiver<Vec<SharedKey>>,
     /// The cluster's nodes. Datagrams from other senders are dropped. An empty set means unknown and allows all.
     pub members: watch::Receiver<BTreeSet<NodeId>>,
-    /// The addresses to contact while their nodes are not live, usually the managers'. [`crate::Gossip::set_seeds`]
-    /// replaces them.
+    /// The seed addresses, which are usually those of the managers. This node contacts a seed address whenever no live
+    /// node has that address. [`crate::Gossip::set_seeds`] replaces the seed addresses.
     pub seeds: BTreeSet<SocketAddr>,
     /// Whether gossip initially sends and receives. [`crate::Gossip::set_enabled`] changes this.
     pub enabled: bool,

@@ -298,8 +298,8 @@ mod tests {
     }
 
     proptest! {
-        /// However far a replica lags, it never locks a current manager with its newest certificate out of Raft. An
-        /// up-to-date replica never admits a former manager.
+        /// A replica always accepts Raft messages from a current manager that presents its newest certificate, no
+        /// matter how far the replica lags. An up-to-date replica never admits a former manager.
         // Promise: cert-behind
         #[test]
         fn replicas_admit_current_but_not_former_managers(

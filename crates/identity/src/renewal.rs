@@ -63,9 +63,9 @@ pub enum RenewalReason {
     /// The certificate is not valid yet, because the issuer's clock was ahead. Members tolerate this, but other peers
     /// may not.
     NotYetValid,
-    /// The certificate's validity starts far in the future. The clocks may have been right then and be wrong now, as
-    /// after a power failure. A certificate issued now would be expired once they are corrected, so this renewal is
-    /// delayed.
+    /// The certificate's validity starts far in the future. The clocks may have been correct when it was issued and be
+    /// wrong now, for example after a power failure. A certificate issued now would count as expired as soon as the
+    /// clocks are corrected, so this renewal is delayed.
     FarInFuture,
 }
 
@@ -204,7 +204,7 @@ impl RenewalSchedule {
 
     /// Records a failed attempt and returns the delay before the next one.
     pub fn failed(&mut self, reason: RenewalReason) -> Duration {
-        // A role change is delayed by at most one election, so its backoff does not grow.
+        // A renewal for a role change has to wait for at most one leader election, so its backoff does not grow.
         self.failures = if reason == RenewalReason::Role { 1 } else { self.failures + 1 };
         let wait = BACKOFF.delay(self.failures);
         self.due = Some((reason, Instant::now() + wait));

@@ -479,8 +479,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// For any sequence of started, canceled and finished rotations, current and immediately preceding certificates
-        /// verify under the current roots, and finishing never locks out a node that reported the switch.
+        /// After each step in any sequence of started, canceled and finished rotations, the current roots verify both
+        /// new certificates and the certificate that a node held before that step. Finishing a rotation never locks out
+        /// a node that reported that it had switched to the new root.
         // Promise: root-between
         #[test]
         fn consecutive_states_trust_each_other(moves in prop::collection::vec(0..3_u8, 1..5)) {

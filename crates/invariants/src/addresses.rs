@@ -126,9 +126,9 @@ struct AddressHistory {
 
 impl AddressReuseChecker {
     /// S33: the addresses of a subnet are allocated round-robin, because a peer may still have a freed address cached.
-    /// An address may be reused only after at least half of the others have been held. The check does not require all
-    /// of them, because the planner skips addresses that it picked for tasks that it then failed to schedule. `after`
-    /// is the state after the commit.
+    /// An address may be reused only after at least half of the subnet's other addresses have been held. The check does
+    /// not require all of them to have been held: the planner may pick an address for a task and then fail to schedule
+    /// that task, in which case the address is skipped. `after` is the state after the commit.
     // Promise: S33
     pub fn observe(&mut self, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut allocated = Vec::new();

@@ -40,8 +40,8 @@ impl fmt::Display for Divergence {
 /// * L5: removed services have no tasks left.
 /// * S18: no task should run on an unsuitable node.
 ///
-/// A slot counts as converged if its restart policy allows no further task. So do outdated tasks that a paused update
-/// left behind. Tasks on nodes that are down are ignored.
+/// A slot counts as converged if its restart policy allows no further task. Outdated tasks that a paused update left
+/// behind also count as converged. Tasks on nodes that are down are ignored.
 // Promise: L4, L5, L9
 pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
     let mut divergences = Vec::new();
@@ -213,7 +213,7 @@ fn runs_somewhere(snapshot: &Snapshot, task: &Task) -> bool {
     up && !task.status.state.is_terminal()
 }
 
-/// Returns true if the restart policy of a task in the slot allows it to have no successor.
+/// Returns true if the slot may be left without a new task, according to the restart policy of any of its tasks.
 fn may_end(tasks: &[&Arc<Task>]) -> bool {
     tasks.iter().any(|t| {
         let policy = t.spec.restart_policy();

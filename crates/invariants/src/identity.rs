@@ -37,8 +37,8 @@ pub struct ObservedCall {
     pub admitted: bool,
 }
 
-/// Checks S25 and S27 for one call. `before` is the state that the manager had applied when the call was sent, which it
-/// must have enforced.
+/// Checks S25 and S27 for one call. `before` is the state that the manager had applied when the call was sent. The
+/// manager must have enforced the access rights in that state.
 // Promise: S25, S27
 pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
     if !call.admitted || call.access == AccessClass::Anyone {

@@ -56,15 +56,18 @@ pub const SNAPSHOT_INTERVAL_DEFAULT: u64 = 10_000;
 pub const SNAPSHOT_INTERVAL_MAX: u64 = 100_000;
 /// The maximum number of old snapshots. Each is as large as the state and is re-encrypted when the data key changes.
 pub const OLD_SNAPSHOTS_MAX: u64 = 100;
-/// The default number of log entries kept before a snapshot (SwarmKit manager/state/raft).
+/// The default number of log entries that are kept for slow followers although the newest snapshot already covers them
+/// (SwarmKit manager/state/raft).
 pub const KEPT_FOR_SLOW_FOLLOWERS_DEFAULT: u64 = 500;
-/// The maximum number of log entries kept before a snapshot. It bounds the log, like the snapshot interval.
+/// The maximum number of log entries that are kept for slow followers although the newest snapshot already covers them.
+/// Like the snapshot interval, this limit bounds the size of the log.
 pub const KEPT_FOR_SLOW_FOLLOWERS_MAX: u64 = 100_000;
-/// The maximum Raft heartbeat tick. Five ticks are 0.75 s, which is also the response timeout and covers a satellite
-/// link (0.6 s). With much more, a healthy manager would be considered unreachable.
+/// The maximum Raft heartbeat tick. Five ticks give a heartbeat interval of 0.75 s. The interval is also the response
+/// timeout, and 0.75 s is long enough for a satellite link (0.6 s). With a much longer interval, a healthy manager
+/// would be considered unreachable.
 pub const HEARTBEAT_TICK_MAX: u32 = 5;
-/// The maximum Raft election tick. With 50, replacing a lost leader takes up to 4 s, or 8 s if an ineligible member
-/// campaigns first. A write waits for 10 s.
+/// The maximum Raft election tick. With 50 ticks, replacing a lost leader takes up to 4 s, or 8 s if an ineligible
+/// member campaigns first. Both are shorter than the 10 s that a write waits before it times out.
 pub const ELECTION_TICK_MAX: u32 = 50;
 /// The default number of finished tasks kept per slot (SwarmKit manager.go).
 pub const TASK_HISTORY_DEFAULT: i64 = 5;
@@ -122,8 +125,8 @@ pub const SHUTDOWN_DELAY_DEFAULT: Duration = Duration::from_millis(500);
 pub const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(600);
 /// The default time that an updated task must run to count as successful (SwarmKit api/defaults).
 pub const UPDATE_MONITOR_DEFAULT: Duration = Duration::from_secs(5);
-/// The extra time for which an update monitors its last tasks when its delay is at least the monitor period (SwarmKit
-/// orchestrator/update).
+/// If an update's delay is at least as long as its monitor period, the update monitors its last tasks for the delay
+/// plus this extra time (SwarmKit orchestrator/update).
 pub const UPDATE_MONITOR_BEYOND_DELAY: Duration = Duration::from_secs(1);
 /// How long an update waits for its first tasks to be scheduled. Docker waits indefinitely.
 pub const UPDATE_SCHEDULING_TIMEOUT: Duration = Duration::from_secs(600);

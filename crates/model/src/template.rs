@@ -419,7 +419,8 @@ mod tests {
         for times in [16, 100_000] {
             assert!(matches!(render(&piped(times)), Err(InvalidTemplate::Unsupported { .. })), "{times}");
         }
-        // Parentheses multiply the depth that pipes add.
+        // Each level of parentheses can hold its own pipeline, so the total nesting depth is the number of levels times
+        // the length of a pipeline.
         let wide = |inner: String| format!("({inner}{})", " | print".repeat(15));
         let deep = (0..8).fold(".Task.ID".to_owned(), |inner, _| wide(inner));
         assert_eq!(render(&format!("{{{{{deep}}}}}")).as_deref(), Ok("<.Task.ID>"));

@@ -8,10 +8,14 @@ pub type HostPort = (Protocol, u16);
 
 /// The resources that the tasks of one slot hold on one node.
 ///
-/// Tasks that should run can run concurrently, so their requests are summed. Stopping tasks end before their
-/// replacements start, so the slot holds the larger of that sum and the largest request of a stopping task. A held-back
-/// task (desired state `Ready`) starts only after all others in its slot have stopped, so it is counted like a stopping
-/// task.
+/// The slot holds the larger of two amounts:
+///
+/// - The sum of the requests of the tasks that should run, because those tasks can run concurrently.
+/// - The largest request of a stopping task. It is not added to the sum, because stopping tasks end before their
+///   replacements start.
+///
+/// A held-back task (desired state `Ready`) starts only after all other tasks in its slot have stopped, so it is
+/// counted like a stopping task.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SlotUsage {
     /// The number of tasks that should run and have not ended.
@@ -102,7 +106,8 @@ impl SlotUsage {
         running.shared_with(stopping)
     }
 
-    /// Combines this usage with that of tasks that end before it starts, by taking the maximum of each resource.
+    /// Combines this usage with `stopping`, the usage of tasks that end before the tasks of `self` start. The two
+    /// groups never run concurrently, so the result has the maximum of each resource.
     pub fn shared_with(mut self, stopping: SlotUsage) -> SlotUsage {
         self.resources.nano_cpus = self.resources.nano_cpus.max(stopping.resources.nano_cpus);
         self.resources.memory_bytes = self.resources.memory_bytes.max(stopping.resources.memory_bytes);

@@ -420,8 +420,8 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
             );
         }
     }
-    // Simulate reloads of a firewall with a default-drop policy. `iptables -F` runs twice, because the first run may be
-    // repaired by the extra check that a node makes after any external change.
+    // Simulate reloads of a firewall with a default-drop policy. `iptables -F` runs twice, because a node checks its
+    // rules one extra time after any external change, and that check may restore the rules that the first run removed.
     fixture.nodes.iter().for_each(TestNode::run);
     for reload in ["nft flush ruleset", "iptables -F", "iptables -F"] {
         for host in NODES.map(|node| fixture.lab.host(node)) {

@@ -447,7 +447,7 @@ async fn address_in_use_error_matches_docker() {
     let host = Host::start(new_net(), 1).await;
     let addr: SocketAddr = format!("{}:2377", host.ip).parse().expect("an address");
     let taken = host.env().net.listen(addr).await.expect("the port is free");
-    // Another swarm would hold the gossip port too.
+    // Occupy the gossip port too, as another swarm on this host would.
     let gossip = host.env().net.bind_udp(SocketAddr::new(addr.ip(), 7946)).await.expect("the port is free");
     let Err(SwarmError::Internal(reason)) = host.node().init(InitOptions::default()).await else {
         panic!("it is taken")

@@ -39,8 +39,8 @@ impl Forwarder {
         if client.with_tls {
             return None;
         }
-        // A host is served only over TLS once it has a certificate. An explicit redirect runs at its position in the
-        // middleware chain.
+        // Once a host has a certificate, its plain HTTP requests are redirected to HTTPS by default. If a middleware
+        // requires HTTPS explicitly, that redirect runs at its position in the middleware chain instead.
         let has_tls = || {
             snapshot.certificates.is_trusted(target.host(), self.clock.unix_now())
                 && snapshot.find(true, route_request).is_some()

@@ -24,7 +24,8 @@ impl RateLimiter {
         if clients.len() >= MAX_CLIENTS {
             clients.retain(|_, refilled_at| *refilled_at > now);
             if clients.len() >= MAX_CLIENTS {
-                // All tracked clients are active. Briefly limiting none is better than unbounded memory use.
+                // No entry has expired, so forget all clients. This briefly lifts their rate limits, which is better
+                // than unbounded memory use.
                 clients.clear();
             }
         }

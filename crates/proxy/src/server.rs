@@ -61,7 +61,8 @@ const BACKEND_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 250;
-/// Stalled uploads that one HTTP/2 client can have before its other uploads wait. This bounds the memory that a client can occupy.
+/// The number of stalled uploads that one HTTP/2 client can have before its other uploads must wait. This limit bounds
+/// the memory that a client can occupy.
 const MAX_STALLED_UPLOADS: u32 = 7;
 /// The host name in the self-signed certificate that is served for hosts without a certificate.
 const FALLBACK_HOST: &str = "no-certificate-yet.invalid";

@@ -179,7 +179,9 @@ impl RoutingSnapshot {
                 Resolution::Service(name) => config.services.iter().find(|service| service.name == *name),
                 Resolution::Failed => None,
                 Resolution::Unavailable => {
-                    // Under an older manager, only tasks of services that have routes can be reached.
+                    // The manager runs an earlier release, which does not resolve the auth service's host. With such a
+                    // manager, the proxy can reach only the tasks of services that have routes, so search only those
+                    // services.
                     let candidates = config
                         .services
                         .iter()

@@ -174,8 +174,8 @@ impl AdaptiveClock {
         status.confirmed.is_some() && status.needs_others && self.factor > 1.2
     }
 
-    /// Moves to a new term. A term without a leader means that a majority took part in an election but responded too
-    /// slowly.
+    /// Moves to a new term, and slows the clock down if the previous term ended without a leader. In that case, a
+    /// majority took part in an election but responded too slowly.
     fn enter_term(&mut self, term: u64) {
         if term > self.term {
             if !self.has_leader && self.term > 0 {

@@ -162,8 +162,8 @@ impl OfflineStorage {
     async fn restore(&self, machine: &dyn StateMachine) -> Result<u64, OfflineError> {
         let newest = self.files.newest::<RT>().await.map_err(OfflineError::Read)?;
         let covered = newest.as_ref().and_then(|s| s.meta.last_log_id).map_or(0, |id| id.index);
-        // If the snapshot that the log was purged up to is missing, an older one must not be used instead, even if no
-        // log entry remains to reveal the gap.
+        // The snapshot must cover every purged entry. If it does not, a newer snapshot is missing, and this one must
+        // not be used in its place, even if no log entry remains to reveal the gap.
         let purged = self.log.clone().get_log_state().await.map_err(OfflineError::Read)?.last_purged_log_id;
         if let Some(purged) = purged.filter(|purged| purged.index > covered) {
             return Err(OfflineError::Gap { first: purged.index + 1, snapshot: covered });

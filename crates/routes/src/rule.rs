@@ -258,14 +258,15 @@ fn hosts_in(text: &str) -> Vec<Rule> {
     words.filter(|word| word.contains('.')).filter_map(|word| word.parse().ok()).map(Rule::Host).collect()
 }
 
-/// Builds the rule for an unsupported matcher, which closes its route. If the values compile, the route blocks only the
-/// requests that match them.
+/// Builds the rule for an unsupported matcher. A route with such a rule is closed: it rejects the requests that it
+/// matches. If `compile` accepts all `values`, the rule matches only the requests that match one of the values.
 fn unsupported(name: &str, values: &[String], compile: fn(&str) -> Option<Pattern>) -> Rule {
     let patterns: Option<Vec<Rule>> = values.iter().map(|value| compile(value).map(Rule::Pattern)).collect();
     Rule::All(patterns.map(Rule::Any).into_iter().chain([Rule::Unsupported(name.to_owned())]).collect()).simplified()
 }
 
-/// Builds the rule for an unsupported host matcher. It closes its route, which then blocks only the listed hosts.
+/// Builds the rule for an unsupported host matcher. A route with such a rule is closed, but it rejects only the
+/// requests for the hosts in `values`.
 fn unsupported_hosts(name: &str, values: &[String]) -> Rule {
     let hosts = |value: &String| match value.parse() {
         Ok(host) => vec![Rule::Host(host)],

@@ -121,8 +121,9 @@ impl RouteTable {
         };
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_match);
         let mut found = routes.next()?;
-        // A route from `swarmlite.route` takes precedence over inactive routers and routers for all hosts. Those were
-        // written for Traefik, which ignores that label, so they were not meant to protect the route.
+        // A route from the `swarmlite.route` label takes precedence over Traefik routers that are inactive or that
+        // match all hosts. Those routers were written for Traefik, which ignores `swarmlite.route`, so they were not
+        // meant to protect such a route.
         let is_general = |route: &Route| !route.is_active || !route.rule.names_hosts();
         if is_general(&found.1)
             && let Some((owner, _)) = routes.clone().find(|(_, route)| route.is_native)

@@ -6,7 +6,7 @@
 //! - `.env`, `include`, `extends`, `profiles`, `!reset`, `!override`, nested defaults and `${NAME:+value}` are
 //!   supported.
 //! - Files merge by Compose's rules: `false` and `0` override earlier values, and a health check's `test` is replaced.
-//! - `app:$TAG-alpine` keeps its `-alpine`, which `docker stack` treats as a default.
+//! - In `app:$TAG-alpine`, `-alpine` is literal text. `docker stack` treats it as a default value for `TAG`.
 //! - `env_file` supports quotes, comments and variables.
 //! - A date is kept as written.
 

@@ -19,8 +19,8 @@ const SOURCES: &[&str] = &["content", "environment", "file"];
 pub(crate) fn merge(base: Node, over: Node, key_path: &KeyPath<'_>) -> Node {
     let Node { value, location } = over;
     match (base.value, value) {
-        // A null normally keeps the earlier value. In `environment` it overrides it, and means "take the value from the
-        // user's environment".
+        // A null in the later file normally keeps the earlier value. In `environment`, however, a null replaces the
+        // earlier value and means "take the value from the user's environment".
         (base_value, Value::Null) if !key_path.matches("services.*.environment.*") => {
             Node { value: base_value, location: base.location }
         }

@@ -162,8 +162,8 @@ impl TreeBuilder<'_> {
                     };
                     return self.key(&text, ScalarStyle::DoubleQuoted, location);
                 }
-                // A null takes the alias's location. Other values keep the anchor's, which is where they can be
-                // changed.
+                // If the alias refers to a null, use the location of the alias. Any other value keeps the location of
+                // its anchor, because that is where the user can change the value.
                 if built.node.value == Value::Null {
                     built.node.location = location;
                 }

@@ -80,7 +80,8 @@ fn start() -> InputRunner {
         let from: SocketAddr = ([10, 0, 0, 2], 7000 + u16::from(*mode)).into();
         if *mode == 0 {
             let received = receiver.receive(rest, from, NOW_MS);
-            // Without the key, only the unmodified datagram can be accepted, and only once.
+            // The mutator does not have the gossip key, so the receiver can accept only the unmodified datagram from
+            // the corpus, and only once.
             return ensure(received != ReceiveOutcome::Fragment, || {
                 "a mutated datagram was accepted as a fragment".into()
             });

@@ -16,8 +16,9 @@ use tokio::time::Instant;
 /// After this long without a heartbeat, the mass-failure guard must treat a node as unresponsive, regardless of the
 /// leader's earlier information.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
-/// A node that has sent no heartbeat for this long may be marked down even while the mass-failure guard is active. This
-/// is less than the dispatcher's limit, because a leader may have seen fewer heartbeats than the checker.
+/// A node that has sent no heartbeat for this long may be marked down even while the mass-failure guard is active. The
+/// guard normally prevents marking nodes down while more than half of the ready nodes are unresponsive. This duration
+/// is shorter than the dispatcher's own limit, because a leader may have seen fewer heartbeats than the checker.
 const GUARD_MIN_DURATION: Duration = Duration::from_secs(25);
 
 /// Observes all managers and workers, and keeps the history needed to check the invariants.

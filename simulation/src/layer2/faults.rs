@@ -357,7 +357,8 @@ impl FaultInjector {
         let Some(process) = manager.process() else { return };
         let index = process.raft.view().last_applied.unwrap_or_default();
         self.record_start(FaultKind::CutCompaction, format_args!("m{slot} at {index}"));
-        // The timeout sometimes interrupts the compaction. Otherwise, the crash happens before the next sync completes.
+        // The random timeout sometimes expires first, so that the crash interrupts the compaction. Otherwise, the crash
+        // follows the compaction, but happens before the disk's next sync completes.
         let limit = self.rand.millis(1, 400);
         let done = within(limit, process.raft.compact_through(index, limit)).await.is_some_and(|done| done.is_ok());
         drop(process);
@@ -456,7 +457,8 @@ impl FaultInjector {
         self.world.event("world", format_args!("m{slot} is replaced: {done}"));
     }
 
-    /// Evaluates a predicate for member `id` on the view of a leader that has confirmed its leadership.
+    /// Waits for a leader whose leadership a majority confirms, then calls `detail` with that leader's view and `id`.
+    /// Returns `None` if no such leader is found.
     async fn query_leader(&self, id: u64, detail: impl Fn(&RaftView, u64) -> bool) -> Option<bool> {
         for _ in 0..STEPS_MAX {
             if let Some(process) = self.world.leader().and_then(|m| self.world.manager(m).process()) {

@@ -128,7 +128,8 @@ impl Intruder {
             let violates_both = !check_call(&after, &call).is_empty();
             violations.extend(check_call(&before, &call).into_iter().filter(|_| violates_both));
         }
-        // The two results must agree only if the state did not change between the calls.
+        // Forged identity metadata must not change whether a call is admitted. The calls with and without it are
+        // comparable only if the state did not change in between.
         if let Some(claimed) = claimed.filter(|_| after.index() == before.index()) {
             violations.extend(check_claims(&probe_call.outcome(claimed), without_claims, claimed));
         }

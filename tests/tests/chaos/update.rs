@@ -89,8 +89,8 @@ async fn run_baseline(cluster: &Cluster) -> Outcome<(Value, Duration)> {
     }
 }
 
-/// Starts one update per offset, that long before it kills the leader. `offsets` must be in descending order. Returns
-/// the final states.
+/// Starts one update for each entry of `offsets`, then kills the leader. Each offset is the time from the start of its
+/// update to the kill, and `offsets` must be in descending order. Returns the final states of the services.
 async fn run_with_leader_kill(cluster: &mut Cluster, offsets: &[Duration]) -> Outcome<Vec<Value>> {
     let leader = cluster.leader().await?;
     let api = cluster.nodes[other_managers(leader)[0]].api();

@@ -200,14 +200,16 @@ impl Runner {
                 let Some(id) = &self.container else { break };
                 tracing::info!(task = %directive.task.id, ?signal, "secrets or configs were updated in place");
                 match self.context.engine.signal(id, signal.as_str()).await {
-                    // A retry would be rejected for as long as the task runs, and the file is already current.
+                    // Do not retry: the engine would reject the signal for as long as the task runs, and the files have
+                    // already been updated.
                     Err(EngineError::Rejected(reason)) => {
                         tracing::warn!(task = %directive.task.id, ?signal, "failed to signal the container after the update: {reason}");
                     }
                     result => result?,
                 }
             }
-            // Write the note last, so that an agent that stops in between repeats the update.
+            // Write the version note last. If the agent stops before this point, the old note makes it repeat the
+            // update after a restart.
             files.set_note(&set_id, &desired_note).await?;
         }
         self.files.written_note = Some(desired_note);

@@ -19,8 +19,9 @@ pub(super) fn substitute_api_socket(task: &Task, api: Option<&Path>, container: 
 // === impl Runner ===
 
 impl Runner {
-    /// Remounts the API socket in a container that predates this daemon process. Its mount still shows the old socket
-    /// file, which has no listener unless a service manager holds it.
+    /// Remounts the API socket in a container that predates this daemon process. The container's mount still refers to
+    /// the previous process's socket file. Nothing listens on that socket, unless a service manager such as systemd
+    /// keeps it open.
     pub(super) async fn refresh_socket(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         let is_running = matches!(&self.observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
         if !self.has_stale_socket || !is_running {

@@ -396,8 +396,8 @@ proptest! {
                 NextStep::Do(Action::Wait) => {
                     let is_running = matches!(&observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
                     let reported_running = status.state == TaskState::Starting || status.state == TaskState::Running;
-                    // A desired state never returns to `Ready`, so a container that runs with that goal was not started
-                    // by the agent.
+                    // A task's desired state never moves back to `Ready`. If the container is running while the goal is
+                    // `Ready`, the agent therefore did not start it.
                     prop_assert!(is_running == reported_running || is_running && goal == TaskGoal::Ready);
                     prop_assert!(status.state >= TaskState::Ready);
                     prop_assert!(!is_running || goal.is_live());

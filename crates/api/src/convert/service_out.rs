@@ -22,8 +22,9 @@ pub(crate) fn service(s: &model::Service) -> Service {
     let endpoint_spec = spec.endpoint_spec.clone().filter(has_endpoint).unwrap_or_default();
     let virtual_ip =
         |a: &model::VirtualIp| EndpointVirtualIp { network_id: a.network.to_string(), addr: a.address.to_string() };
-    // A service has no VIP on a predefined network, so `addresses` has no entry for one. Docker lists such networks
-    // anyway, which makes Prometheus discover no services at all.
+    // A service has no VIP on a predefined network, so `addresses` has no entry for such a network, and the response
+    // omits it. Docker does list such a network, without an address, and that entry makes Prometheus discover no
+    // services at all.
     let virtual_ips = s.endpoint.addresses.iter().map(virtual_ip).collect();
     Service {
         id: s.id.to_string(),

@@ -145,8 +145,8 @@ impl Api {
         engine_networks.into_iter().filter_map(|mut n| Some((n.id, n.labels.remove(SWARM_NETWORK_LABEL)?))).collect()
     }
 
-    /// Returns whether this name or ID matches at least one engine network, and only backing networks. A backing
-    /// network briefly outlives its swarm network.
+    /// Returns whether `target`, a name or ID, matches at least one engine network and every match is a backing
+    /// network. A backing network still exists for a short time after its swarm network has been removed.
     pub(crate) async fn is_backing_network_only(&self, target: &str) -> bool {
         let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
         let mut matching = engine_networks.iter().filter(|n| n.name == target || n.id.starts_with(target)).peekable();

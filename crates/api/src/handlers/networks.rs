@@ -140,7 +140,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
             None => Err(Failure::not_found("network", target)),
         }
     };
-    // As in Docker, a request for another scope finds a swarm network by its ID, but not by its name.
+    // As in Docker, a request with a `scope` other than `swarm` finds a swarm network by its ID, but not by its name.
     let is_in_scope = |n: &docker_api::Network| matches!(scope.as_str(), "" | "swarm") || n.id.starts_with(target);
     match from_swarm.and_then(|n| if is_in_scope(&n) { Ok(n) } else { Err(Failure::not_found("network", target)) }) {
         Ok(found) => Ok(json(&found)),

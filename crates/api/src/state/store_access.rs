@@ -73,7 +73,8 @@ impl Api {
     }
 }
 
-/// Converts a read error. Without a leader the status is 500, which matches SwarmKit's code `Unknown` in the message.
+/// Converts a read error to an API error. If there is no leader, the HTTP status is 500, because the error message
+/// contains SwarmKit's gRPC code `Unknown`, which corresponds to that status.
 pub(crate) fn read_failure(e: ReadError) -> Failure {
     match e {
         ReadError::NoLeader { .. } => Failure::new(500, e),

@@ -7,7 +7,8 @@ use std::time::Duration;
 pub struct Caller {
     /// The client's access level.
     pub access: AccessLevel,
-    /// The name shown in logs and events: the certificate's common name or the login's name. Empty on the local socket.
+    /// The name shown in logs and events: the certificate's common name, the login's name, or on the local socket
+    /// the user of the connecting process. Empty if that user is unknown.
     pub name: String,
     /// The expiry time of the client's certificate or dashboard login, since the Unix epoch. `None` on the local
     /// socket.

@@ -2,8 +2,8 @@
 //! them ([`RequestHead`]), idle connections stay open while there is capacity, and a client that half-closes its
 //! connection still gets its response.
 //!
-//! Hyper receives one request at a time, and the next only after the previous response has ended. It therefore never
-//! reads ahead before it is known whether the connection has been upgraded.
+//! The adapter passes one request at a time to hyper, and holds back further input until the response has ended. Hyper
+//! therefore cannot read past a request while it is still unknown whether that request upgrades the connection.
 
 use crate::transport::reply::{Reply, with_guard};
 use crate::transport::request_head::{BodyLength, RequestHead};

@@ -53,7 +53,8 @@ const MAX_LISTED_NODES: usize = 3;
 /// How long the progress display waits for an explanation.
 const WHY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Text that appears in the list of excluded nodes if a node is merely down, and will run tasks again when it returns.
+/// Text that marks a node in the list of excluded nodes as merely down. Such a node will run tasks again when it
+/// returns.
 const NODE_DOWN_MARKER: &str = ": down";
 /// The start of the first line for a global service or global job without eligible nodes.
 const NO_ELIGIBLE_NODES_PREFIXES: [&str; 2] = ["it runs on 0 of 0 nodes", "done on 0 of 0 nodes"];

@@ -50,7 +50,7 @@ impl PortSelector {
                     && (self.any_mode || p.publish_mode == selected.publish_mode)
                     && selected.host_ips.iter().all(|address| p.host_ips.contains(address))
             };
-            // The spec has no published port if the swarm assigned it.
+            // If the swarm assigned the published port automatically, its number in the spec is 0.
             let either_unset = |p: &PortConfig| selected.published_port == 0 || p.published_port == 0;
             let is_target = |p: &PortConfig| {
                 is_compatible(p)

@@ -19,7 +19,8 @@ fn subnet_in(pool: &IpNet, prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     loop {
         let candidate = IpNet::new(address(start, pool), prefix).ok()?;
         let Some(conflict) = taken.iter().find(|t| overlap(t, &candidate)) else { return Some(candidate) };
-        // Continue after the larger of the two. Both are aligned to their size, so the next candidate is aligned too.
+        // Continue after the candidate or the conflicting subnet, whichever is larger. Each subnet is aligned to its
+        // size, so the next candidate is aligned too.
         let next = span(conflict).1.max(span(&candidate).1).checked_add(1)?;
         if next > end {
             return None;

@@ -68,9 +68,10 @@ pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
     snapshot.networks().find(|n| n.spec.ingress)
 }
 
-/// Returns true if the task needs no replacement to join the ingress network: it is already attached, it has no node
-/// yet, the service does not need that network, or the swarm has none. Which ports and routes the service has does not
-/// matter. Always returns false for a task that is attached to a removed network.
+/// Returns true if the task does not have to be replaced in order to join the ingress network. This is the case if the
+/// task is already attached, if it has no node yet, if the service does not need the ingress network, or if the swarm
+/// has no ingress network. The service's specific ports and routes are not compared. Always returns false for a task
+/// that is attached to a removed network.
 pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
     let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());

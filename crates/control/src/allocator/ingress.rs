@@ -32,7 +32,8 @@ pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) 
     let mut grown = Network::clone(network);
     grown.subnets.push(Subnet { subnet, range: None, gateway: subnet.hosts().next()?, reserved: Vec::new() });
     let mut transaction = Transaction::new(now);
-    // `network create` also writes the cluster, so the two cannot take the same addresses concurrently.
+    // Write the unchanged cluster object, which `network create` also writes. This transaction then conflicts with a
+    // concurrent `network create`, so they cannot both take the same addresses.
     transaction.update(Cluster::clone(cluster)).update(grown);
     Some(transaction)
 }

@@ -120,7 +120,8 @@ pub fn update(
     service.revision_before_pending_change().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
     spec.keep_data_versions(&service.spec);
     let mut new = with_spec(service, spec);
-    // An update that only resumes a paused one keeps the rollback target: the spec from before the paused update.
+    // If this request only resumes a paused update, keep the rollback target, which is the spec from before the paused
+    // update.
     let is_paused = service.current_update().is_some_and(|u| u.state == UpdateState::Paused);
     if is_paused && is_same_ignoring_force(&new.spec, &service.spec) {
         new.previous_spec.clone_from(&service.previous_spec);

@@ -10,7 +10,8 @@ use store::Snapshot;
 /// Services by network and lowercase name or alias.
 type Names<'a> = BTreeMap<(&'a NetworkId, String), Vec<&'a Arc<Service>>>;
 
-/// Resolves hosts as a container of the service that defines the middleware would.
+/// Resolves the host in a middleware's address from the point of view of a container of the service that defines the
+/// middleware.
 pub(crate) struct AuthenticatorResolver<'a> {
     snapshot: &'a Snapshot,
     /// Built on first use: most swarms have no `forwardauth`.

@@ -26,7 +26,8 @@ pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Tim
     ring.next_step(reported, is_due)
 }
 
-/// Returns the ready nodes on encrypted networks: those with a task on one, or all nodes if one is attachable.
+/// Returns the ready nodes that have a task on an encrypted network. If any encrypted network is attachable, returns
+/// all ready nodes.
 fn nodes_with_keys(state: &Snapshot) -> BTreeSet<NodeId> {
     let on = |network: &Network| -> Vec<NodeId> {
         if network.spec.attachable {

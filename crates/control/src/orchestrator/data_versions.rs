@@ -131,8 +131,8 @@ fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, giv
     }
 }
 
-/// Replaces the data versions of a restored spec that have since been pruned with the current ones. They can have been
-/// pruned while the service did not reference the secret or config.
+/// Updates a restored spec to use the current data version wherever the version that it names has been pruned. A
+/// version may have been pruned while the service did not reference the secret or config.
 pub(crate) fn replace_pruned_versions(snapshot: &Snapshot, spec: &mut ServiceSpec) {
     let is_pruned = |id: &PayloadId| snapshot.payload(id).is_none();
     if !spec.task.payloads().any(|id| is_pruned(&id)) {

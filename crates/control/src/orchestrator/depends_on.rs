@@ -72,8 +72,8 @@ fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) 
     }
 }
 
-/// Stops waiting for dependencies when a user rolls the service back. The exception is a service other than a job that
-/// has never started, which keeps waiting.
+/// Stops waiting for dependencies when a user rolls the service back. A service that has never started keeps waiting,
+/// unless it is a job.
 pub(crate) fn roll_back(service: &mut Service) {
     if service.progress.waits != Some(PendingChange { before: None }) || service.spec.mode.is_job() {
         clear_wait(service);

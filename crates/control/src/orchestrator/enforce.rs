@@ -36,7 +36,8 @@ fn meets_placement(service: &Service, task: &Task, node: &Node) -> bool {
     satisfies(&task.spec, node) && (service.spec.mode.is_job() || updating || !node_came_after)
 }
 
-/// Returns true if the node still has enough resources for the task's reservations once its older tasks have theirs.
+/// Returns true if the node still has enough resources for the task's reservations, after subtracting the reservations
+/// of the older tasks on the node.
 fn has_capacity(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
     let Some(description) = &node.description else { return true };
     let usage = snapshot.usage_of(&node.id);

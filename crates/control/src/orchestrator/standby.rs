@@ -1,10 +1,10 @@
 //! Standby tasks: an update pulls the new image before it stops the old task.
 //!
-//! The updater creates the replacement with the desired state `Ready` while the old task keeps running. The agent pulls
-//! the image and creates the container, but does not start it. Once the standby reports `Ready`, the old task is
-//! stopped, and `restart::promote` starts the standby when that has ended. The two never run together, so they share
-//! reservations and host ports, and count once toward `--replicas-max-per-node`. A standby that is rejected counts as a
-//! failure of the update and leaves the old task running.
+//! The updater creates the replacement (the standby) with the desired state `Ready` while the old task keeps running.
+//! The agent pulls the image and creates the container, but does not start it. Once the standby reports `Ready`, the
+//! old task is stopped, and `restart::promote` starts the standby when the old task has ended. The two tasks never run
+//! together, so they share reservations and host ports, and count once toward `--replicas-max-per-node`. A standby that
+//! is rejected counts as a failure of the update and leaves the old task running.
 
 use crate::orchestrator::restart;
 use crate::planning::context::ServiceContext;

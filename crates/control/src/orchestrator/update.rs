@@ -123,9 +123,12 @@ fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
     any
 }
 
-/// Returns the update or rollback configuration in effect. A rollback is never rolled back, and its configuration also
-/// applies to retries after it has completed. If retries used the update configuration, a different order could stop
-/// the old task for a replacement that has already failed, and a different monitoring period could miss that failure.
+/// Returns the update or rollback configuration in effect.
+///
+/// A rollback is never rolled back. The rollback configuration stays in effect after the rollback has completed, so
+/// that it also applies when failed replacements are retried. The update configuration would be unsafe for those
+/// retries: with a different order, the old task could be stopped in favor of a replacement that has already failed,
+/// and with a different monitoring period, that failure could go unnoticed.
 fn effective_config(service: &Service) -> UpdateConfig {
     let state = service.current_update().map(|u| u.state);
     let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));

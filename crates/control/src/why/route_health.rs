@@ -58,8 +58,8 @@ impl<'a> RouteHealth<'a> {
         let Some(cluster) = self.snapshot.cluster().filter(|_| service.spec.has_routes()) else { return Vec::new() };
         let policy = &cluster.spec.policy;
         if policy.route_nodes.is_none() {
-            // With built-in routing off, Traefik labels are left to Traefik, so only the service's own routes are a
-            // fault.
+            // With built-in routing off, Traefik labels are left to Traefik. Report a fault only if the service also
+            // has routes that do not come from Traefik labels.
             let message =
                 "no node serves its routes, because routing is turned off: run `swarm update --route-nodes managers`";
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();

@@ -56,7 +56,8 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
     }
     let sockets = NetlinkSocket::open(netlink::SOCK_DIAG)?;
     for (flow, key) in &chosen {
-        // A client without a reply retransmits its SYN, which then goes to another backend.
+        // A client that has received no reply can keep its socket: it retransmits its SYN, which then goes to another
+        // backend.
         if flow.protocol == protocol_number(Protocol::Tcp) && flow.has_reply {
             // Destroying the socket fails a blocked read immediately. If the kernel cannot do that, the client gets a
             // reset on its next packet. The socket may also be closed already.

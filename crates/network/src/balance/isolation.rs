@@ -14,7 +14,8 @@ use crate::overlay::CONTAINER_LINKS;
 /// The top byte of the mark of a packet that must not reach a container on a bridge.
 const ISOLATED: u32 = 0x5600_0000;
 const MASK: u32 = 0xff00_0000;
-/// The bridges of Proxmox, LXC, LXD and Incus. Their guests also have `veth*` ports, but they are hosts on the network.
+/// The bridges of Proxmox, LXC, LXD and Incus. Their guests are also attached through `veth*` ports, but are not
+/// isolated, because they are hosts on the network and not containers of the engine.
 const GUEST_BRIDGES: [&str; 4] = ["vmbr", "lxcbr", "lxdbr", "incusbr"];
 
 /// The nftables commands that remove the bridge table, if there is one.

@@ -1,9 +1,9 @@
 //! The routing mesh: a published port is open on every node and reaches a container on any node, preserving the
 //! client's address.
 //!
-//! The node that receives a connection translates the destination to a container's address (DNAT) and sends the packet
-//! through the mesh's tunnel. The container's node records that node in the connection mark, and routes replies back to
-//! it.
+//! The node that receives a connection (the forwarding node) translates the destination to a container's address (DNAT)
+//! and sends the packet through the mesh's tunnel. The container's node records the forwarding node in the connection
+//! mark, and routes replies back to the forwarding node.
 
 use super::ports::{Backends, PortTable, Upstream};
 use super::script::{NftScript, elements, nat_chains};
@@ -55,9 +55,9 @@ pub struct Mesh {
     /// All containers on the ingress network, and whether each is ready.
     containers: BTreeMap<Ipv4Addr, bool>,
     /// The (client, container) address pairs that need masquerading, because replies would not return through this
-    /// node. That is the case if the client is the container itself or the container's node. Only the node's mesh
-    /// address is listed here. That node masquerades connections from its other addresses itself, because only it knows
-    /// them.
+    /// node. That is the case if the client is the container itself or the node that hosts the container. For the
+    /// hosting node, only its mesh address is listed here. Only the hosting node knows its other addresses, so it
+    /// masquerades connections from those addresses itself.
     masqueraded: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// The subnets of other swarm networks. Clients from them need masquerading, because a container would reply
     /// through that network.
@@ -224,16 +224,16 @@ impl Rules for Mesh {
         );
         let sources = nat_chains("sources", "postrouting", 95, &sources);
         // Notes on the rules below:
-        // - A client may use one source port for connections to two nodes, which may both choose the same container.
-        //   The kernel keeps them apart, and rewrites one port, if they are in different conntrack zones. The zone is
-        //   the last two bytes of the forwarding node's address.
+        // - A client may use the same source port for connections to two nodes, and both nodes may choose the same
+        //   container. The kernel can tell the two connections apart, and rewrites the port of one of them, if they are
+        //   in different conntrack zones. The zone is the last two bytes of the forwarding node's address.
         // - `slwm*` matches the tunnel and the containers' interfaces. A container must send from its own address, and
         //   cannot reach the host's loopback addresses.
         // - An out-of-window packet is invalid for conntrack and would not be translated, so the host or the client
         //   would reset the connection. It is dropped, and retransmitted if needed.
-        // - A client on this node may connect to another node, with any address of either, and be forwarded back to a
-        //   local container. The container then sees its gateway as the client, and replies go back through the other
-        //   node.
+        // - A client on this node may connect to another node, from any address of this node to any address of the
+        //   other node. The other node may forward the connection back to a container on this node. The container then
+        //   sees its gateway as the client, and replies go back through the other node.
         // - Packets from the tunnel cannot reach the host's own services.
         let _ = write!(
             text,
@@ -374,8 +374,8 @@ impl Rules for Mesh {
             (true, _) if flow.is_established() => true,
             (true, _) => protocol.is_some_and(|protocol| self.ports.forwards(protocol, to, at)),
             (false, Some(before)) => !before.containers.contains_key(at.ip()),
-            // After a restart, the earlier containers are unknown. Only these rules translate published ports, so a
-            // translated flow to one must be stale.
+            // After a restart, the containers of the previous rules are unknown. Only the mesh's rules translate
+            // published ports, so a flow from a published port to an unknown container must be stale.
             (false, None) => !is_published,
         }
     }

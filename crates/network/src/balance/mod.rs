@@ -154,8 +154,8 @@ impl<R: Rules> RuleManager<R> {
         let (is_allowed, has_pending) = (allows(), Arc::new(AtomicBool::new(false)));
         let waiting = Arc::clone(&has_pending);
         let first = self.namespace.delete_flows(move |flow| {
-            // Spare a flow that only lacks a reply until the second pass. Its container may be about to reply, which
-            // would make it an established connection that is allowed to finish.
+            // If a flow is forbidden only because it has no reply yet, keep it until the second pass. Its container may
+            // be about to reply, which would make the flow an established connection that is allowed to finish.
             let is_pending = !is_allowed(flow) && !flow.has_reply && is_allowed(&Flow { has_reply: true, ..*flow });
             waiting.fetch_or(is_pending, Ordering::Relaxed);
             is_pending || is_allowed(flow)

@@ -27,7 +27,8 @@ pub struct DnsState {
     desired: Mutex<Option<Arc<DesiredNetworks>>>,
     zones: RwLock<Zones>,
     held: hold::HeldClients,
-    /// The clients with custom DNS servers, which the engine queries if this server fails.
+    /// The clients that have custom DNS servers. If this server fails a query from such a client, the engine sends the
+    /// query to the client's custom servers.
     custom_dns_clients: RwLock<BTreeSet<(NetworkId, IpAddr)>>,
 }
 

@@ -57,8 +57,9 @@ pub fn respond(
     }
     let query = match Packet::parse(message) {
         Ok(query) => query,
-        // The parser does not know this query type, such as TLSA or SSHFP. Answer as for TXT, of which the swarm has no
-        // records either, and restore the type in the response.
+        // The parser does not know this query type, such as TLSA or SSHFP. The swarm has no records of such types, and
+        // no TXT records either. The query is therefore answered as a TXT query, and the original type is restored in
+        // the response.
         Err(SimpleDnsError::InvalidQType(kind)) => {
             let other = u16::from(TYPE::TXT);
             let Some(known) = with_type(message, kind, other) else {

@@ -57,7 +57,8 @@ pub(super) async fn read_overlay(
         let entries = entries.iter().filter(|entry| entry.header.state == NeighbourState::Permanent);
         overlay.neighbors.extend(entries.filter_map(|entry| entry_address(entry).zip(entry_mac(entry))));
     }
-    // Each remote MAC address has two FDB entries: the bridge's points to the tunnel, and the tunnel's to the node.
+    // Each remote MAC address has two FDB entries. The bridge's entry points to the tunnel, and the tunnel's entry
+    // points to the remote node.
     let entries = netlink.neighbors_of(tunnel.index, AddressFamily::Bridge).await?;
     let vxlan_fdb = entries.iter().filter(|entry| entry.header.flags.contains(NeighbourFlags::Own));
     let bridge_fdb = entries.iter().filter(|entry| entry.header.state == NeighbourState::Noarp);

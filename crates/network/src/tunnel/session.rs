@@ -5,8 +5,9 @@
 //! encrypted:  a segment of a frame      (+ tag 16)
 //! AAD:        header | the receiver's address
 //! ```
-//! Numbers are big-endian. A key and nonce are never reused, although many nodes share a network's key and none
-//! persists any state: each sender picks a random session ID, derives a key from it, and uses a counter as the nonce.
+//! Numbers are big-endian. No combination of key and nonce is ever reused, although many nodes share a network's key
+//! and no node persists any state. To ensure this, each sender picks a random session ID, derives a key from that ID,
+//! and uses a counter as the nonce.
 
 use super::frame::Segment;
 use super::replay_window::ReplayWindow;

@@ -153,7 +153,8 @@ async fn wait_for_revocation(node: &Node, login: Option<String>) {
         let Ok(store) = api::Swarm::store(node) else { return };
         let mut changes = store.changes();
         let exists = store.local().cluster().is_some_and(|cluster| cluster.security.logins.contains_key(&id));
-        // The change stream closes only once the store is dropped, so it must not be held here.
+        // Do not hold the store while waiting for changes, because the change stream closes only once the store is
+        // dropped.
         drop(store);
         if !exists {
             return;

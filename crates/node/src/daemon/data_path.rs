@@ -127,7 +127,8 @@ pub struct DataPathOptions {
 pub enum DataPathExit {
     /// It is no longer needed, or was asked to stop.
     Done,
-    /// A daemon from a different build needs its own version.
+    /// A daemon from a different build asked the process to exit, so that a data path of the daemon's build can take
+    /// over.
     Replaced,
 }
 

@@ -21,7 +21,8 @@ const START_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The certificate renewal state between two checks.
 pub(super) struct RenewalState {
     renewal: RenewalSchedule,
-    /// The log index of the cluster object whose root CAs are trusted. Updates from an older one are stale.
+    /// The log index of the cluster object from which this node took its trusted root CAs. A session update that
+    /// reflects a lower index is stale.
     cluster_version: u64,
     /// Whether the manager failed to start, for example because its port was in use, and must be retried.
     manager_is_missing: bool,

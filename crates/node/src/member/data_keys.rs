@@ -109,8 +109,8 @@ impl Member {
         if self.keys.matches_lock(local.as_ref()).await {
             return Ok(None);
         }
-        // A stale local state may show an old key or none at all. A linearizable read ensures that the data keys are
-        // not written in plaintext because of that.
+        // The local state may be stale, and show an old unlock key or none at all. Acting on it could write the data
+        // keys in plaintext, so confirm the setting with a linearizable read.
         let current = manager.client.current().await.map_err(|e| e.to_string())?;
         Ok(desired_unlock_key(&current))
     }

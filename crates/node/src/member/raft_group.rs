@@ -96,7 +96,8 @@ impl Member {
         }
     }
 
-    /// Returns the managers' addresses, with this node's last, because it may be the one that has the problem.
+    /// Returns the managers' addresses. This node's own address comes last, because its own manager may be the one that
+    /// is not working.
     pub(super) fn manager_addrs(&self) -> Vec<String> {
         let membership = self.membership.borrow();
         let mut addrs: Vec<SocketAddr> = membership.managers.iter().map(|m| m.addr).collect();

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient as _;
 
-/// How long to wait for a majority to respond. If one exists, forcing would create two clusters with the same nodes.
+/// How long to wait for a majority of the managers to respond. If a majority is still alive, forcing a new cluster
+/// would result in two clusters with the same nodes.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the only manager waits to become the leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +38,7 @@ impl Node {
         self.set_state(State::Pending(intent.advertise_addr.ip().to_string()));
         member.stop().await;
         drop(member);
-        // Resuming carries out the saved intent.
+        // Start the member again from its disk. The start finds the `ForceNewIntent` saved above and carries it out.
         let failed = match self.resume_with(keys.clone()).await {
             Ok(member) => {
                 self.set_state(State::Active(member.clone()));
@@ -100,7 +101,8 @@ impl Node {
     fn intent(&self, member: &Member, options: &InitOptions) -> Result<ForceNewIntent, SwarmError> {
         let now = member.membership();
         let (old_listen, old_advertise) = (now.listen_addr.to_string(), now.advertise_addr.to_string());
-        // Unspecified addresses stay unchanged. Docker's client always sends its default listen address.
+        // An address that the user did not specify keeps its current value. Docker's client sends its default listen
+        // address in that case, so the default counts as not specified.
         let listen = if addr::is_default_listen(&options.listen_addr) { &old_listen } else { &options.listen_addr };
         let advertise = if options.advertise_addr.is_empty() { &old_advertise } else { &options.advertise_addr };
         let (config, context) = (&self.inner.config, &self.inner.context);

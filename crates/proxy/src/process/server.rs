@@ -198,7 +198,8 @@ impl ProxyState {
                     frames::write(&mut stream, &ResponseCounts { answered: self.proxy.response_counts() }).await?
                 }
                 ProxyCommand::TakeOver => {
-                    // Holds the lock, so that no update reaches this proxy that the next one would miss.
+                    // Hold the configuration lock during the handover. Otherwise this proxy could accept an update that
+                    // the new proxy would miss.
                     let message = self.config.lock().await;
                     self.exit.send_replace(Some(ProxyExit::TakenOver));
                     let ports = self.ports.lock().clone();

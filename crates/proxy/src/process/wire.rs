@@ -30,8 +30,9 @@ pub enum ProxyCommand {
     /// Replaces the whole configuration.
     #[serde(rename = "Tell")]
     Configure(Config),
-    /// Replaces only the set of live containers. It is sent only to a proxy of the same build or to one that was taken
-    /// over. Releases that do not know this message close the connection after a takeover, so they never receive it.
+    /// Replaces only the set of live containers. This message is sent only to a proxy of the same build as the sender,
+    /// or to a proxy that has handed its ports to a successor. A proxy of a release that does not know this message
+    /// closes the connection after the handover, so it never receives the message.
     Containers(Option<BTreeSet<IpAddr>>),
     /// A node no longer serves routes.
     Leave,

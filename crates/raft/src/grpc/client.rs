@@ -228,8 +228,8 @@ impl RaftNetworkV2<C> for GrpcPeer {
             // unreachable peer from being dialed, and logged, in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
-            // This check is needed only when a stream opens, which each heartbeat and each retry does. An already open
-            // stream goes idle, because the log does not grow without a majority.
+            // It is enough to check the quorum when a stream opens, because each heartbeat and each retry opens a new
+            // stream. A stream that is already open goes idle, because the log does not grow without a majority.
             self.check_quorum
                 .allows(first.vote.leader_id.term, self.target, self.lane)
                 .map_err(|e| Unreachable::new(&e))?;

@@ -71,7 +71,8 @@ pub(super) async fn send(
                 let data = rest.split_to(rest.len().min(chunk_size));
                 match &mut window {
                     Some(window) => window.on_sent(data.len(), Instant::now()),
-                    // The transport accepting data shows that the peer has read earlier data.
+                    // This peer sends no receipts. The transport is ready for more data, which shows that the peer has
+                    // read earlier data.
                     None => last_progress = Instant::now(),
                 }
                 let chunk = proto::SnapshotChunk {

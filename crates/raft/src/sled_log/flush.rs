@@ -14,8 +14,9 @@ use std::time::Duration;
 /// The fence is normally updated while the thread is idle. Under load, it is updated once the log is this many entries
 /// ahead of it.
 const FLOOR_STEP: u64 = 1024;
-/// The idle time after which the fence catches up with the durable state. It is delayed because an election is a series
-/// of votes, and each would otherwise wait for the previous fence write.
+/// How long the thread must be idle before it updates the fence to match the durable state. The update is delayed
+/// because an election writes several votes in a row, and each vote would otherwise wait for the fence write that the
+/// previous vote caused.
 const FENCE_IDLE_DELAY: Duration = Duration::from_millis(250);
 
 /// A write operation.

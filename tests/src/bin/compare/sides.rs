@@ -20,8 +20,8 @@ const PORT: u16 = 2377;
 const UNTIL_TIMEOUT: Duration = Duration::from_secs(40);
 /// The timeout for `until` after an earlier step of the section has failed, since later steps will probably fail too.
 const TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(2);
-/// The minimum and maximum delay between polls. Each poll is a process and many sections poll concurrently, so slow
-/// polls back off to leave CPU time for the engines.
+/// The minimum and maximum delay between polls. Each poll starts a process, and many sections poll concurrently. The
+/// delay therefore grows when polls are slow, to leave CPU time for the engines.
 const POLL_DELAY_RANGE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// The delay after a poll, as a multiple of the poll's duration.
 const POLL_DELAY_FACTOR: u32 = 4;

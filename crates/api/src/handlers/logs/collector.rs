@@ -118,8 +118,8 @@ impl LogCollector {
         }
     }
 
-    /// Sends the last `limit` lines of all tasks combined, oldest first. With `follow`, then starts reading the later
-    /// lines.
+    /// Sends the last `limit` lines of all tasks combined, oldest first. If `follow` is set, this also starts reading
+    /// the lines that come after them.
     async fn send_tail(&mut self, store: &Arc<dyn StoreClient>, snapshot: &Snapshot, limit: u64) {
         let history = LogOptions { follow: false, ..self.shared.options };
         let tasks = self.tasks(snapshot);

@@ -52,7 +52,8 @@ pub(super) fn credentials(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpe
     Ok(())
 }
 
-/// Attaches the networks and resolves the names that the flags added to IDs.
+/// Applies the network flags to the spec, and replaces the names of the networks, secrets and configs that the flags
+/// added with their IDs.
 pub(crate) async fn resolve(
     ctx: &Context,
     flags: &Flags,

@@ -8,7 +8,8 @@ use stack::DEPENDS_ON_LABEL;
 pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bool {
     let [mut existing, mut desired] = [existing, desired].map(|spec| with_defaults(spec.clone()));
     if desired.mode.replicated_job.is_some() || desired.mode.global_job.is_some() {
-        // `docker stack deploy` does not set this label, and that difference alone must not rerun the job.
+        // Ignore the `depends_on` label of a job. `docker stack deploy` does not set it, and a difference in this label
+        // alone must not cause the job to run again.
         for spec in [&mut existing, &mut desired] {
             spec.labels.remove(DEPENDS_ON_LABEL);
         }

@@ -1,5 +1,6 @@
 //! Records the last two deployments of a stack, for `stack rollback`. The record is stored as a config of the stack, so
-//! that it is available from any host and is removed with the stack.
+//! that it is available from any host and is removed with the stack. The managers read its `Image` fields, so that
+//! nodes keep those images (`control::needed_images`).
 
 use super::find_secret_or_config;
 use crate::context::Context;

@@ -143,7 +143,7 @@ fn gossip_control_and_clock_faults_are_reported() {
             "the clock of h3 is 90 s behind the other nodes: synchronize it with NTP, because certificates and logs depend on it",
         ]
     );
-    // A node outside gossip neither sends nor receives it, which is not a fault.
+    // A node that does not take part in gossip neither sends nor receives gossip packets. This is not a fault.
     let mut fixture = Fixture::new();
     fixture.report(2).gossip = None;
     let others = fixture.ids[1].clone();

@@ -156,9 +156,9 @@ impl Generator {
         if self.injects_error(10) {
             names.push(self.pick(&["digest", "zip@file", "missing"]));
         }
-        // If a service has a router with `tls`, the proxy assumes that a router without entry points is meant for port
-        // 80, unless that router restricts access. Traefik would need different settings to match this, so always
-        // restrict access.
+        // If a service has a router with `tls`, the proxy assumes that its routers without `tls` or entry points are
+        // meant only for port 80, unless they restrict access. Traefik would need different settings to behave the same
+        // way. Avoid that case by giving every such router the `login` middleware, which restricts access.
         if has_tls && tls.is_empty() && entry_points.is_empty() {
             names.push("login");
         }

@@ -158,8 +158,9 @@ impl Traefik {
     fn start(program: &Path, dir: &Path, api: u16, authenticator: u16) -> Fallible<Traefik> {
         let ports = [crate::free_port()?, crate::free_port()?, crate::free_port()?];
         let mut command = Command::new(program);
-        // The host `gate` has no DNS entry, so make the forward-auth service Traefik's HTTP proxy, which delivers those
-        // requests to it. Other traffic is unaffected, because Go never uses the HTTP proxy for 127.0.0.1.
+        // Traefik sends its auth requests to the host `gate`, which has no DNS entry. Setting `HTTP_PROXY` to the
+        // address of the forward-auth service delivers those requests to that service. Other traffic is unaffected,
+        // because Go never uses the HTTP proxy for 127.0.0.1.
         command.env_clear().env("HTTP_PROXY", format!("http://127.0.0.1:{authenticator}"));
         for (name, port) in ["web", "websecure", "office"].into_iter().zip(ports) {
             command.arg(format!("--entrypoints.{name}.address=127.0.0.1:{port}"));
