@@ -17,6 +17,9 @@ services:
     stop_grace_period: 60s
     deploy:
       replicas: 1
+      # Nightly backups require a backup repository.
+      # labels:
+      #   swarmlite.backup.schedule: "0 3 * * *"
       # Two servers must never write to the same data directory.
       update_config:
         order: stop-first

@@ -1,7 +1,7 @@
 //! The simulator's command line. Runs one seed in this process, or a range of seeds in child processes.
 
 use crate::fleet::{self, FleetArgs, FleetNodeArgs, ManagerArgs};
-use crate::layer3::{self, Bug, RunOptions};
+use crate::layer3::{self, Bug, RunOptions, VolumeCoverage};
 use crate::trace;
 use clap::{Parser, ValueEnum};
 use std::ops::Range;
@@ -178,6 +178,7 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
                 summary.leader_changes,
                 summary.faults
             );
+            eprintln!("{}", summary.volumes);
             ExitCode::SUCCESS
         }
         Err(failure) => {
@@ -203,6 +204,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let next = AtomicU64::new(seeds.start);
     let failed: Mutex<Vec<u64>> = Mutex::default();
+    let coverage: Mutex<VolumeCoverage> = Mutex::default();
     let stop = |failed: &[u64]| args.inject_bug.is_some() && !failed.is_empty();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
@@ -224,6 +226,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
                     };
                     let mut failed = failed.lock().unwrap_or_else(PoisonError::into_inner);
                     eprint!("{text}");
+                    coverage.lock().unwrap_or_else(PoisonError::into_inner).add_printed(&text);
                     if !passed {
                         failed.push(seed);
                     }
@@ -232,6 +235,15 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
         }
     });
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if args.inject_bug.is_none() {
+        let coverage = coverage.into_inner().unwrap_or_else(PoisonError::into_inner);
+        eprintln!("total {coverage}");
+        let missing = coverage.missing(seeds.end - seeds.start);
+        if failed.is_empty() && !missing.is_empty() {
+            eprintln!("coverage check FAILED: {missing:?} never occurred");
+            return ExitCode::from(EXIT_FAILED);
+        }
+    }
     report_result(&seeds, &failed, args)
 }
 

@@ -145,7 +145,7 @@ pub async fn fetch_with_host(
     receiver.await.map_err(|_| format!("{address}: the client thread panicked"))?
 }
 
-fn enter_namespace(namespace: &Path) -> io::Result<()> {
+pub(crate) fn enter_namespace(namespace: &Path) -> io::Result<()> {
     let namespace = File::open(namespace)?;
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
     Ok(())

@@ -64,7 +64,8 @@ pub fn compile_load_program(directory: &Path) -> Outcome<PathBuf> {
     compile("load.rs", &program).map(|()| program)
 }
 
-async fn import(engine: &ApiClient, image: &str, changes: &[String], layer: Vec<u8>) -> Outcome<()> {
+/// Imports a tar archive as an image. `changes` are Dockerfile instructions.
+pub(crate) async fn import(engine: &ApiClient, image: &str, changes: &[String], layer: Vec<u8>) -> Outcome<()> {
     let (repository, tag) = image.rsplit_once(':').unwrap_or((image, "latest"));
     let mut path = format!("/images/create?fromSrc=-&repo={}&tag={tag}", percent_encode(repository));
     for change in changes {
@@ -78,9 +79,18 @@ async fn is_current(engine: &ApiClient, image: &str) -> bool {
     found.is_ok_and(|image| image["Config"]["Labels"][SOURCE_HASH_LABEL] == source_hash().as_str())
 }
 
-/// Returns the FNV-1a hash of the web server's source.
 fn source_hash() -> String {
-    let hash = WEB_SOURCE
+    hash(WEB_SOURCE)
+}
+
+/// Returns the path of a file in `tests/image`.
+pub(crate) fn source_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("image").join(name)
+}
+
+/// Returns the FNV-1a hash of a text.
+pub(crate) fn hash(text: &str) -> String {
+    let hash = text
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));
     format!("{hash:016x}")
@@ -104,7 +114,7 @@ fn tar(directory: &Path) -> Outcome<Vec<u8>> {
 }
 
 fn compile(source: &str, to: &Path) -> Outcome<()> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("image").join(source);
+    let source = source_path(source);
     let rustc = std::env::var_os("RUSTC").map_or_else(|| PathBuf::from("rustc"), PathBuf::from);
     let output = Command::new(rustc)
         .args([

@@ -20,8 +20,12 @@ pub mod http;
 pub mod image;
 pub mod network;
 pub mod node;
+pub mod postgres;
 pub mod private_engine;
 pub mod programs;
+pub mod s3;
+pub mod ssh;
+pub mod volumes;
 pub mod wait;
 
 pub use cli::Cli;

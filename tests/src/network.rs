@@ -98,6 +98,29 @@ impl Network {
         ip(&["-n", &self.switch(), "link", "set", &port(host), "up"])
     }
 
+    /// Limits the rate at which a host sends.
+    pub fn limit_bandwidth(&self, host: usize, megabits_per_second: u32) -> Outcome<()> {
+        self.require_namespaces()?;
+        let mut tc = self.command(host, Path::new("tc"));
+        tc.args(["qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", &format!("{megabits_per_second}mbit")]);
+        // The short queue keeps the delay of heartbeats low.
+        run(tc.args(["burst", "256kb", "latency", "20ms"]))
+    }
+
+    /// Undoes [`Network::limit_bandwidth`].
+    pub fn remove_bandwidth_limit(&self, host: usize) -> Outcome<()> {
+        self.require_namespaces()?;
+        run(self.command(host, Path::new("tc")).args(["qdisc", "del", "dev", "eth0", "root"]))
+    }
+
+    /// Returns the number of bytes that a host has sent.
+    pub fn sent_bytes(&self, host: usize) -> Outcome<u64> {
+        self.require_namespaces()?;
+        let output = self.command(host, Path::new("ip")).args(["-json", "-stats", "link", "show", "eth0"]).output();
+        let links = crate::http::json(&output.map_err(|error| format!("failed to run ip: {error}"))?.stdout);
+        links[0]["stats64"]["tx"]["bytes"].as_u64().ok_or_else(|| format!("no byte count in {links}"))
+    }
+
     fn firewall(&self, host: usize, verb: &str) -> Outcome<()> {
         let mut iptables = self.command(host, std::path::Path::new("iptables"));
         run(iptables.args(["-w", verb, "INPUT", "-i", "eth0", "-j", "DROP"]))

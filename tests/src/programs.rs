@@ -6,6 +6,9 @@ use crate::cluster::log_step;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+/// The PyPI package that installs conda packages. Debian has no such program.
+const CONDA_INSTALLER: &str = "py-rattler==0.30.0";
+
 /// Downloads a package from PyPI. Returns the directory of its programs.
 pub fn from_python(package: &str, version: &str) -> Outcome<PathBuf> {
     let exact = format!("{package}=={version}");
@@ -32,8 +35,20 @@ pub fn from_debian(package: &str) -> Outcome<PathBuf> {
     .map(|dir| dir.join("usr/bin"))
 }
 
+/// Downloads a package from conda-forge, with the installer library from PyPI. Returns the directory of its programs.
+pub fn from_conda_forge(package: &str, version: &str) -> Outcome<PathBuf> {
+    fetch(&format!("{package}-{version}"), |into| {
+        let installer = python_packages(CONDA_INSTALLER, &[CONDA_INSTALLER])?;
+        let cache = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let mut python = Command::new("python3");
+        python.arg(crate::image::source_path("conda-install.py")).arg(format!("{package} {version}.*")).arg(into);
+        run(python.env("PYTHONPATH", installer).env("RATTLER_CACHE_DIR", cache.path()))
+    })
+    .map(|dir| dir.join("bin"))
+}
+
 /// Returns the cached directory for `name`, and calls `download` first if it does not exist.
-fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
+pub(crate) fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
     let test = std::env::current_exe().map_err(|error| error.to_string())?;
     // The executable's path looks like `target/debug/deps/conformance-…` or `target/debug/swarmlite-ansible`.
     let build = test.ancestors().find(|dir| dir.ends_with("debug") || dir.ends_with("release"));
@@ -55,11 +70,17 @@ fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<Pat
     }
 }
 
-fn run(command: &mut Command) -> Outcome<()> {
+/// Runs a command that must succeed.
+pub fn run(command: &mut Command) -> Outcome<()> {
+    output(command).map(drop)
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+pub fn output(command: &mut Command) -> Outcome<Vec<u8>> {
     let output =
         command.stdin(Stdio::null()).output().map_err(|error| format!("failed to run {command:?}: {error}"))?;
     if output.status.success() {
-        Ok(())
+        Ok(output.stdout)
     } else {
         Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()))
     }

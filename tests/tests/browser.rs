@@ -14,3 +14,5 @@ mod manager;
 mod reading;
 #[path = "browser/story.rs"]
 mod story;
+#[path = "browser/volumes.rs"]
+mod volumes;

@@ -26,6 +26,8 @@ mod secrets;
 mod security;
 #[path = "conformance/seed.rs"]
 mod seed;
+#[path = "conformance/ssh.rs"]
+mod ssh;
 #[path = "conformance/stacks.rs"]
 mod stacks;
 

@@ -6,17 +6,22 @@
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+#[path = "package/node_add.rs"]
+mod node_add;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 use swarmlite_tests::cluster::log_step;
+use tempfile::TempDir;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 const ENV_PACKAGES: &str = "SWARMLITE_TEST_PACKAGES";
 /// The packages to install in addition to the essential ones.
-const EXTRA_PACKAGES: &str = "--include=systemd-sysv,dbus,iproute2";
+const EXTRA_PACKAGES: &str = "--include=systemd-sysv,dbus,iproute2,openssh-server,sudo";
 const ADDRESS: &str = "10.98.77.1";
 const IMAGE: &str = "localhost/package-test:1";
 /// Points `docker` at the swarm, as a user's shell would.
@@ -31,18 +36,31 @@ struct DebianHost {
     init: u32,
 }
 
+/// Returns a directory whose `debian` subdirectory is a clean Debian system. Tests that run at the same time share it.
+/// Docker Engine and nftables are downloaded but not installed, because a booted system has no internet access.
+fn clean_system() -> Outcome<Arc<TempDir>> {
+    static SHARED: Mutex<Weak<TempDir>> = Mutex::new(Weak::new());
+    let mut shared = SHARED.lock().map_err(|error| error.to_string())?;
+    if let Some(directory) = shared.upgrade() {
+        return Ok(directory);
+    }
+    log_step("debootstrap: create a clean Debian system");
+    let directory = Arc::new(tempfile::Builder::new().prefix("swarmlite-package").tempdir()?);
+    let root = directory.path().join("debian");
+    run(Command::new("debootstrap").args(["--variant=minbase", EXTRA_PACKAGES, &codename()?]).arg(&root))?;
+    let download = "apt-get update -q && \
+        apt-get install -y -q --no-install-recommends --download-only docker.io nftables ca-certificates apparmor";
+    run(Command::new("chroot").arg(&root).args(["sh", "-c", download]).env("DEBIAN_FRONTEND", "noninteractive"))?;
+    *shared = Arc::downgrade(&directory);
+    Ok(directory)
+}
+
 impl DebianHost {
-    /// Creates a Debian system and boots it. The package's dependencies are downloaded first, because the system has no
-    /// internet access.
-    fn boot(root: PathBuf) -> Outcome<DebianHost> {
-        log_step("debootstrap: create a clean Debian system");
-        let at = root.to_str().ok_or("the path is not valid UTF-8")?;
-        run(Command::new("debootstrap").args(["--variant=minbase", EXTRA_PACKAGES, &codename()?, at]))?;
-        for line in
-            ["apt-get update -q", "apt-get install -y -q --no-install-recommends --download-only docker.io nftables"]
-        {
-            run(Command::new("chroot").args([at, "sh", "-c", line]).env("DEBIAN_FRONTEND", "noninteractive"))?;
-        }
+    /// Boots a copy of the [`clean_system`]. `name` is the host name, and must be unique among the tests.
+    fn boot(clean: &TempDir, name: &str) -> Outcome<DebianHost> {
+        let root = clean.path().join(name);
+        run(Command::new("cp").arg("--archive").arg(clean.path().join("debian")).arg(&root))?;
+        fs::write(root.join("etc/hostname"), name)?;
         // On every boot, configure a routable address and make the cgroups writable for the engine.
         let prepare = format!(
             "[Unit]\nDefaultDependencies=no\nBefore=sysinit.target\n[Service]\nType=oneshot\n\
@@ -127,7 +145,7 @@ fn start_container(root: &Path) -> Outcome<Child> {
     let log = File::options().create(true).append(true).open(root.with_extension("log"))?;
     let mut host = Command::new("systemd-nspawn");
     host.args(["--quiet", "--boot", "--console=pipe", "--register=no", "--keep-unit", "--network-veth"]);
-    host.args(["--capability=all", "--machine=slpackage", "--directory"]).arg(root);
+    host.args(["--capability=all", "--directory"]).arg(root);
     // The engine inside must be able to create containers.
     host.env("SYSTEMD_SECCOMP", "0").stdin(Stdio::null()).stderr(log.try_clone()?).stdout(log);
     host.spawn()
@@ -204,8 +222,8 @@ fn package_depends_on_docker_cli_on_debian_13() -> Outcome<()> {
 fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     let packages = packages()?;
     let (first, second) = packages.split_once(':').ok_or("two packages are needed")?;
-    let directory = tempfile::Builder::new().prefix("swarmlite-package").tempdir()?;
-    let mut host = DebianHost::boot(directory.path().join("debian"))?;
+    let clean = clean_system()?;
+    let mut host = DebianHost::boot(&clean, "slpackage")?;
 
     log_step("apt install: the engine is installed, and the daemon runs a service");
     host.install(Path::new(first))?;

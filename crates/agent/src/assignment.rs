@@ -58,7 +58,7 @@ pub(crate) enum InvalidUpdate {
         "an assignment message has {0} service, container and node records on networks; the limit is {MAX_NETWORK_RECORDS}"
     )]
     TooManyRecords(usize),
-    #[error("an assignment message does not continue the one before it")]
+    #[error("an assignment message does not follow on from the previous message")]
     NoContinuation,
 }
 

@@ -1,7 +1,8 @@
 //! The agent's interface for connecting to a manager.
 
 use async_trait::async_trait;
-use model::{Availability, NodeTls, ProbeReport, ProbeRequest, RaftTicks, Role, SharedKey};
+use model::{Availability, DataChannel, NodeTls, ProbeReport, ProbeRequest, RaftTicks, Role, SharedKey, VolumeFailure};
+use seams::BoxStream;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,6 +33,11 @@ pub trait ManagerConnector: Send + Sync + 'static {
     /// probing is unsupported.
     async fn probe(&self, _request: ProbeRequest) -> Option<ProbeReport> {
         None
+    }
+    /// Opens a new connection to the channel's manager for volume data, and returns the stream that the manager joins
+    /// to the other node's. Shutting down the stream must deliver everything that was written before.
+    async fn connect_volume_data(&self, _channel: &DataChannel) -> Result<BoxStream, VolumeFailure> {
+        Err(VolumeFailure::permanent("this node cannot transfer volume data"))
     }
     /// Resolves when the last channel still works but should be replaced, because its certificate is about to become
     /// invalid. The agent then immediately opens a session on a new channel.

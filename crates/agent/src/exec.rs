@@ -1,13 +1,14 @@
 //! Handles managers' inspect and exec calls for the containers of this node's tasks, and their network probe requests.
-//! Any other container is reported as not found, even if the engine has it.
+//! Any other container is reported as not found, even if the engine has it. Volume calls arrive on the same stream, and
+//! are passed to `volumes`.
 //!
 //! Commands and their input and output are never logged.
 
 use crate::requests::{RequestContext, RequestLimiter};
-use crate::{AgentContext, names};
+use crate::{AgentContext, names, volumes};
 use engine::{ContainerState, EngineError, ExecIo, ExecStart, ExecState, NewExec, TerminalSize};
 use futures::{StreamExt as _, TryStreamExt as _};
-use model::{NodeTls, ProbeRequest, persisted};
+use model::{NodeTls, ProbeRequest, VolumeFailure, VolumeMessage, persisted};
 use parking_lot::Mutex;
 use rpc::proto::exec as proto;
 use rpc::proto::exec::agent_message::Body;
@@ -58,7 +59,11 @@ pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Task
     let calls = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();
     let calls = calls.map_ok(|call| (call.id.clone(), Some(call)));
     let serve = |call, over_limit| serve_call(node.clone(), call, over_limit);
-    node.context.exec_limiter.serve(calls, group, "agent exec", serve).await
+    let limiter_for = |call: &proto::Call| match call.what {
+        Some(What::Volume(_)) => &node.context.volume_calls.limiter,
+        _ => &node.context.exec_limiter,
+    };
+    RequestLimiter::serve_mixed(limiter_for, calls, group, "agent exec", serve).await
 }
 
 /// Serves one call to completion.
@@ -71,7 +76,9 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
         Ok(from_manager) => from_manager.into_inner(),
         Err(status) => return tracing::debug!(call = call.id, "the exec caller disconnected: {status}"),
     };
-    let done = if over_limit {
+    let done = if let Some(What::Volume(request)) = &call.what {
+        serve_volume_call(&node, request, over_limit, &mut from_manager, &messages).await
+    } else if over_limit {
         Err(call_error(503, &format!("this node is already running {MAX_CALLS} commands; try again later")))
     } else {
         tokio::select! {
@@ -88,6 +95,37 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
     // Ending the call now would discard messages in flight. The manager ends it after reading everything.
     let read = async { while let Ok(Some(_)) = from_manager.message().await {} };
     let _ = tokio::time::timeout(IDLE_TIMEOUT, read).await;
+}
+
+/// Serves a volume call until it ends or the manager disconnects.
+async fn serve_volume_call(
+    node: &RequestContext,
+    request: &[u8],
+    over_limit: bool,
+    from_manager: &mut Streaming<proto::ManagerMessage>,
+    messages: &MessageSender,
+) -> Result<(), CallError> {
+    let encode =
+        |message: &VolumeMessage| rmp_serde::to_vec_named(message).map_err(|e| call_error(500, &e.to_string()));
+    // A progress message is skipped while the manager is not reading, because the next one replaces it.
+    let report = |progress| {
+        if let Ok(encoded) = encode(&VolumeMessage::Progress(progress)) {
+            let _ = messages.try_send(message(Body::VolumeProgress(encoded)));
+        }
+    };
+    let result = if over_limit {
+        Err(volumes::too_many_calls())
+    } else {
+        let disconnected = async { while let Ok(Some(_)) = from_manager.message().await {} };
+        tokio::select! {
+            biased;
+            () = disconnected => return Ok(()),
+            () = root_ca_changed(&node.context) => Err(VolumeFailure::transient("the swarm's root CA was rotated")),
+            result = volumes::serve(node, request, report) => result,
+        }
+    };
+    let _disconnected = messages.send(message(Body::VolumeResult(encode(&VolumeMessage::Result(result))?))).await;
+    Ok(())
 }
 
 /// Resolves when this node gets a certificate from a different root CA.
@@ -109,7 +147,10 @@ async fn execute(
 ) -> Result<(), CallError> {
     let engine = &node.context.engine;
     let body = match operation {
-        None => return Err(call_error(501, "this node does not support the request: upgrade it")),
+        // `serve_call` handles volume calls itself.
+        None | Some(What::Volume(_)) => {
+            return Err(call_error(501, "this node does not support the request: upgrade the node"));
+        }
         Some(What::Inspect(request)) => {
             let container = own_container(node, &request.container_id).await?;
             let json = engine.describe_container(&container.id, MAX_DESCRIPTION_BYTES).await?;
@@ -117,7 +158,7 @@ async fn execute(
         }
         Some(What::Create(request)) => {
             let container = own_container(node, &request.container_id).await?;
-            tracing::info!(container = container.name, "running a command in the container for a manager");
+            tracing::info!(container = container.name, "running a command in the container at a manager's request");
             Body::Created(engine.exec_create(&container.id, &new_exec(request)).await?)
         }
         Some(What::Look(request)) => Body::State(state_to_proto(own_exec(node, &request.exec_id).await?)),

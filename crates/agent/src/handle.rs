@@ -140,6 +140,11 @@ impl WorkerHandle {
         live.flat_map(|t| &t.attachments).map(|at| at.network.clone()).collect()
     }
 
+    /// Returns the keys of the images of all tasks, including those that have ended.
+    pub(crate) fn image_keys(&self) -> BTreeSet<String> {
+        self.view.lock().iter().filter_map(|t| t.spec.container()).map(|c| model::image_key(&c.image)).collect()
+    }
+
     /// Returns one of this node's tasks, with its local status.
     pub(crate) fn task(&self, id: &TaskId) -> Option<Task> {
         let view = self.view.lock();

@@ -17,6 +17,8 @@
 //! - `worker` holds the assignment set and every task's status, and writes them to disk before acting on them.
 //! - One `runner` per task (or `plugin` runner for a plugin task) executes the decisions of the pure [`step`] function.
 //! - `watcher` follows the engine's events.
+//! - `volumes` serves the managers' requests to move, back up, restore and remove volumes.
+//! - `images` removes unused images that the swarm pulled, and `disk` watches the free disk space.
 //! - `session` communicates with the managers while the engine is available.
 
 #![forbid(unsafe_code)]
@@ -26,8 +28,10 @@ mod assignment_set;
 mod attach;
 mod attachable;
 mod connector;
+mod disk;
 mod exec;
 mod handle;
+mod images;
 mod logs;
 mod names;
 mod networks;
@@ -43,6 +47,7 @@ pub mod step;
 #[cfg(test)]
 mod testing;
 mod validate;
+mod volumes;
 mod watcher;
 mod worker;
 
@@ -117,8 +122,12 @@ pub(crate) struct AgentContext {
     pub(crate) engine_unavailable: watch::Sender<bool>,
     /// How many times the watcher lost or failed to reach the engine.
     pub(crate) engine_losses: AtomicU64,
+    /// Whether the engine's disk is nearly full.
+    pub(crate) disk_full: watch::Sender<bool>,
+    pub(crate) images: images::PulledImages,
     pub(crate) connector: Arc<dyn ManagerConnector>,
     pub(crate) exec_limiter: requests::RequestLimiter,
+    pub(crate) volume_calls: volumes::VolumeCalls,
     pub(crate) plugins: plugin::PluginLocks,
     pub(crate) networks: attach::EngineNetworks,
 }
@@ -192,19 +201,23 @@ impl Agent {
         let (exec_limiter, plugins) = (exec::new_limiter(), plugin::PluginLocks::default());
         let (engine_unavailable, networks) = (watch::Sender::new(false), attach::EngineNetworks::new(networks));
         let engine_losses = AtomicU64::new(0);
+        let images = images::PulledImages::read(&*disk, &config.state_file).await;
+        let group = tasks.child();
         let context = AgentContext {
             config,
             env,
             engine,
             engine_unavailable,
             engine_losses,
+            disk_full: watch::Sender::new(false),
+            images,
             connector,
             exec_limiter,
+            volume_calls: volumes::VolumeCalls::new(group.clone()),
             plugins,
             networks,
         };
         let context = Arc::new(context);
-        let group = tasks.child();
         let view = Arc::new(Mutex::new(Vec::new()));
         let (network_state, network_state_rx) = watch::channel(network_state);
         let parts = worker::WorkerInit { saved, network_state, view: Arc::clone(&view) };
@@ -219,6 +232,7 @@ impl Agent {
         );
         group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
         group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
+        group.spawn("agent disk space", disk::watch(Arc::clone(&context)));
         group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));
         group.spawn_graceful("agent session", session::run(context, handle, info, group.clone()));
         Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle })
@@ -269,6 +283,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     } else {
         state_file::write(disk, file, None, Vec::new(), plugins.clone()).await
     };
+    let cleared = cleared.and(images::forget_all(disk, file).await);
     // A leftover file is harmless: it only names tasks that no longer exist.
     if let Err(error) = cleared.and(disk.remove(&networks::file_path(file)).await) {
         tracing::warn!("failed to clear the assignments in {}: {error}", file.display());

@@ -51,6 +51,20 @@ impl RequestLimiter {
     where
         A: Future<Output = ()> + Send + 'static,
     {
+        RequestLimiter::serve_mixed(|_| self, incoming, group, name, handler).await
+    }
+
+    /// Like [`RequestLimiter::serve`], for a stream with several kinds of requests that have separate limits.
+    pub(crate) async fn serve_mixed<'a, R, A>(
+        limiter_for: impl Fn(&R) -> &'a RequestLimiter,
+        incoming: impl Stream<Item = Result<(String, Option<R>), Status>>,
+        group: &Tasks,
+        name: &'static str,
+        handler: impl Fn(R, bool) -> A,
+    ) -> Result<(), Status>
+    where
+        A: Future<Output = ()> + Send + 'static,
+    {
         let mut incoming = pin!(incoming);
         let mut in_flight: BTreeMap<String, JoinHandle<()>> = BTreeMap::new();
         while let Some((id, request)) = incoming.try_next().await? {
@@ -62,7 +76,7 @@ impl RequestLimiter {
             };
             // Sending an error response also takes a stream, and therefore a permit. If none is left, drop the request:
             // the manager then reports that this node did not respond.
-            let Some((permit, over_limit)) = self.try_acquire() else { continue };
+            let Some((permit, over_limit)) = limiter_for(&request).try_acquire() else { continue };
             let response = handler(request, over_limit);
             let task = group.spawn(name, async move {
                 response.await;

@@ -269,9 +269,10 @@ impl Runner {
     async fn inspect(&mut self, task: &Task) -> Result<ObservedContainer, EngineError> {
         if let Some(id) = &self.container {
             let known = self.context.engine.inspect(id).await?;
-            // A tool such as Watchtower may have replaced the container with one of the same name, possibly from
-            // another image. A live task does not adopt the replacement. An ended task looks for it in order to stop
-            // it, because no container may run under that task's name.
+            // A tool such as Watchtower may have replaced the container with a new container of the same name, possibly
+            // from another image. While the task is live, the runner does not adopt the replacement. Once the task has
+            // ended, the runner looks for the replacement and stops it, because no container may run under the name of
+            // a task that has ended.
             let is_running = known.as_ref().is_some_and(|container| container.phase == ContainerPhase::Running);
             if is_running || !self.status.state.is_terminal() {
                 return Ok(known.map_or(ObservedContainer::Absent, ObservedContainer::Present));
@@ -326,8 +327,11 @@ impl Runner {
         let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;
         let mut container = names::new_container(&directive.task, &config.node_id, spec.into_owned());
         socket::substitute_api_socket(&directive.task, config.api_socket.as_deref(), &mut container.spec);
+        if !self.required_volumes_exist(directive, &container.spec.mounts).await? {
+            return Ok(());
+        }
         let auth = container.spec.registry_auth.as_ref().map(|a| a.0.as_str());
-        let pull = engine.pull(&container.spec.image, auth);
+        let pull = crate::images::pull(&context, &container.spec.image, auth);
         if self.await_slow_call(directive, "pulling the image", None, pull).await?.is_none() {
             return Ok(());
         }
@@ -338,6 +342,10 @@ impl Runner {
             return Ok(());
         };
         container.files = files;
+        // Check again, because a volume may have been pruned during the pull.
+        if !self.required_volumes_exist(directive, &container.spec.mounts).await? {
+            return Ok(());
+        }
         let permit = self.acquire_permit().await;
         if !self.directives.borrow().goal.is_live() {
             return Ok(());

@@ -6,7 +6,7 @@ use crate::handle::WorkerHandle;
 use crate::outbox::MAX_BATCH;
 use crate::requests::RequestContext;
 use crate::standalone::ManagerSession;
-use crate::{AgentContext, RoutedService, Routing, SessionInfo, exec, logs};
+use crate::{AgentContext, RoutedService, Routing, SessionInfo, exec, images, logs};
 use model::{Availability, NodeDescription, NodeTls, RaftTicks, Role, SharedKey};
 use parking_lot::Mutex;
 use rpc::proto::dispatcher as proto;
@@ -192,6 +192,7 @@ impl Session {
         let node = RequestContext { context, worker, channel: channel.clone() };
         let logs = keep_listening("log subscriptions", || logs::listen(&node, &session_id, &session_tasks));
         let calls = keep_listening("calls", || exec::listen(&node, &session_id, group));
+        let cleanup = images::clean_up(&self.context, &self.worker, client(&channel), &session_id);
         let ended = tokio::select! {
             biased;
             () = group.stopped() => SessionEnd::Stopping,
@@ -204,6 +205,7 @@ impl Session {
             () = self.context.connector.outdated() => SessionEnd::Outdated,
             never = logs => match never {},
             never = calls => match never {},
+            never = cleanup => match never {},
         };
         session_tasks.stop();
         if let SessionEnd::Stopping = ended {
@@ -235,7 +237,8 @@ impl Session {
         self.context.networks.node.set_mapped_hosts_dir(self.context.engine.mapped_hosts_dir());
         let routes = self.context.networks.node.routes().await;
         let proxy_error = self.context.networks.node.proxy_error.borrow().clone();
-        NodeDescription { routes, proxy_error, ..self.context.config.describe(engine, tls) }
+        let is_disk_full = *self.context.disk_full.borrow();
+        NodeDescription { routes, proxy_error, is_disk_full, ..self.context.config.describe(engine, tls) }
     }
 
     fn apply_session_message(&self, message: proto::SessionMessage) {
@@ -307,6 +310,7 @@ impl Session {
     async fn send_description_changes(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> SessionEnd {
         let mut tls = self.context.connector.tls();
         let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
+        let mut disk_full = self.context.disk_full.subscribe();
         loop {
             let sent = self.description.lock().clone();
             // Wait only if the TLS information is unchanged. A change made before this loop subscribed must be sent
@@ -319,6 +323,7 @@ impl Session {
                     biased;
                     () = tls_changed(&mut tls) => {}
                     _ = proxy_error.wait_for(|error| *error != sent.proxy_error) => {}
+                    _ = disk_full.wait_for(|is_full| *is_full != sent.is_disk_full) => {}
                     () = wait => {}
                 }
             }

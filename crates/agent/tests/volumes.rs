@@ -2,8 +2,8 @@
 //! They run in virtual time.
 
 use crate::common::{Fixture, task, task_id, with_desired};
-use engine::EngineError;
 use engine::embedded::EngineCall;
+use engine::{EngineError, Volumes as _};
 use model::{Mount, MountKind, Task, TaskState, testing};
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,4 +121,23 @@ async fn deliberate_sharing_does_not_wait() {
 async fn status_lists_anonymous_volumes() {
     let fixture = world_running(vec![writer(1, 1, "")]).await;
     assert_eq!(fixture.manager().status(&task_id(1)).container.unwrap().anonymous_volumes, ["/data"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn container_is_not_created_while_a_required_volume_is_missing() {
+    let rows: model::VolumeName = "rows".parse().unwrap();
+    let needs_rows = |n| Task { required_volumes: vec![rows.clone()], ..writer(n, 1, "rows") };
+    let reports = |w: &Fixture, n| w.manager().status(&task_id(n)).err.contains("`swarmlite volume restore rows`");
+    let fixture = Fixture::started(1).await;
+    fixture.manager().assign(1, vec![needs_rows(1), Task { job_iteration: Some(1), ..needs_rows(3) }]);
+    fixture.until("both tasks report the missing volume", |w| reports(w, 1) && reports(w, 3)).await;
+    fixture.until_state(3, TaskState::Rejected).await;
+
+    fixture.manager().assign(1, vec![with_desired(needs_rows(1), TaskState::Shutdown), needs_rows(2)]);
+    fixture.until_state(1, TaskState::Shutdown).await;
+    fixture.until("the next task waits too", |w| reports(w, 2)).await;
+    assert!(fixture.engine.volume(&rows).await.unwrap().is_none());
+
+    fixture.engine.volume_create(&rows, &[].into()).await.unwrap();
+    until_second_runs_alone(&fixture).await;
 }

@@ -68,10 +68,9 @@ pub struct ServerVersion {
     pub build_time: String,
 }
 
-/// The API of one node. Cloning is cheap. Each handle also carries the name of the caller to which its changes are
-/// attributed (empty for the local socket).
+/// The API of one node. Cloning is cheap. Each handle also carries the caller to which its changes are attributed.
 #[derive(Clone)]
-pub struct Api(Arc<Inner>, Arc<str>);
+pub struct Api(Arc<Inner>, Arc<Caller>);
 
 struct Inner {
     deps: ApiDeps,
@@ -108,7 +107,7 @@ impl Api {
             dry_run: None,
             event_history,
         };
-        Api(Arc::new(inner), Arc::default())
+        Api(Arc::new(inner), Arc::new(Caller::local()))
     }
 
     /// Returns a copy of this API that records its changes in `dry_run` instead of applying them.
@@ -130,7 +129,7 @@ impl Api {
 
     /// Returns a copy of this API that attributes its changes to `caller`.
     fn on_behalf_of(&self, caller: &Caller) -> Api {
-        Api(self.0.clone(), caller.name.as_str().into())
+        Api(self.0.clone(), Arc::new(caller.clone()))
     }
 
     fn deps(&self) -> &ApiDeps {

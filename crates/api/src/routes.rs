@@ -4,6 +4,7 @@
 //! To add a route, add an entry here and write the handler that it names. In an entry's closure, `r` is the request,
 //! and the last argument is the value of the first path parameter: an object's ID or name, as the client sent it.
 
+use crate::extensions::volumes::{operations, records};
 use crate::handlers::logs::LogTarget;
 use crate::handlers::networks::endpoints;
 use crate::transport::caller::AccessLevel::{self, Admin, Viewer};
@@ -150,6 +151,22 @@ pub static TABLE: &[ApiRoute] = &[
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
     write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
+    write("POST", "/swarmlite/backup/upload", Admin, |api, _, _| Box::pin(operations::start_state_backup(api))),
+    read("GET", "/swarmlite/volumes", Viewer, |api, r, _| Box::pin(records::list(api, r))),
+    read("GET", "/swarmlite/volumes/{id}", Viewer, |api, r, id| Box::pin(records::inspect(api, r, id))),
+    // Makes a node contact the backup repository with the swarm's credentials.
+    read("GET", "/swarmlite/volumes/{id}/backups", Admin, |api, r, id| Box::pin(records::backups(api, r, id))),
+    write("DELETE", "/swarmlite/volumes/{id}", Admin, |api, r, id| Box::pin(operations::start_remove(api, r, id))),
+    plannable("POST", "/swarmlite/volumes/{id}/move", Admin, |api, r, id| Box::pin(operations::start_move(api, r, id))),
+    write("POST", "/swarmlite/volumes/{id}/backup", Admin, |api, _, id| Box::pin(operations::start_backup(api, id))),
+    write("POST", "/swarmlite/volumes/{id}/restore", Admin, |api, r, id| {
+        Box::pin(operations::start_restore(api, r, id))
+    }),
+    read("GET", "/swarmlite/volume-operations", Viewer, |api, r, _| Box::pin(operations::list(api, r))),
+    read("GET", "/swarmlite/volume-operations/{id}", Viewer, |api, r, id| Box::pin(operations::inspect(api, r, id))),
+    write("POST", "/swarmlite/volume-operations/{id}/cancel", Admin, |api, _, id| {
+        Box::pin(operations::cancel(api, id))
+    }),
     // --- the local engine ---
     both("GET", "/containers/json", Viewer, |api, r, _| Box::pin(containers::list(api, r))),
     both("POST", "/containers/create", Admin, |api, r, _| Box::pin(endpoints::create(api, r))),

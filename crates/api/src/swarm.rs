@@ -10,7 +10,9 @@ use control::change::cluster::NewRoot;
 use docker_api::{Failure, errors};
 use exec::{ExecError, ExecRequest, ExecResponse};
 use futures::stream::BoxStream;
-use model::{Availability, ClusterId, NodeId, ProbeReport, ProbeRequest, TaskId};
+use model::{
+    Availability, ClusterId, NodeId, ProbeReport, ProbeRequest, TaskId, VolumeFailure, VolumeRequest, VolumeResponse,
+};
 use networks::NetworkView;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -88,6 +90,11 @@ pub trait Swarm: Send + Sync + 'static {
     /// own tasks.
     async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         Err(ExecError { status: 503, message: format!("node {} is not available", request.node) })
+    }
+    /// Sends a node a request about its volumes that is not part of an operation. The caller sets the timeout: dropping
+    /// the future abandons the request.
+    async fn call_volume(&self, _node: &NodeId, _request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
+        Err(VolumeFailure::transient("the node is not available"))
     }
 }
 

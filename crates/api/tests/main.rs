@@ -35,5 +35,6 @@ mod strict_fields;
 mod support;
 mod swarm_ca;
 mod validate;
+mod volume_operations;
 mod volumes;
 mod watch;

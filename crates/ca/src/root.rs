@@ -39,7 +39,7 @@ pub fn describe_root(roots_pem: &str) -> Option<RootDescription> {
 pub(crate) fn root_certificates(roots_pem: &str) -> Result<Vec<CertificateDer<'static>>, InvalidRoot> {
     let found = parse_blocks(roots_pem, "CERTIFICATE").map_err(|e| InvalidRoot(e.to_string()))?;
     if found.is_empty() || found.len() > ROOTS_MAX {
-        return Err(InvalidRoot(format!("there are {} root certificates, not 1 to {ROOTS_MAX}", found.len())));
+        return Err(InvalidRoot(format!("there are {} root certificates; expected 1 to {ROOTS_MAX}", found.len())));
     }
     found.into_iter().map(root_from_der).collect()
 }

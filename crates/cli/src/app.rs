@@ -1,13 +1,15 @@
 //! The command tree, and dispatch from a parsed command line to its command.
 
-use crate::client::{Client, DEFAULT_HOST, Host};
+use crate::client::{Client, Host};
 use crate::commands::{
     backup, completion, config, dashboard, events, info, network, node, secret, service, simulate, stack, swarm,
-    system, version, why,
+    system, version, volume, why,
 };
 use crate::context::Context;
 use crate::error::CliError;
-use crate::tls::{Tls, TlsArgs};
+use crate::ssh::dial_stdio;
+use crate::target::TargetArgs;
+use crate::tls::{Tls, TlsArgs, TlsFiles};
 use crate::{daemon, dev, help, opts, usage};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use seams::Tasks;
@@ -33,9 +35,8 @@ pub(crate) struct Cli {
 
 #[derive(Args, Debug)]
 struct GlobalArgs {
-    /// Daemon socket to connect to
-    #[arg(short = 'H', long = "host", env = "SWARMLITE_HOST", default_value = DEFAULT_HOST, value_name = "HOST")]
-    host: String,
+    #[command(flatten)]
+    target: TargetArgs,
     /// Print debug messages
     #[arg(short = 'D', long = "debug")]
     debug: bool,
@@ -53,6 +54,9 @@ enum Command {
     /// Run the HTTP reverse proxy for services with routes (started by the daemon, and outlives it)
     #[command(hide = true)]
     Proxy(Box<daemon::ProxyArgs>),
+    /// Relay connections from standard input to the daemon (started over SSH by `-H ssh://`)
+    #[command(hide = true)]
+    DialStdio(dial_stdio::DialStdioArgs),
     /// Manage the swarm's settings, join tokens and certificates
     #[command(subcommand)]
     Swarm(swarm::SwarmCommand),
@@ -74,6 +78,9 @@ enum Command {
     /// Manage networks
     #[command(subcommand)]
     Network(network::NetworkCommand),
+    /// List, move, back up and restore the volumes of services
+    #[command(subcommand)]
+    Volume(volume::VolumeCommand),
     /// Manage services
     #[command(subcommand)]
     Service(service::ServiceCommand),
@@ -182,6 +189,14 @@ fn run(cli: Cli) -> ExitCode {
 
 async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let Cli { global, command } = cli;
+    let target = global.target.clone().or_env(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()));
+    match &command {
+        // Only flags count for these two, so that they work in a shell that is set up for a remote swarm.
+        Command::Daemon(_) => global.target.require_local("daemon")?,
+        Command::Dev(_) => global.target.require_local("dev")?,
+        Command::Restore(_) => target.require_local("restore")?,
+        _ => {}
+    }
     // Commands that need no daemon run first, so that an invalid SWARMLITE_HOST does not affect them.
     match command {
         Command::Daemon(args) => return Ok(daemon::run(*args, global.debug).await),
@@ -191,24 +206,40 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         Command::Man(args) => return completion::man(&args).map(|()| ExitCode::SUCCESS),
         _ => {}
     }
-    let files = global.tls.files(|name| std::env::var(name).ok());
-    let host = Host::parse(&global.host, files.is_some()).map_err(|e| CliError::text(e.to_string()))?;
+    let endpoint = target.endpoint(node_command(&command)).await?;
+    let context_files = endpoint.tls_directory.as_deref().map(TlsFiles::in_directory);
+    let files = context_files.or_else(|| global.tls.files(|name| std::env::var(name).ok()));
+    let host = Host::parse(&endpoint.host, files.is_some()).map_err(|e| CliError::text(e.to_string()))?;
     let env = seams::real::env();
     let tasks = Tasks::new();
-    // Like `docker`, ignore the TLS files for a Unix socket.
+    // Like `docker`, ignore the TLS files for a Unix socket and for SSH.
     let tls = match (&host, &files) {
         (Host::Tls { .. }, Some(files)) => Some(Tls::load(files, &*env.disk).await?),
         _ => None,
     };
-    let client = Client::new(host, tls, env.net, tasks.clone());
+    let client = Client::new(host, tls, env.net, tasks.clone()).with_fallbacks(endpoint.fallbacks);
     let ctx = Context { client, clock: env.clock, disk: env.disk, registry_timeouts: Default::default() };
     let result = client_command(&ctx, command).await;
     tasks.stop();
     result.map(|()| ExitCode::SUCCESS)
 }
 
+/// Returns the name of a command that acts on the node that receives it, rather than on the whole swarm.
+fn node_command(command: &Command) -> Option<&'static str> {
+    use swarm::SwarmCommand;
+    match command {
+        Command::Init(_) | Command::Swarm(SwarmCommand::Init(_)) => Some("init"),
+        Command::Join(_) | Command::Swarm(SwarmCommand::Join(_)) => Some("join"),
+        Command::Leave(_) | Command::Swarm(SwarmCommand::Leave(_)) => Some("leave"),
+        Command::Swarm(SwarmCommand::Unlock(_)) => Some("swarm unlock"),
+        Command::Restore(_) => Some("restore"),
+        _ => None,
+    }
+}
+
 async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError> {
     match command {
+        Command::DialStdio(args) => dial_stdio::run(ctx, args).await,
         Command::Swarm(command) => swarm::run(ctx, command).await,
         Command::Init(args) => swarm::run(ctx, swarm::SwarmCommand::Init(args)).await,
         Command::Join(args) => swarm::run(ctx, swarm::SwarmCommand::Join(args)).await,
@@ -217,6 +248,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Secret(command) => secret::run(ctx, command).await,
         Command::Config(command) => config::run(ctx, command).await,
         Command::Network(command) => network::run(ctx, command).await,
+        Command::Volume(command) => volume::run(ctx, command).await,
         Command::Service(command) => service::run(ctx, command).await,
         Command::Stack(command) => stack::run(ctx, command).await,
         Command::Task(why::TaskCommand::Why(args)) => why::run(ctx, "tasks", args).await,

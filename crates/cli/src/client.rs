@@ -1,7 +1,8 @@
-//! A client of the Docker Engine HTTP API, over a Unix socket, TCP with mutual TLS, or loopback TCP.
+//! A client of the Docker Engine HTTP API, over a Unix socket, SSH, TCP with mutual TLS, or loopback TCP.
 
 mod hijack;
 
+use crate::ssh::{Destination, InvalidDestination, SshError, Tunnel};
 use crate::tls::Tls;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt as _, Full};
@@ -38,6 +39,8 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 pub(crate) enum Host {
     /// A Unix socket.
     Unix(PathBuf),
+    /// A Unix socket on a machine that is reached over SSH.
+    Ssh(Box<Destination>),
     /// A loopback TCP port, without TLS.
     Tcp(SocketAddr),
     /// A TCP port with TLS, on any host.
@@ -52,14 +55,17 @@ pub(crate) enum Host {
 /// The error for a string that is not a valid [`Host`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidHost {
-    /// Neither `unix://` nor `tcp://`.
+    /// A malformed `ssh://` address.
+    #[error(transparent)]
+    Ssh(#[from] InvalidDestination),
+    /// Any other malformed address.
     #[error(
-        "invalid host `{0}`: expected unix:///path/to/socket or tcp://HOST:PORT (a remote host requires --tlsverify)"
+        "invalid host `{0}`: expected unix:///path/to/socket, ssh://USER@HOST or tcp://HOST:PORT (a remote host requires --tlsverify)"
     )]
     Syntax(String),
     /// Plain TCP to a remote host would be neither encrypted nor authenticated.
     #[error(
-        "invalid host `{0}`: without --tlsverify, tcp:// is allowed only for loopback addresses (127.0.0.1, [::1], localhost) because the connection is not encrypted; use --tlsverify with the daemon's --api-addr, or forward the remote socket, for example with `ssh -L /tmp/swarmlite.sock:/run/swarmlite.sock HOST`"
+        "invalid host `{0}`: without --tlsverify, tcp:// is allowed only for loopback addresses (127.0.0.1, [::1], localhost) because the connection is not encrypted; use --tlsverify with the daemon's --api-addr, or use ssh://USER@HOST"
     )]
     Remote(String),
 }
@@ -76,6 +82,9 @@ pub(crate) enum ClientError {
          user who may write to that socket"
     )]
     Denied(Host),
+    /// The daemon could not be reached over SSH, so the request was not sent.
+    #[error(transparent)]
+    Ssh(#[from] SshError),
     /// The connection was accepted, but the TLS handshake failed.
     #[error(
         "cannot connect to the Swarmlite daemon at {host}: {reason}. Mutual TLS is required: --tlscacert must be the CA that signed the daemon's certificate, and --tlscert (with --tlskey) must be signed by the CA in the daemon's --api-tls-ca"
@@ -126,10 +135,13 @@ pub(crate) enum ClientError {
     },
 }
 
-/// Sends requests to one daemon. Each request opens a new connection, which is cheap on the same host.
+/// Sends requests to one daemon. Each request opens a new connection, which is cheap on the same host and
+/// within an SSH tunnel.
 #[derive(Clone)]
 pub(crate) struct Client {
     host: Host,
+    /// Present if `host` is an SSH host.
+    tunnel: Option<Arc<Tunnel>>,
     tls: Option<Tls>,
     net: Arc<dyn Net>,
     tasks: Tasks,
@@ -155,6 +167,7 @@ impl Host {
         let form = || InvalidHost::Syntax(text.to_owned());
         match text.split_once("://") {
             Some(("unix", path)) if path.starts_with('/') => Ok(Host::Unix(path.into())),
+            Some(("ssh", _)) => Ok(Host::Ssh(Box::new(text.parse()?))),
             Some(("tcp", address)) => {
                 let address = address.trim_end_matches('/');
                 let (host, port) = address.rsplit_once(':').ok_or_else(form)?;
@@ -179,6 +192,7 @@ impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Host::Unix(path) => write!(f, "unix://{}", path.display()),
+            Host::Ssh(destination) => f.write_str(&destination.url()),
             Host::Tcp(address) => write!(f, "tcp://{address}"),
             Host::Tls { name, port } if name.contains(':') => write!(f, "tcp://[{name}]:{port}"),
             Host::Tls { name, port } => write!(f, "tcp://{name}:{port}"),
@@ -201,7 +215,20 @@ impl Client {
     /// Creates a client for the daemon at `host`. `tls` is used if the host requires it. Stopping `tasks` closes the
     /// connections.
     pub(crate) fn new(host: Host, tls: Option<Tls>, net: Arc<dyn Net>, tasks: Tasks) -> Client {
-        Client { host, tls, net, tasks }
+        Client { host, tunnel: None, tls, net, tasks }.with_fallbacks(Vec::new())
+    }
+
+    /// Sets the managers to try in order if an SSH host is unavailable.
+    pub(crate) fn with_fallbacks(mut self, fallbacks: Vec<Destination>) -> Client {
+        if let Host::Ssh(first) = &self.host {
+            self.tunnel = Some(Arc::new(Tunnel::new((**first).clone(), fallbacks, self.tasks.clone())));
+        }
+        self
+    }
+
+    /// Returns the address of the daemon in use, which is that of a fallback after a failover.
+    pub(crate) fn host(&self) -> Host {
+        self.tunnel.as_ref().map_or_else(|| self.host.clone(), |tunnel| Host::Ssh(Box::new(tunnel.destination())))
     }
 
     /// Sends a `GET` request and decodes the JSON response.
@@ -255,10 +282,15 @@ impl Client {
 
     /// Returns the daemon's `Server` header, such as `Swarmlite/0.1.0 (linux)`, or an empty string if there is none.
     pub(crate) async fn server_name(&self) -> Result<String, ClientError> {
+        self.ping_header("server").await
+    }
+
+    /// Returns a header of the daemon's response to a ping, or an empty string if there is none.
+    pub(crate) async fn ping_header(&self, name: &str) -> Result<String, ClientError> {
         let send = self.send("GET", "/_ping", &[], Bytes::new(), &[]);
         let response = self.with_timeout(RESPONSE_TIMEOUT, "GET /_ping", send).await?;
-        let name = response.headers().get(http::header::SERVER).and_then(|v| v.to_str().ok());
-        Ok(name.unwrap_or_default().to_owned())
+        let value = response.headers().get(name).and_then(|v| v.to_str().ok());
+        Ok(value.unwrap_or_default().to_owned())
     }
 
     /// Returns whether the daemon is Swarmlite's rather than Docker's.
@@ -291,7 +323,7 @@ impl Client {
         let response = self.with_timeout(RESPONSE_TIMEOUT, &operation, send).await?;
         let content_type = response.headers().get(http::header::CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let content_type = content_type.unwrap_or_default().to_owned();
-        Ok(ResponseStream { content_type, body: response.into_body(), host: self.host.clone(), operation })
+        Ok(ResponseStream { content_type, body: response.into_body(), host: self.host(), operation })
     }
 
     async fn request_buffered(
@@ -317,6 +349,10 @@ impl Client {
         operation: &str,
         work: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
+        // The login has its own timeout, because the user may have to answer prompts.
+        if let Some(tunnel) = &self.tunnel {
+            tunnel.open().await?;
+        }
         let work = tokio::time::timeout(timeout, work);
         tokio::pin!(work);
         let done = match tokio::time::timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut work).await {
@@ -332,7 +368,7 @@ impl Client {
             }
         };
         done.unwrap_or_else(|_| {
-            Err(ClientError::Timeout { host: self.host.clone(), operation: operation.to_owned(), after: timeout })
+            Err(ClientError::Timeout { host: self.host(), operation: operation.to_owned(), after: timeout })
         })
     }
 
@@ -346,7 +382,7 @@ impl Client {
     ) -> Result<http::Response<Incoming>, ClientError> {
         let operation = format!("{method} {path}");
         let broken =
-            |reason: String| ClientError::Connection { host: self.host.clone(), operation: operation.clone(), reason };
+            |reason: String| ClientError::Connection { host: self.host(), operation: operation.clone(), reason };
         let io = TokioIo::new(self.connect().await?);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(io).await.map_err(|e| broken(e.to_string()))?;
@@ -370,7 +406,7 @@ impl Client {
             // A TLS port responds to plain HTTP with an alert, which does not parse as HTTP.
             (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port requires TLS, use --tlsverify")),
             // The server verifies the client certificate only after the client has finished its side of the handshake.
-            (_, Some(reason)) => ClientError::Tls { host: self.host.clone(), reason },
+            (_, Some(reason)) => ClientError::Tls { host: self.host(), reason },
             _ => broken(e.to_string()),
         })?;
         if response.status().is_success() {
@@ -384,8 +420,12 @@ impl Client {
 
     /// Opens a connection to the daemon.
     pub(crate) async fn connect(&self) -> Result<BoxStream, ClientError> {
+        if let Some(tunnel) = &self.tunnel {
+            return Ok(tunnel.connect().await?);
+        }
         let connecting = async {
             match &self.host {
+                Host::Ssh(_) => unreachable!("an SSH host has a tunnel"),
                 Host::Unix(path) => Ok(Box::new(tokio::net::UnixStream::connect(path).await?) as BoxStream),
                 Host::Tcp(address) => self.net.connect(*address).await,
                 Host::Tls { name, port } => self.connect_by_name(name, *port).await,
@@ -399,7 +439,7 @@ impl Client {
             _ => ClientError::NoDaemon(self.host.clone()),
         })?;
         let (Host::Tls { name, .. }, Some(tls)) = (&self.host, &self.tls) else { return Ok(stream) };
-        let no_tls = |reason: String| ClientError::Tls { host: self.host.clone(), reason };
+        let no_tls = |reason: String| ClientError::Tls { host: self.host(), reason };
         match tokio::time::timeout(CONNECT_TIMEOUT, tls.connect(name, stream)).await {
             Ok(done) => done.map_err(|e| no_tls(e.to_string())),
             Err(_) => Err(no_tls(format!("TLS handshake timed out after {CONNECT_TIMEOUT:?}"))),
@@ -422,7 +462,7 @@ impl Client {
         let mut bytes = BytesMut::new();
         while let Some(frame) = body.frame().await {
             let broken = |e: hyper::Error| ClientError::Connection {
-                host: self.host.clone(),
+                host: self.host(),
                 operation: operation.to_owned(),
                 reason: e.to_string(),
             };
@@ -537,7 +577,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn parsed_hosts_round_trip(text in "(unix://|tcp://)?[-a-z0-9.:/\\[\\]@ %]{0,40}", tls: bool) {
+        fn parsed_hosts_round_trip(text in "(unix://|tcp://|ssh://)?[-a-z0-9.:/\\[\\]@ %]{0,40}", tls: bool) {
             if let Ok(host) = Host::parse(&text, tls) {
                 proptest::prop_assert_eq!(Host::parse(&host.to_string(), tls), Ok(host));
             }

@@ -477,7 +477,7 @@ async fn set_up(args: DaemonArgs, debug: bool) -> Result<ResolvedSettings, Setti
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, limit = limit.current, "failed to raise the open file limit; it restricts the number of connections");
+        tracing::warn!(%error, limit = limit.current, "failed to raise the open file limit; the current limit caps the number of connections");
     }
 }
 

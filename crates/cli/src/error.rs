@@ -24,6 +24,8 @@ pub(crate) enum CliError {
 pub(crate) const EXIT_USAGE: u8 = 125;
 /// Docker's exit code for an invalid template (`EX_USAGE`).
 const EXIT_TEMPLATE: u8 = 64;
+/// The shell's exit code for SIGINT.
+pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 /// The shell's exit code for SIGPIPE, which is how Docker exits when its output is closed.
 pub(crate) const EXIT_PIPE: u8 = 141;
 

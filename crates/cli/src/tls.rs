@@ -63,6 +63,15 @@ impl TlsArgs {
     }
 }
 
+// === impl TlsFiles ===
+
+impl TlsFiles {
+    /// Returns the files with Docker's default names in `directory`.
+    pub(crate) fn in_directory(directory: &Path) -> TlsFiles {
+        TlsFiles { ca: directory.join("ca.pem"), cert: directory.join("cert.pem"), key: directory.join("key.pem") }
+    }
+}
+
 // === impl Tls ===
 
 impl Tls {

@@ -223,3 +223,33 @@ fn network_check_and_why_diagnose_problems() {
     assert!(found.contains("worker2 is unavailable (its daemon was stopped): ") && code == Some(1), "{found}");
     dev.ok(&["down"]);
 }
+
+#[test]
+fn volume_is_listed_moved_and_removed() {
+    let dev = DevCluster::new("dev-volume");
+    dev.ok(&["up", "--managers", "1", "--workers", "1", "--engine", "embedded"]);
+    let expect = |line: &str, code: i32, parts: &[&str]| {
+        let (stdout, stderr, actual) = dev.swarmlite(&line.split(' ').collect::<Vec<_>>());
+        let output = stdout + &stderr;
+        assert!(actual == Some(code) && parts.iter().all(|part| output.contains(part)), "{line}: {actual:?} {output}");
+        output
+    };
+    let listed = || expect("volume ls --format {{.Name}}|{{.Node}}|{{.Services}}|{{.StaleCopies}}", 0, &[]);
+    expect("node update --availability pause manager1", 0, &[]);
+    expect("service create -q --name db --update-monitor 100ms --mount src=rows,dst=/data db:1", 0, &[]);
+    expect("node update --availability active manager1", 0, &[]);
+    assert_eq!(listed(), "rows|worker1|db|\n");
+
+    expect("volume move nothing manager1", 1, &["nothing"]);
+    expect("volume move rows nowhere", 1, &["nowhere"]);
+    expect("volume backup rows", 1, &["backup-repository"]);
+    expect("volume move --plan rows manager1", 2, &["TO COPY", "worker1 -> manager1"]);
+    assert_eq!(listed(), "rows|worker1|db|\n");
+
+    let outcome = ["from node worker1 to node manager1", "stays on node worker1", "Service db is running."];
+    expect("volume move rows manager1", 0, &outcome);
+    assert_eq!(listed(), "rows|manager1|db|worker1\n");
+    expect("volume rm --force rows", 1, &["db"]);
+    expect("volume rm --stale rows", 0, &["Deleted volume rows on node worker1."]);
+    assert_eq!(listed(), "rows|manager1|db|\n");
+}

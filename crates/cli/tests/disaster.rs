@@ -102,12 +102,16 @@ fn restore_recovers_services_and_secrets() {
     let key = output.split_whitespace().find(|w| w.starts_with("SWMBAK-1-")).expect("the key is shown").to_owned();
     cluster.fails_with(&["-H", &host, "backup", "create", "b.bak"], "already exists");
     std::fs::write(cluster.dir.join("key"), &key).expect("written");
-    std::fs::write(cluster.dir.join("other"), "SWMBAK-1-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA").expect("written");
+    std::fs::write(cluster.dir.join("other"), cluster.ok(&["backup", "generate-key"])).expect("written");
     let file = std::fs::read(cluster.dir.join("b.bak")).expect("a file");
     assert!(!file.windows(9).any(|w| w == b"swordfish"));
     cluster.ok(&["backup", "verify", "--key-file", "key", "b.bak"]);
     cluster.fails_with(&["backup", "verify", "--key-file", "other", "b.bak"], "the key does not match this backup");
     cluster.fails_with(&["backup", "verify", "b.bak"], "a backup key is required");
+    let mut piped = cluster.command(&["backup", "verify", "--key-file", "key", "-"]);
+    let piped = piped.stdin(std::fs::File::open(cluster.dir.join("b.bak")).expect("opened")).output().expect("starts");
+    assert!(piped.status.success(), "{}", text(&piped.stderr));
+    cluster.fails_with(&["backup", "verify", "--key-file", "key", "-"], "the input is empty");
     // The environment supplies the key if there is no flag, and a flag overrides it.
     for (variable, args) in [
         (key.as_str(), &["backup", "verify", "b.bak"] as &[_]),

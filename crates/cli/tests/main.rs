@@ -13,3 +13,4 @@ mod support;
 mod tls;
 mod uninstall;
 mod unlock;
+mod volumes;

@@ -433,3 +433,16 @@ async fn plan_reports_network_mismatches() {
         assert!(run.stderr.contains(expected), "{network}: {}", run.stderr);
     }
 }
+
+#[tokio::test]
+async fn rm_does_not_wait_for_a_service_that_it_failed_to_remove() {
+    let id = "w".repeat(25);
+    let daemon = daemon()
+        .on("GET /secrets", Reply::json(json!([])))
+        .on(&format!("DELETE /services/{id}"), Reply::error(503, "no leader"))
+        .on("GET /tasks", Reply::json(json!([{"ServiceID": id, "Status": {"State": "running"}}])))
+        .on("GET /tasks", Reply::error(500, "the command is still waiting"));
+    let run = daemon.run(&["stack", "rm", "--detach=false", "shop"]).await;
+    let message = "failed to remove service shop_web: Error response from daemon: no leader\n";
+    assert_eq!((run.stderr.as_str(), run.code), (message, Some(1)));
+}

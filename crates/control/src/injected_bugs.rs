@@ -13,4 +13,6 @@ pub struct InjectedBugs {
     pub reuse_addresses: BugSwitch,
     /// The scheduler ignores which node holds the volume of a task.
     pub abandon_volumes: BugSwitch,
+    /// A move commits without the final copy pass.
+    pub skip_final_pass: BugSwitch,
 }

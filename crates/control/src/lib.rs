@@ -20,6 +20,8 @@
 #![forbid(unsafe_code)]
 
 mod allocator;
+pub mod backup_health;
+pub mod backup_settings;
 pub mod change;
 pub mod driver;
 pub mod dry_run;
@@ -31,15 +33,18 @@ mod planning;
 pub mod scheduler;
 mod tls;
 mod volume_location;
+pub mod volume_operations;
 pub mod volumes;
 pub mod why;
 
+mod images;
 mod injected_bugs;
 mod plural;
 
 pub use change::quota::check_state_quota;
 pub use http_routes::authenticators;
 pub use http_routes::routing;
+pub use images::needed_images;
 pub use injected_bugs::InjectedBugs;
 pub use keys::gossip_keys;
 pub use keys::key_ring;

@@ -97,7 +97,7 @@ fn authenticator_without_route_joins_the_ingress_network() {
 #[test]
 fn both_services_are_warned_of_an_overriding_router() {
     for (option, value, is_active, expected) in [
-        ("middlewares", "login@file", true, "takes precedence and is closed"),
+        ("middlewares", "login@file", true, "takes precedence and rejects every request"),
         ("priority", "99", false, "takes precedence and is inactive"),
         ("service", "noop@internal", true, "redirected to HTTPS"),
     ] {

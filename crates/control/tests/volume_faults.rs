@@ -8,17 +8,17 @@ const NAMES: [&str; 3] = ["app", "db", "backup"];
 const VOLUMES: [&[&str]; 5] = [&["x"], &["x"], &["y"], &["x", "y"], &["x-{{.Task.Slot}}"]];
 
 /// A xorshift generator, so that a seed reproduces a run.
-struct Rng(u64);
+pub(crate) struct Rng(pub(crate) u64);
 
 impl Rng {
-    fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
         (self.0 >> 20) as usize % bound
     }
 
-    fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+    pub(crate) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
         items[self.below(items.len())].clone()
     }
 }
@@ -59,6 +59,10 @@ fn tasks_stay_with_their_volumes_under_random_faults() {
         println!("seed {seed}");
         let (mut world, mut rng) = (World::with_nodes(3), Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
         let nodes = world.node_ids();
+        // With the current release, a task keeps running on a drained node. With an earlier one, it stops and waits.
+        for node in nodes.iter().filter(|_| seed % 2 == 0) {
+            world.change_node(node, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
+        }
         for _ in 0..80 {
             let node = rng.pick(&nodes);
             match rng.below(16) {

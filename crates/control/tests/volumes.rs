@@ -27,12 +27,12 @@ fn join(world: &mut World, hostname: &str, engine_id: &str) -> NodeId {
     id
 }
 
-fn node(world: &World, hostname: &str) -> NodeId {
+pub(crate) fn node(world: &World, hostname: &str) -> NodeId {
     let snapshot = world.snapshot();
     snapshot.nodes().find(|n| n.description.as_ref().unwrap().hostname == hostname).unwrap().id.clone()
 }
 
-fn mounting(volumes: &[&str]) -> TaskSpec {
+pub(crate) fn mounting(volumes: &[&str]) -> TaskSpec {
     let mut spec = image("postgres");
     let mount = |name: &&str| Mount { source: (*name).into(), target: format!("/{name}"), ..Mount::default() };
     spec.container_mut().unwrap().mounts = volumes.iter().map(mount).collect();
@@ -46,7 +46,7 @@ fn only_on(hostname: &str, mut spec: TaskSpec) -> TaskSpec {
 
 /// Runs `db` with the volume `rows` on node `a`, then adds other tasks to `a` so that the scheduler would prefer any
 /// other node.
-fn database() -> (World, ServiceId, NodeId) {
+pub(crate) fn database() -> (World, ServiceId, NodeId) {
     let mut world = world();
     let db = world.create_service("db", 1, mounting(&["rows"]));
     world.settle();
@@ -58,7 +58,7 @@ fn database() -> (World, ServiceId, NodeId) {
 }
 
 /// Returns the host names of the running tasks, ordered by slot.
-fn hosts(world: &World, service: &ServiceId) -> String {
+pub(crate) fn hosts(world: &World, service: &ServiceId) -> String {
     let snapshot = world.snapshot();
     let host =
         |t: &Arc<Task>| snapshot.node(t.node_id.as_ref().unwrap()).unwrap().description.clone().unwrap().hostname;
@@ -67,7 +67,7 @@ fn hosts(world: &World, service: &ServiceId) -> String {
 
 /// Asserts that one task of the service is pending, with this text in its status and in `service why`.
 #[track_caller]
-fn assert_pending(world: &World, service: &ServiceId, text: &str) {
+pub(crate) fn assert_pending(world: &World, service: &ServiceId, text: &str) {
     let pending: Vec<_> = world.active(service).into_iter().filter(|t| t.node_id.is_none()).collect();
     let [task] = &pending[..] else { panic!("{} tasks are pending", pending.len()) };
     assert!(task.status.err.contains(text), "{}", task.status.err);
@@ -75,11 +75,11 @@ fn assert_pending(world: &World, service: &ServiceId, text: &str) {
     assert!(lines[0].contains(text), "{lines:?}");
 }
 
-fn explain(world: &World, service: &ServiceId) -> Vec<String> {
+pub(crate) fn explain(world: &World, service: &ServiceId) -> Vec<String> {
     why::explain_service(&world.snapshot(), &world.service(service), world.now).lines
 }
 
-fn set_label(world: &mut World, service: &ServiceId, value: &str) {
+pub(crate) fn set_label(world: &mut World, service: &ServiceId, value: &str) {
     world.change_service(service, |spec| drop(spec.labels.insert(OnNodeLoss::LABEL.into(), value.into())));
 }
 
@@ -88,7 +88,7 @@ fn set_task(world: &mut World, service: &ServiceId, task: TaskSpec) {
     world.settle();
 }
 
-fn warnings(world: &World, service: &ServiceId) -> String {
+pub(crate) fn warnings(world: &World, service: &ServiceId) -> String {
     volumes::service_warnings(&world.snapshot(), &world.service(service)).join("\n")
 }
 
@@ -145,6 +145,7 @@ fn task_waits_for_a_down_or_drained_node() {
     world.node_up(&a);
     world.settle();
     assert_eq!(hosts(&world, &db), "a");
+    // These nodes run an earlier release, so the drain cannot move the volume.
     world.set_availability(&a, Availability::Drain);
     world.settle();
     assert_pending(&world, &db, "which is drained; run `swarmlite node update --availability active a`");

@@ -3,6 +3,7 @@
 
 import { element, fill, screenReaderText, list, search } from "./dom.js";
 import * as swarm from "./swarm.js";
+import { watchBackupProblems } from "./volumes.js";
 import { plural, hue, compareNames, formatBytes, formatTime, taskTone } from "./words.js";
 
 /** The maximum number of problems listed. */
@@ -128,13 +129,15 @@ function problems() {
  * Lists the most severe problems.
  * @param {HTMLElement} notice
  * @param {HTMLElement} lines
+ * @param {string} backupProblems a summary of the failed and overdue backups, or an empty string
  */
-function drawProblems(notice, lines) {
+function drawProblems(notice, lines, backupProblems) {
   const all = problems();
   const more = all.length - MAX_PROBLEMS;
   const visible = all.slice(0, MAX_PROBLEMS);
   if (more > 0) visible.push({ name: `and ${more} more`, page: "#/services", missing: 0, text: "" });
-  notice.hidden = !all.length;
+  if (backupProblems) visible.push({ name: "Backups", page: "#/volumes", missing: 0, text: backupProblems });
+  notice.hidden = !visible.length;
   // Update the text in place. Replacing a link could swallow a click on it.
   list(lines, visible, ({ page }) => page, () => "", ({ page }) =>
     element("li", {}, element("a", { href: page }), element("span")));
@@ -153,10 +156,11 @@ export function board(main) {
   const cards = element("ul.board", { "aria-label": "Nodes and their tasks" });
   const searchField = search("Search nodes, services", () => draw());
   fill(main, element("div.top", {}, element("div", {}, element("h1", {}, "Swarm overview"), summary), searchField), notice, cards);
+  let backupProblems = "";
 
   function draw() {
     fill(summary, ...healthSummary());
-    drawProblems(notice, lines);
+    drawProblems(notice, lines, backupProblems);
     if (!swarm.status.lastUpdate) return;
 
     const query = searchField.value.trim().toLowerCase();
@@ -185,7 +189,15 @@ export function board(main) {
     );
   }
   draw();
-  return swarm.subscribe(draw);
+  const unsubscribe = swarm.subscribe(draw);
+  const stopBackups = watchBackupProblems((text) => {
+    backupProblems = text;
+    drawProblems(notice, lines, backupProblems);
+  });
+  return () => {
+    unsubscribe();
+    stopBackups();
+  };
 }
 
 /**

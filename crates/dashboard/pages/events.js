@@ -38,14 +38,16 @@ export function events(main) {
   fill(main, element("div.top", {}, element("h1", {}, "Events"), searchField), eventTable);
   let last = 0;
   api.reconnectLoop(controller.signal, async (signal) => {
-    // Several events can share a timestamp, and a reconnect repeats those with the latest one.
+    // After a reconnect, the server resends all events that have the last timestamp seen. Skip them by comparing with
+    // the timestamp from before this connection, not with `last`, because several new events can share a timestamp.
     const before = last;
     const since = before ? (before / 1e9).toFixed(9) : 1;
     for await (const event of api.jsonLines(`/events?since=${since}&${api.filterQuery({ scope: ["swarm"] })}`, signal)) {
       const description = describe(event);
       if (event.timeNano <= before || !description) continue;
       last = event.timeNano;
-      const by = event.Actor.Attributes.by ?? element("span.quiet", {}, "system");
+      const { by: author, "by.user": user } = event.Actor.Attributes;
+      const by = user ? `${author} (user ${user})` : (author ?? element("span.quiet", {}, "system"));
       const line = row(element("span", {}, formatTime(event.timeNano / 1e6)), description, by);
       applyFilter(line);
       body.prepend(line);

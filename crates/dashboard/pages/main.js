@@ -12,6 +12,7 @@ import { service } from "./service.js";
 import { services } from "./services.js";
 import { stack } from "./stack.js";
 import * as swarm from "./swarm.js";
+import { volumes } from "./volumes.js";
 import { formatDuration } from "./words.js";
 
 /**
@@ -27,6 +28,7 @@ const PAGES = [
   ["networks", "Networks", networks],
   ["secrets", "Secrets and configs", secretsAndConfigs],
   ["events", "Events", events],
+  ["volumes", "Volumes", volumes],
   ["service", "", service],
   ["stack", "", stack],
   ["node", "", node],

@@ -26,6 +26,7 @@ const FILES: &[(&str, &str, &[u8])] = &[
     ("/nodes.js", "text/javascript", include_bytes!("../pages/nodes.js")),
     ("/output.js", "text/javascript", include_bytes!("../pages/output.js")),
     ("/others.js", "text/javascript", include_bytes!("../pages/others.js")),
+    ("/volumes.js", "text/javascript", include_bytes!("../pages/volumes.js")),
     ("/events.js", "text/javascript", include_bytes!("../pages/events.js")),
 ];
 

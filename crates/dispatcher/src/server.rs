@@ -19,8 +19,9 @@ use parking_lot::Mutex;
 use rpc::proto::dispatcher::dispatcher_server::Dispatcher as Service;
 use rpc::proto::dispatcher::session_request::Body;
 use rpc::proto::dispatcher::{
-    AssignmentsMessage, AssignmentsRequest, GiveAddressRequest, GiveAddressResponse, Position, ReportPlacesRequest,
-    ReportPlacesResponse, SessionMessage, SessionRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse,
+    AssignmentsMessage, AssignmentsRequest, CheckImagesRequest, CheckImagesResponse, GiveAddressRequest,
+    GiveAddressResponse, Position, ReportPlacesRequest, ReportPlacesResponse, SessionMessage, SessionRequest,
+    UpdateTaskStatusRequest, UpdateTaskStatusResponse,
 };
 use seams::{Clock, Rand, RandExt as _, Tasks};
 use std::net::{IpAddr, SocketAddr};
@@ -37,8 +38,8 @@ use tonic::{Request, Response, Status, Streaming};
 const STREAM_BUFFER: usize = 16;
 /// How long an agent may take to send its description after opening a session.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the linearizable read that checks whether an unknown caller is a member.
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a linearizable read, such as the one that checks whether an unknown caller is a member.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A stream of responses that may end with an error.
 pub(crate) type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
@@ -223,6 +224,27 @@ impl Service for Dispatcher {
         self.shared.check_session(&node, &request.session_id).await?;
         self.shared.attachments().report(&node, &request).await.map(Response::new)
     }
+
+    async fn check_images(
+        &self,
+        request: Request<CheckImagesRequest>,
+    ) -> Result<Response<CheckImagesResponse>, Status> {
+        let node = Caller::from_request(&request)?.node;
+        let CheckImagesRequest { session_id, mut keys } = request.into_inner();
+        self.shared.check_session(&node, &session_id).await?;
+        // The node deletes images based on this response, so it must not come from stale state.
+        let snapshot = tokio::time::timeout(READ_TIMEOUT, self.shared.store.current())
+            .await
+            .map_err(|_| Status::unavailable("cannot check which images are needed: the leader does not respond"))?
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        let Some(grace) = snapshot.cluster().and_then(|cluster| cluster.spec.image_grace_period()) else {
+            return Ok(Response::new(CheckImagesResponse::default()));
+        };
+        let needed = control::needed_images(&snapshot, &node);
+        keys.retain(|key| needed.contains(key));
+        let grace_period_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX).max(1);
+        Ok(Response::new(CheckImagesResponse { grace_period_ms, needed: keys }))
+    }
 }
 
 // === impl Shared ===
@@ -234,7 +256,7 @@ impl Shared {
         if self.store.local().node(node).is_some() {
             return Ok(());
         }
-        match tokio::time::timeout(MEMBERSHIP_TIMEOUT, self.store.current()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.store.current()).await {
             Ok(Ok(snapshot)) if snapshot.node(node).is_some() => Ok(()),
             Ok(Ok(_)) => Err(not_a_member(node)),
             Ok(Err(error)) => Err(Status::unavailable(error.to_string())),

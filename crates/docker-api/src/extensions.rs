@@ -1,6 +1,7 @@
 //! Bodies of Swarmlite's API extensions: diagnostics, dry runs and rebalancing. They follow Docker's JSON style and are
 //! served under `/swarmlite/`, or with `?plan=1` on a route that changes state.
 
+use crate::VolumeMovePlan;
 use crate::go::omit;
 use std::collections::BTreeMap;
 
@@ -157,6 +158,8 @@ bodies! {
         "Notes" notes: Vec<String>;
         /// Risks to data, one sentence each.
         "Warnings" warnings: Vec<String>, "omit";
+        /// The volumes that would move, with their size and the estimated downtime.
+        "VolumeMoves" volume_moves: Vec<VolumeMovePlan>, "omit";
     }
 
     /// One predicted task event.

@@ -39,6 +39,7 @@ mod time_arg;
 mod token;
 mod unsupported;
 mod validation;
+mod volume;
 mod watch;
 
 pub use address::is_ip_address;
@@ -92,5 +93,9 @@ pub use unsupported::{
     unsupported_in_service_spec,
 };
 pub use validation::{ValidateRequest, ValidateResponse, ValidationError};
+pub use volume::{
+    BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, SwarmVolume, VolumeBackup, VolumeCopy, VolumeMovePlan,
+    VolumeMoveRequest, VolumeNode, VolumeOperation, VolumeRestoreRequest,
+};
 pub use watch::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 pub use wire::{ObjectVersion, TlsInfo};

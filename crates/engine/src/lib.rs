@@ -3,8 +3,8 @@
 //! This crate defines the [`Engine`] trait and its two implementations: [`DockerEngine`] (through bollard) and the
 //! in-memory [`EmbeddedEngine`].
 //!
-//! It must never know about tasks, only about containers, images, networks, plugins, names and labels. Every call has a
-//! timeout, and its error includes the engine's own message.
+//! It must never know about tasks, only about containers, images, networks, plugins, volumes, names and labels. Every
+//! call to the engine has a timeout, and its error includes the engine's own message.
 
 #![forbid(unsafe_code)]
 
@@ -13,21 +13,29 @@ pub mod embedded;
 mod error;
 mod exec;
 mod files;
+mod images;
 pub mod logins;
 mod networks;
 mod plugins;
+pub mod staging;
 mod types;
+mod volumes;
 
 pub use docker::{DockerEngine, DockerOptions, InvalidDockerHost};
 pub use embedded::EmbeddedEngine;
 pub use error::EngineError;
 pub use exec::{EXEC_CHUNK_BYTES, ExecIo, ExecStart, ExecState, Execs, NewExec, TerminalSize};
 pub use files::{FileMount, FileSetId, HostFile, HostFiles};
+pub use images::{DiskSpace, ImageState, Images};
 pub use networks::{NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
 pub use plugins::{PluginSource, PluginState, Plugins};
 pub use types::{
     ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, LogChunk, LogOptions, NetworkEndpoint,
     NewContainer,
+};
+pub use volumes::{
+    NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser, VolumeWork, Volumes,
+    check_volume_name,
 };
 
 use async_trait::async_trait;
@@ -40,7 +48,7 @@ use std::time::Duration;
 
 /// The container engine operations that the agent uses.
 #[async_trait]
-pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
+pub trait Engine: Execs + Images + Networks + Plugins + Volumes + Send + Sync + 'static {
     /// Describes the engine and its host. Also serves as the reachability check.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;
     /// Returns whether the engine's built-in swarm mode is active, that is, whether it belongs to a Docker swarm.

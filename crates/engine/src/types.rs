@@ -25,6 +25,8 @@ pub struct NewContainer {
     pub memory_reservation_bytes: i64,
     /// The log driver; the engine's default when `None`.
     pub log_driver: Option<LogDriver>,
+    /// Whether to rotate the log, instead of using `log_driver`, if the engine has no logging configuration of its own.
+    pub rotates_logs: bool,
     /// Ports to publish on the node.
     pub ports: Vec<PortConfig>,
     /// The networks to join; the engine's default if empty. Creation attaches only the first. The caller must connect

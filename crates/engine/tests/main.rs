@@ -2,6 +2,8 @@
 
 mod docker;
 mod docker_fields;
+mod docker_images;
+mod docker_volumes;
 mod embedded;
 mod exec;
 mod faulty_engines;

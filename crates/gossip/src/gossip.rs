@@ -233,7 +233,7 @@ fn validate_timings(timings: &GossipTimings) -> Result<(), GossipError> {
         return Err(GossipError::Timings("its intervals must be at least 10 ms"));
     }
     if !(timings.phi_threshold.is_finite() && timings.phi_threshold >= 1.0) || timings.sampling_window == 0 {
-        return Err(GossipError::Timings("its threshold must be at least 1, and its sampling window too"));
+        return Err(GossipError::Timings("its failure detector's threshold and sampling window must be at least 1"));
     }
     Ok(())
 }
@@ -425,7 +425,7 @@ async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option
         })
         .await;
     (entries > entries_max || bytes > STATE_BYTES_MAX)
-        .then(|| format!("a member flooded its state: {entries} metadata entries of {bytes} bytes"))
+        .then(|| format!("a node sent too much gossip metadata: {entries} entries, {bytes} bytes in total"))
 }
 
 /// Updates chitchat's copy of this node's metadata from `before` to `now`.

@@ -15,5 +15,5 @@ mod server;
 mod ttl_cache;
 
 pub use checks::{LEADER_CONTACT_TIMEOUT, NodeHealth, NodeLifecycle, UnhealthyReason, check_changes, check_traffic};
-pub use metrics::{ManagerMetrics, Metrics};
+pub use metrics::{ManagerMetrics, Metrics, VolumeMetrics};
 pub use server::{HealthSource, serve};

@@ -21,6 +21,8 @@ pub struct Metrics {
 pub struct ManagerMetrics {
     /// Nodes by state.
     pub nodes: Vec<(&'static str, u64)>,
+    /// Ready nodes whose disk is nearly full.
+    pub nodes_disk_full: u64,
     /// Tasks by state.
     pub tasks: Vec<(&'static str, u64)>,
     /// The current Raft term.
@@ -35,6 +37,25 @@ pub struct ManagerMetrics {
     pub failing_certificates: u64,
     /// The earliest expiry among the certificates that fail to renew, since the Unix epoch.
     pub failing_certificate_expiry: Option<Duration>,
+    /// The volumes and backups.
+    pub volumes: VolumeMetrics,
+}
+
+/// The metrics of the swarm's volumes and backups. They name no volume or service.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct VolumeMetrics {
+    /// Volumes by the health of their backups.
+    pub by_backup_health: Vec<(&'static str, u64)>,
+    /// The age of the oldest last backup among the volumes with a schedule. `None` if none of them has a backup.
+    pub oldest_backup_age: Option<Duration>,
+    /// The copies that a failover, a move or a restore left behind.
+    pub stale_copies: u64,
+    /// Operations in progress by kind.
+    pub operations: Vec<(&'static str, u64)>,
+    /// 1 for the current health of the backups of the swarm's state, and 0 for the other values.
+    pub state_backup_health: Vec<(&'static str, u64)>,
+    /// The time of the last successful backup of the swarm's state, since the Unix epoch.
+    pub state_backup_time: Option<Duration>,
 }
 
 /// Builds the text output.
@@ -48,6 +69,12 @@ impl Metrics {
         let mut text = MetricsWriter(String::new());
         if let Some(m) = &self.manager {
             text.family("swarmlite_nodes", "gauge", "Nodes of the swarm.", labeled("state", &m.nodes));
+            text.single(
+                "swarmlite_nodes_disk_full",
+                "gauge",
+                "Ready nodes whose disk is nearly full.",
+                m.nodes_disk_full,
+            );
             text.family("swarmlite_tasks", "gauge", "Tasks of the swarm.", labeled("state", &m.tasks));
             text.single("swarmlite_raft_term", "gauge", "The current Raft term.", m.term);
             text.single("swarmlite_raft_leader", "gauge", "1 if this manager is the leader.", u64::from(m.is_leader));
@@ -69,6 +96,7 @@ impl Metrics {
                 let help = "The earliest expiry among the certificates that fail to renew.";
                 text.single("swarmlite_certificates_failing_expiry_timestamp_seconds", "gauge", help, expiry.as_secs());
             }
+            m.volumes.render(&mut text);
         }
         if let Some(latency) = self.engine_latency {
             let help = "Latency of the last container engine request.";
@@ -83,6 +111,29 @@ impl Metrics {
             );
         }
         text.0
+    }
+}
+
+// === impl VolumeMetrics ===
+
+impl VolumeMetrics {
+    fn render(&self, text: &mut MetricsWriter) {
+        let help = "Volumes of the swarm, by the health of their backups.";
+        text.family("swarmlite_volumes", "gauge", help, labeled("backup", &self.by_backup_health));
+        if let Some(age) = self.oldest_backup_age {
+            let help = "Age of the oldest last backup among the volumes with a backup schedule.";
+            text.single("swarmlite_volume_oldest_backup_age_seconds", "gauge", help, age.as_secs());
+        }
+        let help = "Copies of volumes that a failover, a move or a restore left behind.";
+        text.single("swarmlite_volume_stale_copies", "gauge", help, self.stale_copies);
+        let help = "Volume operations in progress.";
+        text.family("swarmlite_volume_operations", "gauge", help, labeled("kind", &self.operations));
+        let help = "1 for the current health of the backups of the swarm's state.";
+        text.family("swarmlite_state_backup", "gauge", help, labeled("health", &self.state_backup_health));
+        if let Some(time) = self.state_backup_time {
+            let help = "Time of the last successful backup of the swarm's state.";
+            text.single("swarmlite_state_backup_timestamp_seconds", "gauge", help, time.as_secs());
+        }
     }
 }
 
@@ -126,6 +177,7 @@ mod tests {
     fn manager_and_worker_render_their_metrics() {
         let manager = ManagerMetrics {
             nodes: vec![("ready", 2), ("down", 1)],
+            nodes_disk_full: 1,
             tasks: vec![("running", 7)],
             term: 4,
             is_leader: true,
@@ -133,6 +185,14 @@ mod tests {
             elections: 2,
             failing_certificates: 5,
             failing_certificate_expiry: Some(Duration::from_secs(1_800_000_000)),
+            volumes: VolumeMetrics {
+                by_backup_health: vec![("ok", 4), ("failed", 1)],
+                oldest_backup_age: Some(Duration::from_secs(7200)),
+                stale_copies: 3,
+                operations: vec![("move", 2)],
+                state_backup_health: vec![("ok", 0), ("overdue", 1)],
+                state_backup_time: Some(Duration::from_secs(1_700_000_000)),
+            },
         };
         let metrics = Metrics {
             manager: Some(manager),
@@ -145,6 +205,7 @@ mod tests {
             "# TYPE swarmlite_nodes gauge",
             "swarmlite_nodes{state=\"down\"} 1",
             "swarmlite_tasks{state=\"running\"} 7",
+            "swarmlite_nodes_disk_full 1",
             "swarmlite_raft_term 4",
             "swarmlite_raft_leader 1",
             "swarmlite_raft_lag_entries 3",
@@ -152,6 +213,12 @@ mod tests {
             "swarmlite_raft_elections_total 2",
             "swarmlite_certificates_failing 5",
             "swarmlite_certificates_failing_expiry_timestamp_seconds 1800000000",
+            "swarmlite_volumes{backup=\"failed\"} 1",
+            "swarmlite_volume_oldest_backup_age_seconds 7200",
+            "swarmlite_volume_stale_copies 3",
+            "swarmlite_volume_operations{kind=\"move\"} 2",
+            "swarmlite_state_backup{health=\"overdue\"} 1",
+            "swarmlite_state_backup_timestamp_seconds 1700000000",
             "swarmlite_engine_latency_seconds 0.012",
             "swarmlite_api_requests_total{status=\"4xx\"} 1",
             "swarmlite_route_requests_total{status=\"2xx\"} 7",

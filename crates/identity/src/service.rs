@@ -96,7 +96,7 @@ impl CaService {
     ) -> Result<IssuedResponse, IssueFailure> {
         let state = self.current().await?;
         let now = self.now();
-        let cluster = state.cluster().ok_or_else(|| Status::unavailable("the swarm is being prepared, try again"))?;
+        let cluster = state.cluster().ok_or_else(|| Status::unavailable("the swarm is initializing, try again"))?;
         let derived_id = tokens::joining_node_id(&request.joiner, &state)?;
         let existing = derived_id.as_ref().and_then(|id| state.node(id));
         let grant = self.verifier.admit(remote, &request.token, cluster, now, existing.map(|node| &**node))?;
@@ -322,7 +322,7 @@ async fn sign(
 }
 
 fn being_prepared() -> Status {
-    Status::unavailable("the swarm is being prepared, try again")
+    Status::unavailable("the swarm is initializing, try again")
 }
 
 /// Returns the managers in the Raft group, with their addresses.

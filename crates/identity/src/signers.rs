@@ -186,7 +186,9 @@ impl CertificateSigner {
         let request = request.map_err(|e| format!("invalid request: {e}"))?;
         let response = https::send(&*self.seams.net, tls, request).await.map_err(|reason| {
             match reason.starts_with(https::NO_TLS) {
-                true => format!("{reason} (its server certificate must be issued by the root that it signs for)"),
+                true => {
+                    format!("{reason} (its server certificate must be issued by the root CA on whose behalf it signs)")
+                }
                 false => reason,
             }
         })?;

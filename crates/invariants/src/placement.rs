@@ -1,6 +1,7 @@
 //! S18–S20: task placement.
 
 use crate::Violation;
+use crate::volume_operations::may_await_move;
 use model::{
     Availability, GenericResource, Node, NodeId, NodeState, Platform, Protocol, ServiceId, SlotKey, Task, TaskSpec,
     TaskState, Timestamp,
@@ -11,7 +12,7 @@ use std::time::Duration;
 use store::{Commit, Object, Snapshot};
 
 /// S18: no task should run on a node that was drained or removed more than `bound` ago. `removed` holds the removal
-/// times that the caller knows.
+/// times that the caller knows. A task may stay on a drained node while it waits for its volume to move.
 // Promise: S18
 pub fn check_drained(
     snapshot: &Snapshot,
@@ -23,7 +24,9 @@ pub fn check_drained(
     let late = running.filter(|t| {
         let Some(id) = &t.node_id else { return false };
         let since = match snapshot.node(id) {
-            Some(n) if n.spec.availability == Availability::Drain => Some(&n.meta.updated_at),
+            Some(n) if n.spec.availability == Availability::Drain && !may_await_move(snapshot, t, n) => {
+                Some(&n.meta.updated_at)
+            }
             Some(_) => None,
             None => removed.get(id),
         };
@@ -92,7 +95,9 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
 
 fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
     let id = &node.id;
-    if node.status.state != NodeState::Ready || node.spec.availability != Availability::Active {
+    let awaits_move =
+        node.spec.availability == Availability::Drain && placed.iter().all(|t| may_await_move(after, t, node));
+    if node.status.state != NodeState::Ready || node.spec.availability != Availability::Active && !awaits_move {
         out.push(Violation::new("S18", format!("a task was placed on node {id}, which is not schedulable")));
     }
     for task in placed {
@@ -204,8 +209,9 @@ struct SlotTasks<'a> {
 }
 
 impl SlotTasks<'_> {
-    /// Returns the amount that the slot holds after `placed` were assigned. If one of them is in this slot, its
-    /// stopping predecessors are ignored: they end first, and may exceed the capacity of a node that has shrunk.
+    /// Returns the amount of a resource that the slot holds after the tasks in `placed` were assigned. If one of those
+    /// tasks is in this slot, the slot's stopping tasks are ignored. They end before the placed task starts, and their
+    /// reservations may exceed the capacity of a node that has shrunk.
     fn held(&self, placed: &[&Arc<Task>], f: impl Fn(&Arc<Task>) -> i64) -> i64 {
         let running = self.running.iter().map(|t| f(t)).fold(0, i64::saturating_add);
         if self.running.iter().any(|t| placed.iter().any(|p| p.id == t.id)) {

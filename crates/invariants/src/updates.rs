@@ -2,8 +2,8 @@
 
 use crate::Violation;
 use model::{
-    Availability, NodeState, Service, ServiceId, SlotKey, StopReason, Task, TaskSpec, TaskState, UpdateConfig,
-    UpdateState, UpdateStatus, are_same_ports,
+    Availability, NodeState, Service, ServiceId, SlotKey, Task, TaskSpec, TaskState, UpdateConfig, UpdateState,
+    UpdateStatus, are_same_ports,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Object, Snapshot};
@@ -75,10 +75,11 @@ fn replaces(before: &Snapshot, after: &Snapshot, new: &Task) -> bool {
     old.any(|t| outdated(t) && is_well_placed(before, service, t) && !was_evicted(after, t))
 }
 
-/// Returns true if the task was stopped because its node became unsuitable, for example by shrinking.
+/// Returns true if the task was stopped for a volume operation, or because its node became unsuitable, for example by
+/// shrinking.
 fn was_evicted(after: &Snapshot, task: &Task) -> bool {
     let stopped_task = after.task(&task.id).filter(|t| !t.should_run());
-    stopped_task.is_some_and(|t| t.status.stop_reason() == Some(StopReason::NodeUnsuitable))
+    stopped_task.is_some_and(|t| t.status.stop_reason().is_some())
 }
 
 fn is_running_as_desired(task: &Task) -> bool {

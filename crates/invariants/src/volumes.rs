@@ -1,10 +1,15 @@
-//! S37: a task that must wait for the node that holds its local volume is never assigned to another node.
+//! S37: a task that must wait for the node that holds its local volume is never assigned to another node. Only
+//! a move or a restore changes that node, and the copy that it leaves behind is not used again.
 //!
 //! The checker ignores the stored volume records and tracks where tasks ran, so it also detects a missing or wrong
 //! record.
 
 use crate::Violation;
-use model::{NodeId, NodeState, OnNodeLoss, Role, Service, ServiceName, Task, Timestamp, VolumeName};
+use crate::volume_operations::succeeded;
+use model::{
+    NodeId, NodeState, OnNodeLoss, OperationKind, Role, Service, ServiceName, Task, Timestamp, VolumeName,
+    VolumeOperation,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Object, Snapshot};
 
@@ -20,6 +25,8 @@ struct VolumeHistory {
     visited: BTreeSet<NodeId>,
     /// The node that holds each service's data, as long as that is unambiguous.
     locations: BTreeMap<ServiceName, DataLocation>,
+    /// The nodes on which a move or a restore left a stale copy.
+    stale: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Clone)]
@@ -37,6 +44,7 @@ impl VolumeChecker {
     // Promise: S37
     pub fn observe(&mut self, before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut violations = Vec::new();
+        commit.deltas.iter().filter_map(succeeded).for_each(|operation| self.on_succeeded(after, operation));
         for delta in &commit.deltas {
             let old = if let Some(Object::Task(old)) = &delta.before { Some(old) } else { None };
             match &delta.after {
@@ -55,6 +63,29 @@ impl VolumeChecker {
         violations
     }
 
+    /// Follows the data to the target of a move or a restore, and forgets the copies that a removal deleted.
+    fn on_succeeded(&mut self, after: &Snapshot, operation: &VolumeOperation) {
+        for name in operation.volumes.keys() {
+            let history = self.volumes.entry(name.clone()).or_default();
+            if let OperationKind::Remove { copies, .. } = &operation.kind {
+                for (node, _) in copies.iter().filter(|(_, removed)| removed == name) {
+                    history.stale.remove(node);
+                    history.locations.retain(|_, location| location.node != *node);
+                }
+            }
+            let Some(target) = &operation.target else { continue };
+            let description = after.node(target).and_then(|node| node.description.as_ref());
+            let hostname = description.map(|d| d.hostname.clone()).unwrap_or_default();
+            let is_affected = |l: &&mut DataLocation| operation.source.as_ref().is_none_or(|source| *source == l.node);
+            for location in history.locations.values_mut().filter(is_affected) {
+                (location.node, location.hostname) = (target.clone(), hostname.clone());
+            }
+            history.visited.insert(target.clone());
+            history.stale.extend(operation.source.clone());
+            history.stale.remove(target);
+        }
+    }
+
     /// Drops the locations of a service whose replicas share one volume name, because it has no single location.
     fn forget_shared(&mut self, service: &Service) {
         let has_slots = service.local_mounts(1).all(|mount| mount.per_slot) && service.spec.task.has_local_volumes();
@@ -65,13 +96,20 @@ impl VolumeChecker {
 
     fn on_placed(&mut self, before: &Snapshot, task: &Task) -> Vec<Violation> {
         let (Some(node), Some(service)) = (&task.node_id, before.service(&task.service_id)) else { return Vec::new() };
-        let waits = OnNodeLoss::of(&service.spec, before.cluster().map(AsRef::as_ref)) == OnNodeLoss::Wait;
-        // With `start-empty`, a task whose volumes are on different nodes has to leave one of them.
+        let waits = OnNodeLoss::of(&service.spec, before.cluster().map(AsRef::as_ref)) != OnNodeLoss::StartEmpty;
+        // If a task's volumes are on different nodes, no node has all of them. With `start-empty`, such a task has to
+        // start without the data of at least one volume.
         let has_one_volume = task.local_mounts().count() == 1;
         let mut violations = Vec::new();
         for mount in task.local_mounts() {
             let history = self.volumes.entry(mount.name.clone()).or_default();
             let is_first_visit = history.visited.insert(node.clone());
+            // Other tasks may use a stale copy, which makes it current again.
+            if history.stale.remove(node) && waits && mount.is_pinned_in(&service.spec.mode) {
+                let message =
+                    format!("task {} was placed on node {node}, whose copy of volume {} is stale", task.id, mount.name);
+                violations.push(Violation::new("S37", message));
+            }
             if !mount.is_pinned_in(&service.spec.mode) {
                 continue;
             }

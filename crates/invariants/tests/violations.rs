@@ -482,3 +482,54 @@ fn history_is_bounded() {
     fixture.put(with(task('f', TaskState::Failed), |t| t.desired = TaskState::Shutdown));
     assert_eq!(check_history(&fixture.snapshot())[0].invariant, "S30");
 }
+
+/// Returns a move of the volume `rows` from node `n` to node `m` that holds its tasks.
+fn holding_move(c: char) -> VolumeOperation {
+    VolumeOperation {
+        id: id(c),
+        meta: Meta::default(),
+        kind: OperationKind::Move,
+        trigger: OperationTrigger::User,
+        volumes: [("rows".parse().unwrap(), OperationVolume::default())].into(),
+        source: Some(id('n')),
+        target: Some(id('m')),
+        phase: OperationPhase::Stopping,
+        phase_since: Timestamp(0),
+        live_passes: 0,
+        failures: 0,
+        last_failure: None,
+        stopped_at: None,
+        released_at: None,
+        outcome: None,
+    }
+}
+
+fn finished_move() -> VolumeOperation {
+    VolumeOperation { phase: OperationPhase::Finished, outcome: Some(OperationOutcome::Succeeded), ..holding_move('o') }
+}
+
+/// Returns a task that is assigned to node `n` and mounts the volume `rows`.
+fn task_with_volume() -> Task {
+    let mounts = vec![Mount { source: "rows".into(), target: "/data".into(), ..Mount::default() }];
+    let spec = TaskSpec { runtime: ContainerSpec { mounts, ..ContainerSpec::default() }.into(), ..TaskSpec::default() };
+    let status = TaskStatus { state: TaskState::Assigned, ..TaskStatus::default() };
+    Task { service_id: id('s'), node_id: Some(id('n')), spec: Arc::new(spec), status, ..testing::task() }
+}
+
+#[test]
+fn volume_operation_overlaps_with_a_task_or_another_operation() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.put(holding_move('o')), [""; 0]);
+    assert_eq!(fixture.put(task_with_volume()), ["S38"]);
+    assert_eq!(fixture.put(holding_move('p')), ["S39"]);
+    assert_eq!(fixture.put(finished_move()), ["S38"]);
+}
+
+#[test]
+fn task_is_placed_on_a_stale_copy() {
+    let (mut fixture, mut checker) = (Fixture::new(), VolumeChecker::default());
+    for (object, violations) in [(Object::from(finished_move()), 0), (task_with_volume().into(), 1)] {
+        let (before, commit, after) = fixture.commit(vec![Change::Put(object)]);
+        assert_eq!(checker.observe(&before, &commit, &after).len(), violations);
+    }
+}

@@ -39,6 +39,9 @@ pub struct Cluster {
     /// The ACME account and the pending certificate orders for route hosts.
     #[serde(default, skip_serializing_if = "Acme::is_none")]
     pub acme: Acme,
+    /// The results of the backups of the swarm's state to the backup repository.
+    #[serde(default, skip_serializing_if = "crate::BackupStatus::is_empty")]
+    pub state_backup: crate::BackupStatus,
     /// Removed nodes, each with the time its last certificate expires. Their certificates are rejected until then.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
     /// Security state other than the root CA and the two join tokens.
@@ -87,8 +90,8 @@ pub struct AttestationKey {
 pub struct GossipRotation {
     /// Whether a user requested a new key. Cleared when the key is generated.
     pub asked: bool,
-    /// When the newest key was staged behind the primary key, so that every node has it before any node encrypts with
-    /// it.
+    /// When the newest key was added as a secondary key. A key starts as a secondary key so that every node has it
+    /// before any node encrypts with it.
     pub staged_at: Timestamp,
 }
 
@@ -280,8 +283,9 @@ impl Login {
 impl ClusterSecurity {
     /// Deletes expired and used-up tokens. Call it when the cluster object is being changed anyway.
     ///
-    /// The newest [`limits::USED_TOKENS_KEPT`] used-up tokens are kept, because a use is refunded when the node gets no
-    /// certificate, and a joining node retries when it misses the response.
+    /// The newest [`limits::USED_TOKENS_KEPT`] used-up tokens are kept, because they may still be needed. If a joining
+    /// node gets no certificate, its use of the token is refunded. If a joining node misses the manager's response, it
+    /// retries with the same token.
     pub fn prune_tokens(&mut self, now: Timestamp) {
         self.tokens.retain(|_, token| token.expires_at.is_none_or(|end| end > now));
         let used = self.tokens.iter().filter(|(_, token)| token.is_expired_or_used_up(now));
@@ -322,6 +326,10 @@ pub struct ClusterSpec {
     /// created, and a label overrides it.
     #[serde(default = "crate::OnNodeLoss::legacy", skip_serializing_if = "crate::OnNodeLoss::is_legacy")]
     pub initial_on_node_loss: crate::OnNodeLoss,
+    /// Whether image cleanup and log rotation are on unless a policy says otherwise. It is set when the swarm is
+    /// created, so that an upgrade never starts to delete images or logs.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub limits_disk_use: bool,
 }
 
 /// An external CA that implements the cfssl signing protocol over HTTPS.
@@ -352,6 +360,7 @@ impl Default for ClusterSpec {
             raft: crate::RaftSettings::default(),
             external_cas: Vec::new(),
             initial_on_node_loss: crate::OnNodeLoss::Wait,
+            limits_disk_use: true,
         }
     }
 }

@@ -54,6 +54,8 @@ ids! {
     NetworkId;
     /// The ID of a standalone container's network attachment.
     AttachmentId;
+    /// The ID of a move, backup or restore of volumes.
+    VolumeOperationId;
 }
 
 #[cfg(test)]

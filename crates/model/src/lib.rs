@@ -16,12 +16,14 @@ pub mod testing;
 
 mod acme;
 mod attachment;
+mod backup;
 mod bug_switch;
 mod cluster;
 mod constraint;
 mod container;
 mod cron;
 mod depends_on;
+mod disk;
 mod dns;
 mod docker_socket;
 mod expand;
@@ -48,9 +50,12 @@ mod template_context;
 mod text;
 mod usage;
 mod volume;
+mod volume_operation;
+mod volume_request;
 
 pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, OpenOrder};
 pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
+pub use backup::{BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus};
 pub use bug_switch::BugSwitch;
 pub use cluster::{
     AttestationKey, CertificateHistory, Cluster, ClusterSecurity, ClusterSpec, CustomJoinToken, ExternalCa, JoinTokens,
@@ -63,11 +68,14 @@ pub use container::{
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision};
+pub use disk::{DiskPolicy, ImageCleanup, image_key};
 pub use dns::{NameKind, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use expand::ExpandError;
 pub use generic::InvalidGenericResource;
-pub use id::{AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+pub use id::{
+    AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
+};
 pub use listeners::{Listeners, most_common_route_port};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Rebalance, ServiceProgress, SlotId, SlotKey, TaskMove};
@@ -105,4 +113,11 @@ pub use task::{ContainerStatus, Inherited, PortStatus, StopReason, Task, TaskSta
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use template_context::TemplateContext;
 pub use usage::{HostPort, NodeUsage, SlotUsage};
-pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, Volume, VolumeCopy, VolumeName};
+pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, ReplacedCopy, Volume, VolumeCopy, VolumeName};
+pub use volume_operation::{
+    OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume, StagingVolume, VolumeOperation,
+};
+pub use volume_request::{
+    BackupPass, CopyPass, DataChannel, OperationFence, TransferProgress, VolumeCall, VolumeFailure, VolumeMessage,
+    VolumeRequest, VolumeResponse, VolumeUsage,
+};

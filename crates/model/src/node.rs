@@ -88,6 +88,10 @@ pub struct NodeDescription {
     /// Subnets that the host already has routes to, which swarm networks should avoid.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<IpNet>,
+    /// Whether the engine's disk is nearly full. The free space is not reported, because every change to the
+    /// description is a write to the Raft log.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_disk_full: bool,
 }
 
 /// The information that a node reports about its certificate.

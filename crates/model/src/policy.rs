@@ -25,6 +25,9 @@ pub struct ClusterPolicy {
     /// The ACME server for the certificates of route hosts. `None` if users provide their own certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme: Option<AcmePolicy>,
+    /// Image cleanup and log rotation.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub disk: crate::DiskPolicy,
 }
 
 /// The settings of the HTTP proxy on route nodes.

@@ -50,6 +50,10 @@ pub struct Task {
     /// The addresses on swarm networks. Set together with the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attachments: Vec<Attachment>,
+    /// The volumes whose data must already be on the node. The node does not create the container while one of them is
+    /// missing, because the engine would create an empty volume. Set together with the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub required_volumes: Vec<crate::VolumeName>,
     /// The desired state: `Ready`, `Running` (`Complete` for a job), `Shutdown` or `Remove`. It only ever increases.
     pub desired: TaskState,
     /// For a replacement that waits for its restart delay: when its desired state becomes `Running`.
@@ -71,6 +75,9 @@ pub struct Inherited {
     /// The cluster's default for the API that a container reaches through a mounted Docker socket.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub docker_socket: crate::DockerSocket,
+    /// Whether the container's log is rotated, unless the node's engine configures logging.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub rotates_logs: bool,
 }
 
 /// The observed state of a task, with details.
@@ -132,6 +139,8 @@ pub struct PortStatus {
 pub enum StopReason {
     /// The node no longer meets the task's requirements, for example after a label change or with less memory.
     NodeUnsuitable,
+    /// A move, backup or restore needs the task's volume. The task is replaced regardless of its restart policy.
+    VolumeOperation,
 }
 
 /// The state of a task, in lifecycle order. The names match SwarmKit's.
@@ -236,18 +245,25 @@ impl fmt::Display for TaskState {
 
 /// The stored error for [`StopReason::NodeUnsuitable`]. It matches SwarmKit's.
 const NODE_UNSUITABLE: &str = "assigned node no longer meets constraints";
+/// The stored error for [`StopReason::VolumeOperation`].
+const VOLUME_OPERATION: &str = "stopped to move, back up or restore its volume";
 
 impl TaskStatus {
     /// Returns the reason why the control loops stopped the task, if they recorded one. It is stored as the error text,
     /// which is kept when the agent reports the final state.
     pub fn stop_reason(&self) -> Option<StopReason> {
-        (self.err == NODE_UNSUITABLE).then_some(StopReason::NodeUnsuitable)
+        match self.err.as_str() {
+            NODE_UNSUITABLE => Some(StopReason::NodeUnsuitable),
+            VOLUME_OPERATION => Some(StopReason::VolumeOperation),
+            _ => None,
+        }
     }
 
     /// Records why the control loops are stopping the task.
     pub fn set_stop_reason(&mut self, reason: StopReason) {
         let (message, err) = match reason {
             StopReason::NodeUnsuitable => ("task rejected by constraint enforcer", NODE_UNSUITABLE),
+            StopReason::VolumeOperation => ("stopping for a volume operation", VOLUME_OPERATION),
         };
         (self.message, self.err) = (message.into(), err.into());
     }

@@ -38,6 +38,7 @@ pub fn cluster() -> Cluster {
         ingress_made: false,
         tunnel_keys: Default::default(),
         acme: Default::default(),
+        state_backup: Default::default(),
         removed_nodes: Default::default(),
         security: Default::default(),
     }
@@ -115,6 +116,7 @@ pub fn task() -> Task {
         generic: Vec::new(),
         attachments: Vec::new(),
         desired: TaskState::Running,
+        required_volumes: Vec::new(),
         run_after: None,
         failures: 0,
         status: TaskStatus { state: TaskState::Running, ..TaskStatus::default() },

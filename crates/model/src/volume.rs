@@ -2,8 +2,8 @@
 
 use crate::text::checked_text;
 use crate::{
-    Cluster, Meta, Mode, Mount, MountKind, Node, NodeId, Service, ServiceId, ServiceName, ServiceSpec, Task, TaskSpec,
-    TaskState, Template, TemplateValue, Timestamp, limits,
+    BackupStatus, Cluster, Meta, Mode, Mount, MountKind, Node, NodeId, Service, ServiceId, ServiceName, ServiceSpec,
+    Task, TaskSpec, TaskState, Template, TemplateValue, Timestamp, limits,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +33,25 @@ pub struct Volume {
     pub meta: Meta,
     /// The known copies, oldest first, at most one for each node.
     pub copies: Vec<VolumeCopy>,
+    /// Earlier data that a move or a restore replaced, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<ReplacedCopy>,
+    /// The results of the volume's backups.
+    #[serde(default, skip_serializing_if = "BackupStatus::is_empty")]
+    pub backup: BackupStatus,
+}
+
+/// A stale copy under another name: the data that a node had in the volume before a move or a restore to that node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplacedCopy {
+    /// The node, which may have been removed since.
+    pub node: NodeId,
+    /// The node's host name, kept for messages.
+    pub hostname: String,
+    /// The name of the volume that holds the data in the node's engine.
+    pub name: VolumeName,
+    /// The time at which the data was replaced.
+    pub replaced_at: Timestamp,
 }
 
 /// The data of a volume on one node.
@@ -46,8 +65,8 @@ pub struct VolumeCopy {
     pub engine_id: String,
     /// The creation time of the first task that used this copy.
     pub since: Timestamp,
-    /// The services whose current data is in this copy, including removed ones. Empty for an outdated copy that a
-    /// failover left behind.
+    /// The services whose current data is in this copy, including removed ones. Empty for a stale copy, which a
+    /// failover, a move or a restore left behind.
     pub services: BTreeSet<ServiceName>,
 }
 
@@ -69,6 +88,9 @@ pub enum OnNodeLoss {
     Wait,
     /// The task starts on another node without its data.
     StartEmpty,
+    /// Like `Wait`, but once the node has been down or removed for a while, the volume is restored on another node from
+    /// its latest backup.
+    Restore,
 }
 
 /// The values that a templated volume name can use before the task has a node.
@@ -100,6 +122,11 @@ impl std::str::FromStr for VolumeName {
 // === impl Volume ===
 
 impl Volume {
+    /// Returns a record without copies or backups.
+    pub fn new(id: VolumeName) -> Volume {
+        Volume { id, meta: Meta::default(), copies: Vec::new(), replaced: Vec::new(), backup: BackupStatus::default() }
+    }
+
     /// The copy that has the service's current data.
     pub fn copy_of(&self, service: &ServiceName) -> Option<&VolumeCopy> {
         self.copies.iter().find(|copy| copy.services.contains(service))
@@ -140,7 +167,8 @@ impl OnNodeLoss {
     /// The swarm label that sets the default.
     pub const POLICY_LABEL: &str = "swarmlite.policy.volume-on-node-loss";
     /// The values of both labels.
-    pub const VALUES: [(&str, OnNodeLoss); 2] = [("wait", OnNodeLoss::Wait), ("start-empty", OnNodeLoss::StartEmpty)];
+    pub const VALUES: [(&str, OnNodeLoss); 3] =
+        [("wait", OnNodeLoss::Wait), ("start-empty", OnNodeLoss::StartEmpty), ("restore", OnNodeLoss::Restore)];
 
     /// The behavior that applies to a service.
     pub fn of(service: &ServiceSpec, cluster: Option<&Cluster>) -> OnNodeLoss {

@@ -10,6 +10,7 @@ use api::EngineDial;
 use engine::Engine;
 use model::BugSwitch;
 use raft::{LogStore, OpenLogError, RaftConfig, SledLog};
+use restic::Restic;
 use seams::Env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub struct NodeContext {
     pub raft_logs: Arc<dyn RaftLogOpener>,
     /// The dedicated runtimes for a manager.
     pub threads: ManagerThreads,
+    /// Stores backups of the swarm's state in a repository. `None` for a simulated node, which runs no programs.
+    pub restic: Option<Arc<Restic>>,
 }
 
 /// A node's startup configuration.

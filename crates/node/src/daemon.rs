@@ -19,6 +19,7 @@ use crate::daemon::health_port::HealthPort;
 use crate::daemon::proxy::ProxyConfig;
 use crate::manager::threads::ManagerThreads;
 use crate::node::Node;
+use crate::storage::state::Layout;
 use api::{EngineDial, UnixEngine};
 use async_trait::async_trait;
 use engine::embedded::EmbeddedOptions;
@@ -140,6 +141,7 @@ pub async fn run_with_socket(
         interfaces: Arc::new(HostInterfaces),
         raft_logs: Arc::new(SledLogOpener),
         threads: ManagerThreads::real(),
+        restic: Some(Arc::new(restic::Restic::new(Layout::new(&config.data_dir).backup_cache()))),
     };
     let node_config = NodeConfig {
         listen_addr: config.listen_addr,

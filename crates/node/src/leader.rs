@@ -1,13 +1,15 @@
-//! The work that a manager does only as the leader: the control loops, failure detection, Raft membership and the
-//! leader tasks.
+//! The work that a manager does only as the leader: the control loops, failure detection, Raft membership, volume
+//! operations and the leader tasks.
 
 pub(crate) mod leader_tasks;
 pub(crate) mod task_runner;
+pub(crate) mod volume_executor;
 
 use crate::leader::leader_tasks::LEADER_TASKS;
 use crate::storage::raft_store::{LeaderStore, RaftStore};
 use control::RaftGroup;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
+use control::volume_operations::{self, VolumeExecutor};
 use dispatcher::LeaderReports;
 use model::{NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
@@ -40,6 +42,8 @@ pub(crate) struct LeaderParts {
     pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
     /// The runtime of the control loops. A pass over 100,000 tasks takes as long as Raft's heartbeat interval.
     pub(crate) control: DedicatedRuntime,
+    /// Performs the I/O of volume operations.
+    pub(crate) volumes: Arc<dyn VolumeExecutor>,
     /// Injected bugs, for the simulation only.
     pub(crate) injected_bug: control::InjectedBugs,
 }
@@ -61,8 +65,8 @@ pub(crate) async fn run_while_leader(leader: LeaderParts) {
     }
 }
 
-/// Acts as the leader of `term` until dropped. The end of the term is noticed with a delay, so every decision is
-/// proposed in this term or not at all ([`LeaderStore`]).
+/// Acts as the leader of `term` until the future is dropped. This manager notices the end of its term only after a
+/// delay. Every decision therefore goes through [`LeaderStore`], which proposes it in this term or not at all.
 async fn lead(leader: &LeaderParts, term: u64) {
     // Before this leader decides anything, it must apply everything that earlier leaders committed. Those entries
     // precede this term's first entry, so waiting for a read index is enough.
@@ -79,8 +83,13 @@ async fn lead(leader: &LeaderParts, term: u64) {
         managers: &|| managers(&leader.raft.view(), leader.raft.config().unreachable_after),
     };
     let loops = control::driver::run_with(store.clone(), leader.env.clock.clone(), settings, std::future::pending());
+    let (clock, rand) = (leader.env.clock.clone(), leader.env.rand.clone());
+    let (executor, bugs) = (leader.volumes.clone(), leader.injected_bug);
+    let operations =
+        volume_operations::driver::run_with(store.clone(), clock, rand, executor, bugs, std::future::pending());
     tokio::join!(
         leader.control.run(loops),
+        leader.control.run(operations),
         leader.reports.lead(store.clone(), leader.suspects.clone()),
         reconcile_group(leader, &store, term),
         task_runner::run_all(LEADER_TASKS, context),

@@ -20,6 +20,7 @@ mod recovery;
 mod storage;
 #[cfg(test)]
 mod testing;
+mod volume_calls;
 
 pub use addr::{AddrError, CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
 pub use context::{InjectedBugs, NodeConfig, NodeContext, SledLogOpener};

@@ -6,10 +6,12 @@ pub(crate) mod compaction;
 pub(crate) mod exec;
 pub(crate) mod threads;
 
+use crate::leader::volume_executor::ManagerExecutor;
 use crate::leader::{LeaderParts, run_while_leader};
 use crate::manager::accept_removed::AcceptRemovedNodes;
 use crate::manager::cluster_service::{ClusterService, report_locally};
 use crate::manager::threads::ManagerThreads;
+use crate::recovery::backup_file::BackupSource;
 use crate::storage::raft_store::{RaftStore, cluster_client, stay_connected};
 use crate::storage::state::Layout;
 use crate::storage::store_machine::{StoreBugs, StoreMachine};
@@ -23,9 +25,11 @@ use identity::{CaService, CertificateSigner, StoreAdmission};
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_MAX, SNAPSHOT_INTERVAL_MAX};
 use model::{BugSwitch, NodeId};
 use raft::{LogStore, OpenLogError, Raft, RaftConfig, RaftView, TokioRuntime};
+use restic::Restic;
 use rpc::proto::cluster::{self as pb, Accepted, ReportRequest};
 use rpc::proto::exec::{AgentMessage, ManagerMessage};
 use rpc::proto::logs::{LogBatch, Subscription};
+use rpc::volume_data::DataRelay;
 use rpc::{Admission, Channels, ServeConfig, ServerLimits};
 use seams::{Env, Tasks};
 use std::collections::BTreeSet;
@@ -59,6 +63,7 @@ pub(crate) struct Manager {
     pub(crate) reports: Arc<LeaderReports>,
     pub(crate) logs: Relay<TaskLogs>,
     pub(crate) calls: Relay<ExecCalls>,
+    pub(crate) backups: BackupSource,
     pub(crate) env: Env,
     /// The number of leader elections that this manager has observed.
     pub(crate) elections: Arc<AtomicU64>,
@@ -69,9 +74,12 @@ pub(crate) struct Manager {
 
 /// The components of a manager.
 pub(crate) struct ManagerParts {
+    pub(crate) node_id: NodeId,
     pub(crate) raft_id: u64,
     pub(crate) layout: Layout,
     pub(crate) listen_addr: SocketAddr,
+    pub(crate) advertise_addr: SocketAddr,
+    pub(crate) restic: Option<Arc<Restic>>,
     pub(crate) env: Env,
     pub(crate) logs: Arc<dyn RaftLogOpener>,
     pub(crate) threads: ManagerThreads,
@@ -137,7 +145,9 @@ impl Manager {
                 ..parts.raft
             },
             log,
-            machine: Arc::new(StoreMachine::new(store.clone(), parts.store_bugs).with_threads(parts.threads.snapshots)),
+            machine: Arc::new(
+                StoreMachine::new(store.clone(), parts.store_bugs).with_threads(parts.threads.snapshots.clone()),
+            ),
             disk: parts.env.disk.clone(),
             snapshot_dir: parts.layout.snapshots(),
         };
@@ -167,6 +177,20 @@ impl Manager {
         );
         let logs = Relay::new(dispatcher.clone(), manager_client.clone(), parts.env.rand.clone(), tasks);
         let calls = Relay::new(dispatcher.clone(), manager_client, parts.env.rand.clone(), tasks);
+        let backups = BackupSource {
+            node_id: parts.node_id,
+            client: client.clone(),
+            views: views.clone(),
+            env: parts.env.clone(),
+            threads: parts.threads.snapshots,
+        };
+        let volumes = Arc::new(ManagerExecutor {
+            calls: calls.clone(),
+            data: DataRelay::default(),
+            initial_addr: parts.advertise_addr,
+            source: backups.clone(),
+            restic: parts.restic,
+        });
         let manager = Arc::new(Manager {
             raft,
             views,
@@ -174,6 +198,7 @@ impl Manager {
             reports,
             logs,
             calls,
+            backups,
             elections,
             env: parts.env.clone(),
             signers: CertificateSigner::new(parts.env.clone(), parts.identity.clone()),
@@ -186,8 +211,9 @@ impl Manager {
             clock: parts.env.clock,
             limits: ServerLimits::default(),
             workers: parts.threads.workers,
+            transfers: parts.threads.transfers,
         };
-        rpc::serve(listener, serve, manager.routes(dispatcher), tasks);
+        rpc::serve(listener, serve, manager.routes(dispatcher, volumes.data.clone()), tasks);
         tasks.spawn("connections", stay_connected(parts.channels.clone(), manager.views.clone()));
         tasks.spawn("members", publish_gossip_members(manager.client.clone(), parts.members));
         tasks.spawn(
@@ -204,13 +230,14 @@ impl Manager {
             suspects: parts.suspects,
             gossip: parts.gossip_metadata,
             control: parts.threads.control,
+            volumes,
             injected_bug: parts.control_bug,
         };
         tasks.spawn("leader", run_while_leader(leader));
         Ok(manager)
     }
 
-    fn routes(&self, dispatcher: Dispatcher) -> tonic::service::Routes {
+    fn routes(&self, dispatcher: Dispatcher, data: DataRelay) -> tonic::service::Routes {
         let cluster = ClusterService {
             raft: self.raft.clone(),
             views: self.views.clone(),
@@ -229,6 +256,7 @@ impl Manager {
             .add_service(rpc::dispatcher_server(dispatcher))
             .add_service(rpc::logs_server(self.logs.clone()))
             .add_service(rpc::exec_server(self.calls.clone()))
+            .add_service(rpc::volume_data_server(data))
     }
 
     /// Returns the task group that stops with the manager.

@@ -36,6 +36,7 @@ pub(crate) fn test_context() -> NodeContext {
         interfaces: Arc::new(Loopback),
         raft_logs: Arc::new(SledLogOpener),
         threads: ManagerThreads::default(),
+        restic: None,
     }
 }
 

@@ -382,7 +382,7 @@ async fn init_with_external_ca_attests_first_certificate() {
     let message = late.join(&hosts[0], &token).await.expect_err("nobody signs").to_string();
     assert!(
         message.contains(&ca.url)
-            && message.contains("its server certificate must be issued by the root that it signs for"),
+            && message.contains("its server certificate must be issued by the root CA on whose behalf it signs"),
         "{message}"
     );
     hosts.push(late);

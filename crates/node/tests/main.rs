@@ -12,3 +12,4 @@ mod health;
 mod recovery;
 mod settings;
 mod support;
+mod volumes;

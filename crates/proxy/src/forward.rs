@@ -127,7 +127,7 @@ impl Forwarder {
         let server_name = server_name.filter(|_| !client.is_behind_proxy);
         if server_name.is_some_and(|named| !self.shares_certificate(named, target.host())) {
             // 421 makes the client open a new connection for that host (RFC 9110, 15.5.20).
-            return text_response(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
+            return text_response(StatusCode::MISDIRECTED_REQUEST, "the host does not match the TLS server name");
         }
         if let Some(response) = self.acme_http_response(&target).await {
             return text_response(StatusCode::OK, &response);

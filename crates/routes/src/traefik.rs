@@ -94,7 +94,7 @@ pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &
 }
 
 /// Returns an error message if this router option makes Traefik ignore all labels of the service. Such an error closes
-/// all of the service's routers, because the misspelled one may be the one that restricts access.
+/// all of the service's routers, because the router with the invalid option may be the one that restricts access.
 fn invalid_for_traefik(option: &str, value: &str) -> Option<String> {
     if option == "priority" && value.parse::<i64>().is_err() {
         return Some(format!("`{value}` is not a valid priority: use an integer"));
@@ -105,7 +105,7 @@ fn invalid_for_traefik(option: &str, value: &str) -> Option<String> {
 
 /// Explains why a router's `service` is not supported.
 fn unknown_service(name: Option<&str>) -> String {
-    let advice = "it must name one of the services in this service's labels";
+    let advice = "it must name one of the Traefik services defined by this swarm service's labels";
     match name.and_then(|name| name.split_once('@')) {
         Some((name @ ("api" | "dashboard"), "internal")) => {
             format!(

@@ -57,12 +57,15 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.dispatcher.v1.Dispatcher/UpdateTaskStatus", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/GiveAddress", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/ReportPlaces", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.dispatcher.v1.Dispatcher/CheckImages", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.logs.v1.Logs/Listen", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.logs.v1.Logs/Publish", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.logs.v1.Logs/Relay", RequiredRole::Manager, RpcKind::Streaming),
     rule("/swarmlite.exec.v1.Exec/Listen", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.exec.v1.Exec/Answer", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.exec.v1.Exec/Relay", RequiredRole::Manager, RpcKind::Streaming),
+    // The handler also requires a ticket that was issued for the caller.
+    rule("/swarmlite.volume.v1.VolumeData/Connect", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.raft.v1.Raft/StreamAppend", RequiredRole::RaftPeer, RpcKind::Streaming),
     rule("/swarmlite.raft.v1.Raft/Vote", RequiredRole::RaftPeer, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/PreVote", RequiredRole::RaftPeer, RpcKind::Unary),
@@ -204,8 +207,8 @@ mod tests {
 
     /// Returns the path of every RPC in the schemas, and whether it is streaming.
     fn all_rpcs() -> Vec<(String, bool)> {
-        let schemas =
-            ["raft", "ca", "cluster", "dispatcher", "logs", "exec"].map(|name| format!("../../proto/{name}.proto"));
+        let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume"]
+            .map(|name| format!("../../proto/{name}.proto"));
         let set = protox::compile(&schemas, ["../../proto"]).unwrap();
         let mut rpcs = Vec::new();
         for file in &set.file {

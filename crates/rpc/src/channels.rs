@@ -2,7 +2,9 @@
 
 use crate::connector::{ConnectError, Connector, TlsSource};
 use crate::proto::ca::GetRootCertificateRequest;
-use crate::server::{CONNECTION_WINDOW, STREAM_WINDOW};
+use crate::server::{
+    CONNECTION_WINDOW, DATA_CHUNK_BYTES, DATA_KEEP_ALIVE_TIMEOUT, DATA_PROTOCOL, DATA_WINDOW, STREAM_WINDOW,
+};
 use crate::services::node_ca_client;
 use crate::status::describe;
 use ca::{ExpectedServer, Identity, JoinToken, RootMismatch, TlsError};
@@ -208,6 +210,23 @@ impl Channels {
         Ok(self.open(to, tls_source(to, move || ca::anonymous_client_config(&root_pem, clock.clone()))))
     }
 
+    /// Returns an uncached channel for volume data to the manager at `to`. Unlike other channels, it runs on the
+    /// caller's runtime.
+    pub(crate) fn open_for_volume_data(&self, to: SocketAddr) -> Channel {
+        let member_tls = self.member_tls_source(to, None);
+        let tls: TlsSource = Arc::new(move || {
+            let mut config = member_tls()?;
+            Arc::make_mut(&mut config).alpn_protocols = vec![DATA_PROTOCOL.to_vec()];
+            Ok(config)
+        });
+        self.endpoint()
+            .keep_alive_timeout(DATA_KEEP_ALIVE_TIMEOUT)
+            .initial_stream_window_size(DATA_WINDOW)
+            .initial_connection_window_size(DATA_WINDOW)
+            .max_frame_size(DATA_CHUNK_BYTES)
+            .connect_with_connector_lazy(self.connector(to, tls))
+    }
+
     fn get_or_open(&self, to: SocketAddr, node: Option<NodeId>) -> Channel {
         let identity = self.shared.identity.borrow().clone();
         let mut cache = self.shared.cache.lock();
@@ -246,9 +265,16 @@ impl Channels {
     }
 
     fn open(&self, to: SocketAddr, tls: TlsSource) -> Channel {
-        let ChannelTimings { connect_timeout, keep_alive_interval, keep_alive_timeout, .. } = self.shared.timings;
-        let net = self.shared.seams.net.clone();
         let _entered = self.shared.runtime.as_ref().map(Handle::enter);
+        self.endpoint().connect_with_connector_lazy(self.connector(to, tls))
+    }
+
+    fn connector(&self, to: SocketAddr, tls: TlsSource) -> Connector {
+        Connector { net: self.shared.seams.net.clone(), to, timeout: self.shared.timings.connect_timeout, tls }
+    }
+
+    fn endpoint(&self) -> Endpoint {
+        let ChannelTimings { keep_alive_interval, keep_alive_timeout, .. } = self.shared.timings;
         // The connector handles TLS, so tonic sees a plain scheme. The URI's authority is unused.
         Endpoint::from_static("http://swarm-manager")
             .http2_keep_alive_interval(keep_alive_interval)
@@ -256,7 +282,6 @@ impl Channels {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .connect_with_connector_lazy(Connector { net, to, timeout: connect_timeout, tls })
     }
 }
 

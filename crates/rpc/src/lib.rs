@@ -2,7 +2,7 @@
 //!
 //! **Owns** the code generated from `proto/`, the authorization table ([`access::TABLE`]), the server that enforces it
 //! before any handler runs or any body is read ([`serve`]), and the channels to managers ([`Channels`]): mutual TLS
-//! over [`seams::Net`], keep-alive and limits.
+//! over [`seams::Net`], keep-alive and limits. It also owns the byte streams between nodes ([`volume_data`]).
 //!
 //! **Must never** interpret a call or forward a caller's identity. A handler finds the authenticated [`ca::Peer`] in
 //! its request ([`caller`]) and acts in its own name.
@@ -18,6 +18,7 @@ mod redacted;
 mod server;
 mod services;
 mod status;
+pub mod volume_data;
 
 pub use access::{AccessDenied, Admission, RequiredRole};
 pub use channels::{ChannelTimings, Channels, InvalidAddress, JoinError};
@@ -25,7 +26,7 @@ pub use connector::ConnectError;
 pub use server::{ServeConfig, ServerLimits, serve};
 pub use services::{
     cluster_client, cluster_server, dispatcher_client, dispatcher_server, exec_client, exec_server, logs_client,
-    logs_server, node_ca_client, node_ca_server, raft_client, raft_server,
+    logs_server, node_ca_client, node_ca_server, raft_client, raft_server, volume_data_client, volume_data_server,
 };
 pub use status::{RemoteAddr, caller, describe, internal, not_sent, remote_addr};
 
@@ -55,5 +56,9 @@ pub mod proto {
     /// `proto/exec.proto`
     pub mod exec {
         tonic::include_proto!("swarmlite.exec.v1");
+    }
+    /// `proto/volume.proto`
+    pub mod volume {
+        tonic::include_proto!("swarmlite.volume.v1");
     }
 }

@@ -4,8 +4,9 @@ use crate::proto::ca::{GossipKey as JoinersGossipKey, IssueNodeCertificateReques
 use crate::proto::cluster::ProposeRequest;
 use crate::proto::dispatcher::assignments_message::Kind;
 use crate::proto::dispatcher::{AssignmentsMessage, GossipKey, NetworkChange};
-use crate::proto::exec::{AgentMessage, Create, ManagerMessage, agent_message, manager_message};
+use crate::proto::exec::{AgentMessage, Call, Create, ManagerMessage, agent_message, call, manager_message};
 use crate::proto::raft::{AppendRequest, SnapshotChunk};
+use crate::proto::volume::{DataMessage, data_message};
 use std::fmt;
 
 impl fmt::Debug for AssignmentsMessage {
@@ -135,6 +136,50 @@ impl fmt::Debug for agent_message::Body {
             Body::Output(bytes) => write!(f, "Output({} bytes)", bytes.len()),
             Body::End(_) => f.write_str("End"),
             Body::Probed(report) => write!(f, "Probed({} bytes)", report.len()),
+            Body::VolumeProgress(progress) => write!(f, "VolumeProgress({} bytes)", progress.len()),
+            Body::VolumeResult(result) => write!(f, "VolumeResult({} bytes)", result.len()),
+        }
+    }
+}
+
+// A volume request can contain the credentials of a backup repository or a registry.
+
+impl fmt::Debug for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Call").field("id", &self.id).field("what", &self.what).finish()
+    }
+}
+
+impl fmt::Debug for call::What {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use call::What;
+        match self {
+            What::Inspect(inspect) => inspect.fmt(f),
+            What::Create(create) => create.fmt(f),
+            What::Start(start) => start.fmt(f),
+            What::Look(look) => look.fmt(f),
+            What::Resize(resize) => resize.fmt(f),
+            What::Probe(request) => write!(f, "Probe({} bytes)", request.len()),
+            What::Volume(request) => write!(f, "Volume({} bytes)", request.len()),
+        }
+    }
+}
+
+// Tickets and the content of volumes are confidential.
+
+impl fmt::Debug for DataMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DataMessage").field(&self.body).finish()
+    }
+}
+
+impl fmt::Debug for data_message::Body {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use data_message::Body;
+        match self {
+            Body::Ticket(_) => f.write_str("Ticket"),
+            Body::Data(data) => write!(f, "Data({} bytes)", data.len()),
+            Body::End(_) => f.write_str("End"),
         }
     }
 }
@@ -152,6 +197,17 @@ mod tests {
             format!("{:?}", ManagerMessage { body: Some(manager_message::Body::Input(secret.clone())) }),
             format!("{:?}", AgentMessage { body: Some(agent_message::Body::Output(secret.clone())) }),
             format!("{:?}", AgentMessage { body: Some(agent_message::Body::Container(secret)) }),
+        ];
+        assert!(printed.iter().all(|s| !s.contains("hunter2") && !s.contains("104, 117")), "{printed:?}");
+    }
+
+    #[test]
+    fn debug_redacts_volume_requests_tickets_and_data() {
+        let secret = b"hunter2".to_vec();
+        let printed = [
+            format!("{:?}", Call { id: String::new(), what: Some(call::What::Volume(secret.clone())) }),
+            format!("{:?}", DataMessage { body: Some(data_message::Body::Ticket("hunter2".into())) }),
+            format!("{:?}", DataMessage { body: Some(data_message::Body::Data(secret.into())) }),
         ];
         assert!(printed.iter().all(|s| !s.contains("hunter2") && !s.contains("104, 117")), "{printed:?}");
     }

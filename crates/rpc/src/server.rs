@@ -37,6 +37,8 @@ pub struct ServeConfig {
     /// The runtime that serves workers once there are many. Managers are never served there, because their Raft
     /// heartbeats must not queue behind thousands of other connections.
     pub workers: DedicatedRuntime,
+    /// The runtime that serves the connections for volume data, whose encryption can occupy a processor.
+    pub transfers: DedicatedRuntime,
 }
 
 /// Limits on the resources that clients can use on a server.
@@ -98,6 +100,15 @@ pub(crate) const STREAM_WINDOW: u32 = 512 << 10;
 pub(crate) const CONNECTION_WINDOW: u32 = 72 << 20;
 /// The flow-control window of a connection without a certificate.
 const ANONYMOUS_WINDOW: u32 = 256 << 10;
+/// The ALPN protocol of a connection for volume data. It uses HTTP/2 like any other, but has its own runtime and limits.
+pub(crate) const DATA_PROTOCOL: &[u8] = b"swarmlite-volume-data";
+/// The flow-control window of a connection for volume data, which bounds the bytes that its receiving end buffers. It
+/// sustains more than 1 Gbit/s at a round-trip time of 20 ms.
+pub(crate) const DATA_WINDOW: u32 = 6 << 20;
+/// The maximum size of a chunk of volume data, and of an HTTP/2 frame on its connection.
+pub(crate) const DATA_CHUNK_BYTES: u32 = 256 << 10;
+/// The ping timeout of a connection for volume data. It is long because a ping queues behind the data.
+pub(crate) const DATA_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves `routes` on `listener` until `tasks` stops. A request passes TLS and the authorization table before it
 /// reaches the handler, which finds the [`ca::Peer`] and the [`crate::RemoteAddr`] in its extensions. Returns
@@ -202,10 +213,11 @@ impl Server {
         };
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let client_cert = ClientCert::new(chain, identity.clone())?;
-        // An authenticated connection releases its slot. Without this move, the slot would live as long as the
-        // connection.
+        // Only a connection without a certificate keeps its slot. For an authenticated connection, `filter` drops the
+        // slot here; otherwise the slot would stay occupied until the connection ends.
         let slot = Some(slot).filter(|_| client_cert.is_none());
         let is_manager = client_cert.as_ref().is_some_and(|client_cert| client_cert.role() == Role::Manager);
+        let is_for_data = client_cert.is_some() && has_data_protocol(&tls);
         let connection = Connection {
             remote,
             client_cert,
@@ -220,9 +232,10 @@ impl Server {
         let served = Box::pin(async move { server.serve_http2(tls, connection, slot).await });
         // The certificate, not the address, selects the runtime, because a manager that is new or behind NAT may
         // connect from any address.
-        match is_manager {
-            true => served.await,
-            false => runtime.run(served).await,
+        match (is_for_data, is_manager) {
+            (true, _) => self.config.transfers.run(served).await,
+            (false, true) => served.await,
+            (false, false) => runtime.run(served).await,
         }
         Ok(())
     }
@@ -236,19 +249,27 @@ impl Server {
             Some(_) => (limits.streams_max, CONNECTION_WINDOW),
             None => (ANONYMOUS_STREAMS_MAX, ANONYMOUS_WINDOW),
         };
+        let is_for_data = connection.client_cert.is_some() && has_data_protocol(&tls);
         let service = Authorize { inner: self.routes.clone(), connection: Arc::new(connection) };
-        let mut served = pin!(
-            http2::Builder::new(StreamExecutor(streams.clone()))
-                .timer(TokioTimer::new())
-                // Generating the `Date` header would read the system clock, and no client uses it.
-                .auto_date_header(false)
-                .max_concurrent_streams(streams_max)
-                .initial_stream_window_size(STREAM_WINDOW.min(window))
-                .initial_connection_window_size(window)
-                .keep_alive_interval(limits.keep_alive_interval)
-                .keep_alive_timeout(limits.keep_alive_timeout)
-                .serve_connection(TokioIo::new(tls), TowerToHyperService::new(service))
-        );
+        let mut builder = http2::Builder::new(StreamExecutor(streams.clone()));
+        builder
+            .timer(TokioTimer::new())
+            // Generating the `Date` header would read the system clock, and no client uses it.
+            .auto_date_header(false)
+            .max_concurrent_streams(streams_max)
+            .initial_stream_window_size(STREAM_WINDOW.min(window))
+            .initial_connection_window_size(window)
+            .keep_alive_interval(limits.keep_alive_interval)
+            .keep_alive_timeout(limits.keep_alive_timeout);
+        if is_for_data {
+            builder
+                .max_concurrent_streams(1)
+                .initial_stream_window_size(DATA_WINDOW)
+                .initial_connection_window_size(DATA_WINDOW)
+                .max_frame_size(DATA_CHUNK_BYTES)
+                .keep_alive_timeout(DATA_KEEP_ALIVE_TIMEOUT);
+        }
+        let mut served = pin!(builder.serve_connection(TokioIo::new(tls), TowerToHyperService::new(service)));
         let evicted_or_expired = async {
             let Some(slot) = &slot else { return std::future::pending().await };
             tokio::select! {
@@ -295,10 +316,17 @@ impl Server {
         {
             return Ok((identity, acceptor.clone()));
         }
-        let acceptor = TlsAcceptor::from(ca::server_config(&identity, self.config.clock.clone())?);
+        let mut config = ca::server_config(&identity, self.config.clock.clone())?;
+        Arc::make_mut(&mut config).alpn_protocols.push(DATA_PROTOCOL.to_vec());
+        let acceptor = TlsAcceptor::from(config);
         *settings = Some((identity.clone(), acceptor.clone()));
         Ok((identity, acceptor))
     }
+}
+
+/// Returns whether the client opened the connection for volume data.
+fn has_data_protocol(tls: &TlsStream<BoxStream>) -> bool {
+    tls.get_ref().1.alpn_protocol() == Some(DATA_PROTOCOL)
 }
 
 /// Logs a refused connection, throttled because there may be thousands per second.

@@ -12,6 +12,8 @@ use crate::proto::logs::logs_client::LogsClient;
 use crate::proto::logs::logs_server::{Logs, LogsServer};
 use crate::proto::raft::raft_client::RaftClient;
 use crate::proto::raft::raft_server::{Raft, RaftServer};
+use crate::proto::volume::volume_data_client::VolumeDataClient;
+use crate::proto::volume::volume_data_server::{VolumeData, VolumeDataServer};
 use model::limits::{RPC_MESSAGE_BYTES_MAX, SESSION_MESSAGE_BYTES_MAX};
 use tonic::transport::Channel;
 
@@ -21,6 +23,8 @@ const CA_REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// The size limit for messages to the exec service. The largest is the engine's description of a container, whose size
 /// the agent limits.
 const EXEC_MESSAGE_BYTES_MAX: usize = 2 << 20;
+/// The size limit for messages to the volume data service, which is twice the size of a chunk.
+const DATA_MESSAGE_BYTES_MAX: usize = 512 << 10;
 
 macro_rules! clients {
     ($($name:ident, $client:ident, $service:literal;)*) => {$(
@@ -52,6 +56,7 @@ clients! {
     dispatcher_client, DispatcherClient, "Dispatcher";
     logs_client, LogsClient, "Logs";
     exec_client, ExecClient, "Exec";
+    volume_data_client, VolumeDataClient, "VolumeData";
 }
 
 servers! {
@@ -61,4 +66,5 @@ servers! {
     dispatcher_server, Dispatcher, DispatcherServer, RPC_MESSAGE_BYTES_MAX, "Dispatcher", SESSION_MESSAGE_BYTES_MAX;
     logs_server, Logs, LogsServer, RPC_MESSAGE_BYTES_MAX, "Logs";
     exec_server, Exec, ExecServer, EXEC_MESSAGE_BYTES_MAX, "Exec";
+    volume_data_server, VolumeData, VolumeDataServer, DATA_MESSAGE_BYTES_MAX, "VolumeData";
 }

@@ -226,6 +226,7 @@ async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32)
     let (world, reached) = (TestCluster::new(), CountingCa::default());
     let (count, mut check_count) = watch::channel(0);
     let serve_config = ServeConfig {
+        transfers: world.transfers.clone(),
         identity: watch::channel(Some(world.member('m', Role::Manager))).1,
         admission: Arc::new(CountingAdmission { state: world.state.clone(), count }),
         clock: Arc::new(world.clock.clone()),

@@ -6,3 +6,4 @@ mod certificates;
 mod common;
 mod connections;
 mod flow_control;
+mod volume_data;

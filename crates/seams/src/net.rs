@@ -43,6 +43,11 @@ pub trait Listener: Send + Sync + 'static {
         let (stream, peer) = self.accept().await?;
         Ok((Box::new(move || Ok(stream)), peer))
     }
+    /// Like [`Listener::accept`], but returns the peer's user if the operating system reports it, as it does for a Unix
+    /// socket.
+    async fn accept_with_user(&self) -> io::Result<(BoxStream, Option<String>)> {
+        Ok((self.accept().await?.0, None))
+    }
     /// Returns the bound address, including the port that the system chose if port 0 was requested.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }

@@ -27,9 +27,9 @@ const IGNORED: &[(&str, &str)] = &[
     ("COMPOSE_ANSI", ONLY_FOR_COMPOSE),
     ("COMPOSE_BAKE", ONLY_FOR_COMPOSE),
     ("COMPOSE_COMPATIBILITY", ONLY_FOR_COMPOSE),
-    ("COMPOSE_CONVERT_WINDOWS_PATHS", "use the paths of the nodes in bind mounts"),
+    ("COMPOSE_CONVERT_WINDOWS_PATHS", "write bind mount sources as paths on the nodes"),
     ("COMPOSE_EXPERIMENTAL", ONLY_FOR_COMPOSE),
-    ("COMPOSE_IGNORE_ORPHANS", "services that are no longer in the file are always listed"),
+    ("COMPOSE_IGNORE_ORPHANS", "a deployment always reports services that are no longer in the file"),
     ("COMPOSE_MENU", ONLY_FOR_COMPOSE),
     ("COMPOSE_PARALLEL_LIMIT", ONLY_FOR_COMPOSE),
     ("COMPOSE_PROGRESS", ONLY_FOR_COMPOSE),
@@ -140,7 +140,11 @@ pub(crate) fn note_ignored(tree: &Node, loader: &mut Loader<'_>) {
     let Some(stack) = loader.stack_name else { return };
     let is_other = |name: &String| name != stack;
     if setting(loader, PROJECT_NAME).as_ref().is_some_and(is_other) {
-        loader.note(None, PROJECT_NAME, format_args!("does not name the stack: the command line names it `{stack}`"));
+        loader.note(
+            None,
+            PROJECT_NAME,
+            format_args!("is ignored as the stack's name, because the command line names the stack `{stack}`"),
+        );
     }
     if let Some(name) = tree.get("name").filter(|name| name.value.text().as_ref().is_some_and(is_other)) {
         loader.note(

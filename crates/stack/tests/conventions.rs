@@ -72,7 +72,7 @@ fn ignored_files_and_variables_get_a_note() {
             "docker-compose.yml: is ignored because compose.yml exists",
         ),
         (("$COMPOSE_REMOVE_ORPHANS", "1"), "use --prune"),
-        ((".env", "COMPOSE_PROJECT_NAME=blog"), "COMPOSE_PROJECT_NAME: does not name the stack"),
+        ((".env", "COMPOSE_PROJECT_NAME=blog"), "COMPOSE_PROJECT_NAME: is ignored as the stack's name"),
         ((".env", "COMPOSE_ENV_FILES=a.env"), "COMPOSE_ENV_FILES: is ignored in `.env`"),
     ] {
         let (stack, notes) =

@@ -17,6 +17,8 @@ pub struct Commit {
     pub at: Timestamp,
     /// The user who requested the change. See [`Transaction::by`](crate::Transaction::by).
     pub by: String,
+    /// See [`Transaction::by_user`](crate::Transaction::by_user).
+    pub by_user: String,
     /// The changes, in order.
     pub deltas: Vec<Delta>,
 }

@@ -4,7 +4,7 @@ use crate::table::kinds;
 use model::{
     Attachment, AttachmentId, Cluster, ClusterId, Config, ConfigId, Dependency, DependencyId, DependencyKind, Meta,
     Network, NetworkAttachment, NetworkId, Node, NodeId, Payload, PayloadId, Secret, SecretId, Service, ServiceId,
-    Task, TaskId, UpdateState, Volume, VolumeName,
+    Task, TaskId, UpdateState, Volume, VolumeName, VolumeOperation, VolumeOperationId,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,7 @@ kinds! {
     Network,  NetworkId,  "network", networks,    network,     spec.name;
     NetworkAttachment, AttachmentId, "task", attachments, attachment; // Docker's messages call an attachment a task.
     Volume,   VolumeName, "volume",  volumes,     volume;
+    VolumeOperation, VolumeOperationId, "volume operation", volume_operations, volume_operation;
 }
 
 // === impl Kind ===
@@ -91,8 +92,9 @@ impl Object {
         match (self, before) {
             (Object::Cluster(a), Object::Cluster(b)) => a.spec == b.spec && has_same_keys(a, b),
             (Object::Node(a), Object::Node(b)) => a.spec == b.spec,
-            // A spec update counts as a user change even if the spec is equal, because it reruns a job. So does a
-            // rollback of secret or config data alone, because a second rollback would undo it.
+            // A spec update counts as a user change even if the new spec equals the old one, because such an update
+            // reruns a job. A rollback also counts as a user change even if it reverts only secret or config data,
+            // because a second rollback would undo the first.
             (Object::Service(a), Object::Service(b)) if a.spec_version != b.spec_version => {
                 let is_rollback = a.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted);
                 !is_rollback && a.spec != b.spec && a.spec.matches_ignoring_data_versions(&b.spec)
@@ -108,7 +110,7 @@ impl Object {
     /// Returns the objects that this object references. A service references everything that its spec names. A task
     /// references its secret and config data and its networks while it runs or may still run. A standalone container's
     /// attachment references its network and node. Services and assigned tasks, including stopped ones, also reference
-    /// their local volumes, even those that have no [`Volume`] object.
+    /// their local volumes, even those that have no [`Volume`] object. A volume operation references its volumes.
     pub(crate) fn references(&self) -> Vec<ObjectId> {
         match self {
             Object::Service(o) => {
@@ -130,6 +132,7 @@ impl Object {
                 data.chain(networks.map(|a| (&a.network).into())).chain(volumes).collect()
             }
             Object::NetworkAttachment(o) => vec![(&o.attachment.network).into(), (&o.node).into()],
+            Object::VolumeOperation(o) => o.volumes.keys().map(ObjectId::from).collect(),
             _ => Vec::new(),
         }
     }

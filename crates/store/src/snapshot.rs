@@ -4,7 +4,7 @@ use crate::object::{Objects, snapshot_getters};
 use crate::{Delta, Kind, Object, ObjectId, size};
 use model::{
     Cluster, Dependency, DependencyId, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId, Service,
-    ServiceId, ServiceName, SlotKey, SlotUsage, Task, TaskId, Timestamp, VolumeName,
+    ServiceId, ServiceName, SlotKey, SlotUsage, Task, TaskId, Timestamp, VolumeName, VolumeOperation,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use std::net::IpAddr;
@@ -176,6 +176,15 @@ impl Snapshot {
         self.users_of(id).filter_map(|id| if let ObjectId::Service(id) = id { self.service(id) } else { None })
     }
 
+    /// Returns the moves, backups and restores of the volume, including finished ones, ordered by ID.
+    pub fn operations_of<'a>(
+        &'a self,
+        volume: &VolumeName,
+    ) -> impl Iterator<Item = &'a Arc<VolumeOperation>> + use<'a> {
+        let users = self.users.get(&ObjectId::from(volume)).into_iter().flat_map(|users| users.keys());
+        users.filter_map(|user| if let ObjectId::VolumeOperation(id) = user { self.volume_operation(id) } else { None })
+    }
+
     /// Returns the assigned tasks that mount the local volume, including stopped ones, ordered by ID.
     pub fn tasks_mounting<'a>(&'a self, volume: &VolumeName) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
         let users = self.users.get(&ObjectId::from(volume)).into_iter().flat_map(|users| users.keys());
@@ -238,8 +247,8 @@ impl Snapshot {
         self.index = index;
     }
 
-    /// Makes a task share its spec with an equal one that is already stored. Each transaction carries its own copies,
-    /// and a service has many tasks.
+    /// If `object` is a task and an equal spec is already stored, makes the task point to the stored spec. This saves
+    /// memory, because each transaction carries its own copies of a spec, and a service has many tasks.
     pub(crate) fn share_spec(&self, object: Object) -> Object {
         let Object::Task(mut task) = object else { return object };
         let before = self.task(&task.id).map(|t| &t.spec);
@@ -380,7 +389,8 @@ impl Snapshot {
         }
     }
 
-    /// Updates the index of outdated data versions for one secret or config, which has only a few.
+    /// Updates the index of outdated data versions for one secret or config. This visits all of its versions, which is
+    /// cheap because there are only a few.
     fn mark_outdated(&mut self, of: &DependencyId) {
         let current = self.dependency(of).map(|d| d.data_version);
         let versions: Vec<PayloadId> = self.payloads_of(of).map(|p| p.id.clone()).collect();
@@ -451,8 +461,9 @@ impl Snapshot {
         self.recompute_slot_usage(b, None, Some(b));
     }
 
-    /// Recomputes the node usage of the slot that `like` is in: subtracts the slot's usage with `old`, then adds its
-    /// usage with `new`. Both include the slot's other tasks on that node.
+    /// Updates the usage of the node that the task `like` is assigned to, for a change from `old` to `new` in that
+    /// task's slot. It subtracts the slot's usage computed with `old`, then adds the usage computed with `new`. Both
+    /// computations include the slot's other tasks on that node.
     fn recompute_slot_usage(&mut self, like: &Task, old: Option<&Task>, new: Option<&Task>) {
         let Some(node) = &like.node_id else { return };
         let others: Vec<Arc<Task>> = self.slot_siblings(like, node).cloned().collect();

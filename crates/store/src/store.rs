@@ -86,7 +86,8 @@ impl Store {
         next.advance_address_cursors(&deltas);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         if !deltas.is_empty() {
-            feed.publish(Commit { index, at: transaction.at, by: transaction.by.clone(), deltas });
+            let (by, by_user) = (transaction.by.clone(), transaction.by_user.clone());
+            feed.publish(Commit { index, at: transaction.at, by, by_user, deltas });
         }
         outcome
     }
@@ -101,7 +102,11 @@ impl Store {
     /// Encodes the whole state. Equal states produce equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
         let format = if snapshot.networks().len() == 0 { FORMAT_WITH_NETWORKS - 1 } else { FORMAT_WITH_NETWORKS };
-        let format = if snapshot.volumes().len() == 0 { format } else { FORMAT_WITH_VOLUMES };
+        let format = if snapshot.volumes().len() + snapshot.volume_operations().len() == 0 {
+            format
+        } else {
+            FORMAT_WITH_VOLUMES
+        };
         let persisted = PersistedState {
             format,
             index: snapshot.index(),

@@ -14,6 +14,9 @@ pub struct Transaction {
     /// The display name of the requesting user. Empty for the swarm's own changes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub by: String,
+    /// The operating system user who sent the request to a node's socket. Empty for all other changes.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub by_user: String,
     /// The preconditions.
     pub checks: Vec<Check>,
     /// The changes to apply if all preconditions hold.

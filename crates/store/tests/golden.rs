@@ -124,6 +124,18 @@ fn snapshot_has_format_3_only_with_volume_records() {
     assert_eq!(snapshot_of(sample::volumes::objects())[8], 3);
 }
 
+#[test]
+fn volume_operations_and_backup_results_survive_a_snapshot() {
+    let objects = sample::volumes::objects_with_operation();
+    let store = Store::new();
+    store.restore(&snapshot_of(objects.clone())).expect("the snapshot is valid");
+    let snapshot = store.snapshot();
+    for expected in objects {
+        assert!(eq_ignoring_meta(snapshot.get(&expected.id()).expect("the object is restored"), expected));
+    }
+    assert_eq!(snapshot.operations_of(&sample::volumes::volume().id).count(), 1);
+}
+
 fn eq_ignoring_meta(a: Object, b: Object) -> bool {
     a.with_meta(Default::default()) == b.with_meta(Default::default())
 }

@@ -105,6 +105,7 @@ fn transaction() -> impl Strategy<Value = Transaction> {
     (any::<u32>(), checks, prop::collection::vec(change, 0..5)).prop_map(|(at, checks, changes)| Transaction {
         at: Timestamp(at.into()),
         by: String::new(),
+        by_user: String::new(),
         checks,
         changes,
     })

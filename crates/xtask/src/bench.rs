@@ -17,14 +17,16 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     13 scale 10 → 60 until running           14 a fleet of 1,000 nodes, simulated
                     15 networks between two hosts
                     16 a stack of 50 services                17 HTTPS compared with Traefik and nginx
+                    18 volume moves compared with rsync      19 downtime of a database that moves
+                    20 memory during volume moves            21 service ls over SSH
 --quick            run fewer rounds
 --no-swarm         measure only Swarmlite
 --no-lite          measure only Docker Swarm
 --format FORMAT    `table` (default) or `json`
 --binary PATH      measure this binary instead of building one
 
-Docker Swarm, and rows 3 to 5, 12, 13, 15 and 16, require root: they start temporary engines in network
-namespaces. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
+Docker Swarm, and rows 3 to 5, 12, 13, 15, 16 and 18 to 21, require root: they start temporary engines in
+network namespaces. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
 
 /// The variable that passes the output of the scheduler benchmark to the harness.
@@ -49,6 +51,8 @@ struct Options {
     unsealed: bool,
     /// Whether the selected rows need a Docker Engine.
     engines: bool,
+    /// Whether the selected rows need the tools of the volume benchmarks.
+    volumes: bool,
     /// The arguments to pass to the harness.
     harness_args: Vec<String>,
 }
@@ -70,6 +74,15 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
         // Not fatal: the harness reports the rows that it could not measure.
         if let Err(reason) = docker::install("docker.io", &[]) {
             eprintln!("{reason}");
+        }
+    }
+    if options.volumes && run::is_root() {
+        for (program, package) in [("rsync", "rsync"), ("sshd", "openssh-server"), ("tc", "iproute2")] {
+            if !run::is_installed(program)
+                && let Err(reason) = docker::install(package, &[])
+            {
+                eprintln!("{reason}");
+            }
         }
     }
     let mut bench = Command::new(run::target().join("release/swarmlite-bench"));
@@ -114,7 +127,8 @@ fn run_fleet_benchmark() -> Result<String, String> {
 
 impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
-        let mut options = Self { schedule: true, fleet: true, unsealed: true, engines: true, ..Self::default() };
+        let mut options =
+            Self { schedule: true, fleet: true, unsealed: true, engines: true, volumes: true, ..Self::default() };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let (name, attached) =
@@ -135,6 +149,7 @@ impl Options {
                     options.schedule &= rows.contains(&"8");
                     options.fleet &= rows.contains(&"14");
                     options.unsealed &= rows.contains(&"11");
+                    options.volumes = rows.iter().any(|row| ["18", "19", "20", "21"].contains(row));
                     options.engines = rows.iter().any(|row| !["8", "10", "11", "14"].contains(row));
                     options.harness_args.extend([name.to_string(), value]);
                 }

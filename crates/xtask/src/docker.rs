@@ -123,6 +123,8 @@ fn install_test_tools() {
         ("curl", "curl"),
         ("openssl", "openssl"),
         ("pip", "python3-pip"),
+        ("restic", "restic"),
+        ("sshd", "openssh-server"),
     ] {
         // Not fatal: only the tests that need this tool fail, and they report it.
         if !run::is_installed(program)

@@ -22,6 +22,8 @@ const LAYERS: &[&str] = &[
     "raft",
     "gossip",
     "dispatcher",
+    "volume-sync",
+    "restic",
     "engine",
     "network",
     "proxy",

@@ -71,6 +71,7 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("chaos-slow", "faults under traffic and during key rotations", Foreground, 15, |c| {
         end_to_end(c, "chaos", SLOW_CHAOS_TESTS)
     }),
+    step("volumes", "moves, backups and restores of a real PostgreSQL", Foreground, 20, volumes),
     step("newer-engine", "the newest Docker Engine in Debian", Foreground, 10, newer_engine),
     step("compare", "the same commands against a real Docker Swarm", Foreground, 21, compare),
     step("package", "the Debian package on a new Debian system", Foreground, 12, package),
@@ -78,7 +79,7 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("sim-random", "simulation with random seeds", Background, 30, simulation::random_seeds),
 ];
 
-/// Former names of steps that still work, each with its current name.
+/// Former step names that are still accepted, each paired with the step's current name.
 pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bugs")];
 
 /// The conformance tests that run only with `--all`. All others run by default.
@@ -87,8 +88,8 @@ const CLIENT_TESTS: &[&str] = &["clients::", "portainer::"];
 const SLOW_CHAOS_TESTS: &[&str] = &["networks::", "routes::", "key_rotations"];
 
 /// The test modules of `engine` and `agent` that use a real Docker Engine.
-const ENGINE_TEST_MODULES: [&str; 5] =
-    ["docker::", "docker_fields::", "docker_plugins::", "docker_secrets::", "exec::"];
+const ENGINE_TEST_MODULES: [&str; 6] =
+    ["docker::", "docker_fields::", "docker_plugins::", "docker_secrets::", "docker_volumes::", "exec::"];
 /// The conformance test that sets most fields of a service.
 const FIELDS_TEST: &str = "every_field";
 /// The conformance tests of overlay networks. They start their own engines.
@@ -141,6 +142,13 @@ fn end_to_end(context: Context, target: &str, filters: &[&str]) -> StepResult {
     Ok(context.tests(end_to_end::set_test_env(&mut command, Some(host), false)))
 }
 
+/// Runs the volume tests. Their nodes start their own engines, so Docker only has to be installed.
+fn volumes(context: Context) -> StepResult {
+    let mut command = context.test_command("volumes")?;
+    docker::ensure_installed().map_err(Outcome::failed)?;
+    Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args("volumes")), None, false)))
+}
+
 /// Returns the libtest arguments that select every test that `filters` do not select.
 fn skip<'a>(filters: &[&'a str]) -> Vec<&'a str> {
     filters.iter().flat_map(|filter| ["--skip", filter]).collect()
@@ -157,7 +165,7 @@ fn power_cut(context: Context) -> StepResult {
     Ok(context.tests(context.test_command("power_cut")?.arg("--nocapture").env("POWER_CUTS", "20")))
 }
 
-/// Repeats the tests that depend most on the Docker Engine's behavior with a current release of it.
+/// Uses a current release of the Docker Engine to repeat the tests that depend most on the engine's behavior.
 fn newer_engine(context: Context) -> StepResult {
     let built = context.resources.full_build()?;
     let (mut fields, mut overlay) = (context.test_command("conformance")?, context.test_command("conformance")?);

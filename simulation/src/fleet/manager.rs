@@ -162,6 +162,7 @@ async fn open_node(args: &ManagerArgs) -> Result<Node, String> {
         interfaces: Arc::new(LoopbackInterface(ip.into())),
         raft_logs: Arc::new(SledLogOpener),
         threads: ManagerThreads::real(),
+        restic: None,
     };
     let config = NodeConfig { listen_addr: args.addr.clone(), ..NodeConfig::new(&args.dir) };
     Node::open(config, world).await.map_err(|e| e.to_string())

@@ -4,6 +4,7 @@
 use super::agent_state::{self, Position, SecretChecker};
 use super::host::{DATA_DIR, FOREIGN_CONTAINER, SimHost};
 use super::network_checker::NetworkChecker;
+use super::volume_user;
 use crate::event;
 use crate::oracle::{CommitOracle, RaftViewOracle, describe_delta};
 use bytes::Bytes;
@@ -77,6 +78,11 @@ impl Checker {
     /// Returns how often leadership has moved to another manager.
     pub(super) fn leader_changes(&self) -> u64 {
         self.leader_changes
+    }
+
+    /// Returns the latest state that any manager has applied.
+    pub(super) fn state(&self) -> Snapshot {
+        self.log.state()
     }
 
     /// Runs the per-step checks on all hosts.
@@ -411,7 +417,8 @@ impl Checker {
                 // All jobs have finished by now.
                 Mode::ReplicatedJob { .. } | Mode::GlobalJob => 0,
             };
-            if desired != found {
+            // The volume checker decides whether the database must run (L14).
+            if desired != found && !volume_user::SERVICES.contains(&service.spec.name.as_str()) {
                 out.push(format!("L4: {found} containers of {} are running, expected {desired}", service.spec.name));
             }
         }

@@ -186,6 +186,7 @@ impl SimHost {
                 interfaces: Arc::new(OneInterface(self.ip)),
                 raft_logs: Arc::new(SimRaftLogs { disk: self.disk.clone(), tasks: tasks.clone() }),
                 threads: node::ManagerThreads::default(),
+                restic: None,
             };
             match Node::open(config, world).await {
                 Ok(node) => return node,

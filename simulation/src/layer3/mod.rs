@@ -19,6 +19,9 @@ mod operator;
 mod run;
 mod secret_user;
 mod user;
+mod volume_checker;
+mod volume_coverage;
+mod volume_user;
 
 pub use clock::{EPOCH, SimClock, set_elapsed};
 pub use disk::{CrashOutcome, SimDisk, SimLog};
@@ -27,3 +30,4 @@ pub use faults::{FAULT_KINDS, FaultInjector, FaultKind};
 pub use host::{API_PORT, DaemonSignal, SimHost};
 pub use net::{SimNet, UdpFaults, Uplink};
 pub use run::{Bug, Failure, RunOptions, Summary, run, steps};
+pub use volume_coverage::{VolumeCoverage, VolumeEvent};

@@ -121,7 +121,11 @@ impl NetworkChecker {
         if plugs != attached {
             report(format!("has {plugs} container interfaces for {attached} attachments"));
         }
-        for endpoint in received.endpoints.values().filter(|e| e.is_ready && e.data_path != received.data_path) {
+        // Tasks keep their ingress addresses after the last published port is removed. A node without such a task then
+        // needs no routes to them.
+        let needs_ingress = !ingress.containers.is_empty() || snapshot.services().any(|s| s.needs_ingress());
+        let remote = received.endpoints.values().filter(|e| e.is_ready && e.data_path != received.data_path);
+        for endpoint in remote.filter(|e| needs_ingress || is_overlay(&&e.network)) {
             let segment = received.networks.get(&endpoint.network).and_then(|n| segments.get(&n.vni));
             let next_hop = |to: &IpAddr| match (segment, to) {
                 (Some(segment), _) => segment.fdb.get(segment.neighbors.get(to)?).copied().flatten(),

@@ -10,9 +10,13 @@ use super::network_user::NetworkUser;
 use super::operator::{Operator, OperatorPlan};
 use super::secret_user::SecretUser;
 use super::user::{Phase, RunState, User, bootstrap};
+use super::volume_checker::VolumeChecker;
+use super::volume_coverage::VolumeCoverage;
+use super::volume_user::VolumeUser;
 use crate::event;
 use crate::rng::SeededRand;
 use crate::trace::{self, Fingerprint};
+use engine::embedded::BackupStorage;
 use invariants::Violation;
 use model::BugSwitch;
 use node::InjectedBugs;
@@ -35,6 +39,8 @@ const STABLE_PERIOD: Duration = Duration::from_secs(2);
 const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between runs of the expensive checks.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between the writes of each of the database's containers, in milliseconds.
+const WRITE_INTERVAL_MS: u128 = 50;
 
 /// The step counter, which the watchdog thread reads.
 static STEPS: AtomicU64 = AtomicU64::new(0);
@@ -79,6 +85,8 @@ pub enum Bug {
     OfferEarly,
     /// The scheduler ignores which node holds the volume of a task.
     AbandonVolumes,
+    /// A move commits without the final copy pass.
+    SkipFinalPass,
 }
 
 /// The options for a run.
@@ -103,6 +111,8 @@ pub struct Summary {
     pub leader_changes: u64,
     /// The number of faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
+    /// What happened to the database's volumes.
+    pub volumes: VolumeCoverage,
 }
 
 /// The reason why a run failed.
@@ -148,7 +158,7 @@ struct Scenario {
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Bug; 14] = [
+    pub const ALL: [Bug; 15] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -163,6 +173,7 @@ impl Bug {
         Bug::ReuseAddresses,
         Bug::OfferEarly,
         Bug::AbandonVolumes,
+        Bug::SkipFinalPass,
     ];
 
     /// Returns the bug's name on the command line.
@@ -182,6 +193,7 @@ impl Bug {
             Bug::ReuseAddresses => "reuse-addresses",
             Bug::OfferEarly => "offer-early",
             Bug::AbandonVolumes => "abandon-volumes",
+            Bug::SkipFinalPass => "skip-final-pass",
         }
     }
 
@@ -210,6 +222,7 @@ impl Bug {
             | Bug::PlansTravel
             | Bug::ReuseAddresses
             | Bug::AbandonVolumes
+            | Bug::SkipFinalPass
             | Bug::OfferEarly => &[],
         }
     }
@@ -234,6 +247,7 @@ impl Bug {
             Bug::KeepDrained => bugs.control.keep_drained = BugSwitch::ON,
             Bug::ReuseAddresses => bugs.control.reuse_addresses = BugSwitch::ON,
             Bug::AbandonVolumes => bugs.control.abandon_volumes = BugSwitch::ON,
+            Bug::SkipFinalPass => bugs.control.skip_final_pass = BugSwitch::ON,
             Bug::OfferEarly => bugs.dispatcher.offer_early = BugSwitch::ON,
         }
         bugs
@@ -254,7 +268,7 @@ impl Scenario {
             stay_down.insert(rand.between(first, (managers + workers - 1) as u64) as usize);
         }
         let (users, duration) = (rand.between(2, 3) as usize, rand.millis(15_000, 35_000));
-        // Two of the three managers must remain, so demote one only if none stays down.
+        // Two of the three managers must remain, so demote a manager only if no manager stays down permanently.
         let spare = managers == 3 && stay_down.iter().all(|i| *i >= managers);
         let demoted = (spare && rand.chance(300)).then(|| rand.between(0, 2) as usize);
         let remove_node = rand.chance(500) || bug == Some(Bug::AcceptRemoved);
@@ -282,6 +296,7 @@ struct SimRun {
     run_state: Arc<Mutex<RunState>>,
     injector: FaultInjector,
     checker: Checker,
+    volumes: VolumeChecker,
     phase_started: Duration,
     settled_since: Option<Duration>,
     last_full_check: Duration,
@@ -315,6 +330,7 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
         operations: run.run_state.lock().history.len(),
         leader_changes: run.checker.leader_changes(),
         faults: run.injector.counts().iter().map(|(k, n)| (*k, *n)).collect(),
+        volumes: run.volumes.coverage().clone(),
     };
     outcome.map(|()| summary)
 }
@@ -324,11 +340,13 @@ impl SimRun {
         let scenario = Scenario::generate(seed, options.bug);
         let bugs = options.bug.map(Bug::switches).unwrap_or_default();
         let run_state: Arc<Mutex<RunState>> = Arc::default();
+        let backups = BackupStorage::default();
         let mut hosts = Vec::new();
         for n in 1..=scenario.host_count() {
             let name = format!("n{n}");
             let ip = sim.lookup(name.as_str());
             let host = SimHost::new(seed, &name, ip, bugs);
+            host.engine.set_backup_storage(backups.clone());
             if options.bug == Some(Bug::AckBeforeSync) {
                 host.disk.acknowledge_before_sync();
             }
@@ -347,7 +365,15 @@ impl SimRun {
             };
             sim.client(name.as_str(), user.run());
         }
-        sim.client("setup", set_up(ips.clone(), scenario.managers, run_state.clone()));
+        let volume_user = Arc::new(VolumeUser {
+            rand: SeededRand::new(seed, "dba"),
+            hosts: hosts.clone(),
+            managers: ips[..scenario.managers].to_vec(),
+            backups: backups.clone(),
+            run_state: run_state.clone(),
+        });
+        sim.client("dba", volume_user.clone().run());
+        sim.client("setup", set_up(ips.clone(), scenario.managers, volume_user, run_state.clone()));
         let operator = Operator {
             rand: SeededRand::new(seed, "operator"),
             plan: scenario.plan,
@@ -394,6 +420,7 @@ impl SimRun {
         );
         let checker = Checker::new(hosts.clone());
         SimRun {
+            volumes: VolumeChecker::new(hosts.clone(), backups),
             hosts,
             scenario,
             run_state,
@@ -452,6 +479,7 @@ impl SimRun {
         }
         let removed = self.run_state.lock().removed.clone();
         let mut unsettled = self.checker.unmet_conditions(&self.scenario.stay_down, &removed);
+        unsettled.extend(self.volumes.unmet_conditions(&self.checker.state(), &self.scenario.stay_down));
         if !self.run_state.lock().operator_is_done {
             unsettled.push("L3: the operator is still waiting for responses".into());
         }
@@ -484,6 +512,9 @@ impl SimRun {
         let faults = ActiveFaults { down: self.injector.down(), big_cut: self.injector.big_cut() };
         let mut found = self.checker.check_step(&faults);
         found.append(&mut self.intruder_violations.lock());
+        if now.as_millis().is_multiple_of(WRITE_INTERVAL_MS) {
+            found.extend(self.volumes.step(&self.checker.state(), self.checker.leader_changes()));
+        }
         if now >= self.last_full_check + FULL_CHECK_INTERVAL {
             self.last_full_check = now;
             found.extend(self.checker.check_full());
@@ -493,11 +524,17 @@ impl SimRun {
     }
 }
 
-/// Creates the cluster, and checks at the end of the run that it accepts a write.
+/// Creates the cluster and the database, and checks at the end of the run that it accepts a write.
 // Promise: L3
-async fn set_up(ips: Vec<IpAddr>, managers: usize, run_state: Arc<Mutex<RunState>>) -> turmoil::Result {
+async fn set_up(
+    ips: Vec<IpAddr>,
+    managers: usize,
+    volume_user: Arc<VolumeUser>,
+    run_state: Arc<Mutex<RunState>>,
+) -> turmoil::Result {
     bootstrap(ips[0], &ips[1..managers], &ips[managers..]).await?;
     event!("setup", "the cluster is made");
+    volume_user.set_up().await?;
     run_state.lock().phase = Phase::Faults;
     while run_state.lock().phase < Phase::FinalChecks {
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -307,8 +307,9 @@ fn write_id_of(service: &Value) -> Option<WriteId> {
     service["Spec"]["Labels"]["mark"].as_str()?.parse().ok()
 }
 
-/// Converts a response to an outcome. Returns `None` if the request definitely had no effect. If it took effect anyway,
-/// its write ID has no origin in the history, and the linearizability check fails.
+/// Converts a response to an outcome. Returns `None` if the response says that the request had no effect. If such a
+/// request did take effect, later reads return a write ID that no operation in the history wrote, and the
+/// linearizability check fails.
 fn classify(invocation: Invocation, response: &ApiResponse) -> Option<Outcome> {
     let (status, body) = match response {
         ApiResponse::Received(status, body) => (*status, body),
@@ -384,7 +385,12 @@ pub(super) async fn bootstrap_with_spec(
 }
 
 /// Retries a request until the node responds. Fails if the response is an error.
-async fn request_with_retry(to: IpAddr, method: Method, path: &str, body: Option<&Value>) -> Result<Value, String> {
+pub(super) async fn request_with_retry(
+    to: IpAddr,
+    method: Method,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<Value, String> {
     for _ in 0..300 {
         match send_request(to, method.clone(), path, body).await {
             ApiResponse::Received(status, body) if status.is_success() => return Ok(body),

@@ -106,6 +106,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         ("Nodes", name),
         (name, "<img src=x"),
         ("Networks", "ingress"),
+        ("Volumes", "not scheduled"),
         ("Events", "hostile"),
         ("Swarm", "hostile.1"),
     ];

@@ -1,5 +1,5 @@
-//! Keeps a container from starting while the container of a stopped or removed task still writes to one of its named
-//! volumes.
+//! Keeps a container from being created while a volume that should have its data is missing, and from starting while
+//! the container of a stopped or removed task still writes to one of its named volumes.
 //!
 //! Managers sequence the tasks within a slot, but not the tasks of a removed service and the service that replaces it.
 //! The engine is the source of truth here, because a restarted agent has no record of removed tasks. A task waits only
@@ -22,18 +22,61 @@ const WAITING: &str = "waiting for volume";
 impl Runner {
     /// Returns whether the container may start. If not, reports the reason in the task's status and waits briefly.
     pub(super) async fn volumes_are_free(&mut self, directive: &TaskDirective) -> Result<bool, EngineError> {
-        let Some(reason) = self.busy_volume(directive).await? else {
+        let reason = self.busy_volume(directive).await?;
+        Ok(self.wait_for_volume(directive, reason).await)
+    }
+
+    /// Returns whether the task's required volumes exist. If not, reports the reason in the task's status and waits
+    /// briefly. `mounts` are the container's mounts, with templates expanded.
+    ///
+    /// # Errors
+    /// Rejects a job's task instead of making it wait for the volume. A restore does not stop a job's task but waits
+    /// for it to end, so the task and the restore would wait for each other.
+    pub(super) async fn required_volumes_exist(
+        &mut self,
+        directive: &TaskDirective,
+        mounts: &[Mount],
+    ) -> Result<bool, EngineError> {
+        if directive.task.required_volumes.is_empty() {
+            return Ok(true);
+        }
+        let mut reason = None;
+        for name in &directive.task.required_volumes {
+            // A volume with driver options keeps its data elsewhere, so the engine can safely create it again.
+            if mounts.iter().any(|mount| mount.source == name.as_str() && !mount.volume_driver_opts.is_empty()) {
+                continue;
+            }
+            let cause = match self.context.engine.volume(name).await {
+                Ok(Some(_)) => continue,
+                Ok(None) => format!(
+                    "it is missing on this node; run `swarmlite volume restore {name}`, or to start with an empty \
+                     volume, run `docker volume create {name}` on the node"
+                ),
+                Err(error) => format!("failed to check that it exists: {}", error.message),
+            };
+            if directive.task.job_iteration.is_some() {
+                return Err(EngineError::Rejected(format!("cannot use volume {name}: {cause}")));
+            }
+            reason = Some(format!("{WAITING} {name}: {cause}"));
+            break;
+        }
+        Ok(self.wait_for_volume(directive, reason).await)
+    }
+
+    /// Returns true if there is no reason to wait. Otherwise, reports the reason and waits briefly.
+    async fn wait_for_volume(&mut self, directive: &TaskDirective, reason: Option<String>) -> bool {
+        let Some(reason) = reason else {
             if self.status.err.starts_with(WAITING) {
                 self.set_status(directive, TaskStatus { err: String::new(), ..self.status.clone() }).await;
             }
-            return Ok(true);
+            return true;
         };
         let err = step::truncate_status_text(reason);
         if err != self.status.err {
             self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
         }
         let _elapsed = tokio::time::timeout(POLL_INTERVAL, self.wait()).await;
-        Ok(false)
+        false
     }
 
     /// Describes the first volume that the task has to wait for.

@@ -22,7 +22,8 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use hyper_util::rt::TokioIo;
 use model::{
-    NodeDescription, NodeId, NodeTls, Payload, PayloadId, Task, TaskId, TaskSpec, TaskState, TaskStatus, testing,
+    DataChannel, NodeDescription, NodeId, NodeTls, Payload, PayloadId, Task, TaskId, TaskSpec, TaskState, TaskStatus,
+    VolumeFailure, testing,
 };
 use parking_lot::Mutex;
 use seams::{Disk, Env, Rand, Tasks};
@@ -61,6 +62,8 @@ pub(crate) struct ManagerState {
     /// Reports with a status of this task are permanently rejected.
     pub(crate) rejected_task: Option<TaskId>,
     pub(crate) published: Vec<log_proto::PublishRequest>,
+    /// The response to image checks. If `None`, the manager acts like one of an earlier release.
+    pub(crate) images: Option<proto::CheckImagesResponse>,
 }
 
 /// The channels to and from an agent that serves an exec call.
@@ -299,6 +302,14 @@ impl Dispatcher for MockManager {
     ) -> Result<Response<proto::ReportPlacesResponse>, Status> {
         Ok(Response::new(proto::ReportPlacesResponse {}))
     }
+
+    async fn check_images(
+        &self,
+        _: Request<proto::CheckImagesRequest>,
+    ) -> Result<Response<proto::CheckImagesResponse>, Status> {
+        self.check()?;
+        self.state.lock().images.clone().map(Response::new).ok_or_else(|| Status::unimplemented("unknown call"))
+    }
 }
 
 #[async_trait]
@@ -389,6 +400,8 @@ pub(crate) struct RoundRobinConnector {
     pub(crate) failures: Mutex<Vec<String>>,
     /// This node's TLS information.
     pub(crate) tls: watch::Sender<Option<NodeTls>>,
+    /// The streams that connections for volume data return, by ticket.
+    pub(crate) data_streams: Mutex<BTreeMap<String, DuplexStream>>,
 }
 
 #[async_trait]
@@ -415,6 +428,11 @@ impl ManagerConnector for RoundRobinConnector {
 
     fn tls(&self) -> Option<watch::Receiver<Option<NodeTls>>> {
         Some(self.tls.subscribe())
+    }
+
+    async fn connect_volume_data(&self, channel: &DataChannel) -> Result<seams::BoxStream, VolumeFailure> {
+        let stream = self.data_streams.lock().remove(&channel.ticket);
+        Ok(Box::new(stream.ok_or_else(|| VolumeFailure::transient("unknown ticket"))?))
     }
 
     fn failed(&self, reason: &str) {
@@ -513,6 +531,7 @@ impl Fixture {
                 session_infos: Mutex::default(),
                 failures: Mutex::default(),
                 tls: watch::Sender::default(),
+                data_streams: Mutex::default(),
             }),
             managers,
             config: AgentConfig::new(node_id(1), "/agent/state".into()),

@@ -1,11 +1,11 @@
 //! Conversion of dry-run results to JSON.
 
 use control::dry_run::{DryRun, DryRunStep, NodePlacement, ServiceImpact, UnschedulableTask};
-use docker_api::{DryRunNode, DryRunPendingTask, DryRunReportStep, DryRunService};
+use docker_api::{DryRunNode, DryRunPendingTask, DryRunReportStep, DryRunService, VolumeMovePlan};
 use std::time::Duration;
 
 /// Converts the result of a dry run.
-pub(crate) fn dry_run_report(report: DryRun) -> docker_api::DryRunReport {
+pub(crate) fn dry_run_report(report: DryRun, volume_moves: Vec<VolumeMovePlan>) -> docker_api::DryRunReport {
     docker_api::DryRunReport {
         changes: report.changes,
         objects: report.objects,
@@ -16,6 +16,7 @@ pub(crate) fn dry_run_report(report: DryRun) -> docker_api::DryRunReport {
         ends: report.outcome.to_string(),
         notes: report.notes,
         warnings: report.warnings,
+        volume_moves,
     }
 }
 

@@ -2,6 +2,7 @@
 //! unmodified clients and stack files. Unknown labels with this prefix are rejected, so that a typo cannot silently
 //! drop a setting.
 
+use control::backup_settings::{SERVICE_LABELS, ServiceBackup};
 use docker_api::{Failure, GoDuration, ram_in_bytes};
 use model::{
     Backoff, ClusterPolicy, Concurrency, CronSpec, DependencyCondition, Device, DockerSocket, Gpus, HostAccess, Mode,
@@ -94,8 +95,9 @@ pub(super) fn extensions(
         || routes::read([&routes::traefik_labels(labels, true)]).iter().any(|reading| !reading.routes.is_empty());
     let has_traefik_routes = uses_traefik_labels && !mode.is_job() && defines_routes();
     let labels = Labels::new("service", labels);
-    labels.check_known(&[&SCHEDULE_OPTION_LABELS[..], &OTHER_LABELS].concat())?;
+    labels.check_known(&[&SCHEDULE_OPTION_LABELS[..], &OTHER_LABELS, &SERVICE_LABELS].concat())?;
     labels.one_of(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
+    ServiceBackup::from_labels(labels.all).map_err(Failure::invalid)?;
     Ok(Extensions {
         cron: cron(&labels, mode)?,
         backoff: backoff(&labels)?,

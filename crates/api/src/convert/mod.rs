@@ -1,5 +1,6 @@
 //! Conversion between Docker's JSON and the model.
 
+mod backup_settings;
 mod cluster;
 mod container_in;
 mod diagnosis;
@@ -18,8 +19,10 @@ mod service_out;
 mod task;
 mod templates;
 mod versions;
+mod volume;
 mod watch;
 
+pub(crate) use backup_settings::{check_backup_secret, check_swarm_settings};
 pub(crate) use cluster::{apply_swarm_spec, cluster_info, swarm};
 pub(crate) use diagnosis::{diagnosis, network_path};
 pub(crate) use dry_run::dry_run_report;
@@ -32,6 +35,10 @@ pub(crate) use service_in::service_spec;
 pub(crate) use service_out::{insert_defaults, service};
 pub(crate) use task::task;
 pub(crate) use versions::adjust_for_version;
+pub(crate) use volume::{
+    CopySizes, newest_first, node_with_hostname, operation_node, outcome, recorded_nodes, swarm_volume, volume_backup,
+    volume_operation,
+};
 pub(crate) use watch::{ChangeSet, watch_update};
 
 use docker_api::{GoTime, ObjectVersion};

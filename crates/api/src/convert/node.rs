@@ -36,7 +36,7 @@ pub(crate) fn node(n: &model::Node, raft: Option<&RaftView>) -> Node {
         description: description.unwrap_or_default(),
         status: NodeStatus {
             state: n.status.state.as_str().into(),
-            message: n.status.message.clone(),
+            message: n.status_message().to_owned(),
             addr: n.status.addr.clone(),
         },
         manager_status: n.manager.as_ref().map(|m| manager_status(n, m, raft)),

@@ -1,11 +1,12 @@
 //! Parsing of the `swarmlite.*` swarm labels, which carry cluster settings that Docker has no fields for.
 
 use super::labels::{DOCKER_SOCKET_VALUES, Labels, is_normalized_path, list, size};
-use docker_api::Failure;
+use control::backup_settings::{SWARM_LABELS, SwarmBackup};
+use docker_api::{Failure, GoDuration};
 use ipnet::IpNet;
 use model::{
-    AcmePolicy, AllowedDevices, Autopilot, ClusterPolicy, Constraint, HostPolicy, OnNodeLoss, RebalancePolicy,
-    ReservedHost, RoutePolicy, limits,
+    AcmePolicy, AllowedDevices, Autopilot, ClusterPolicy, Constraint, DiskPolicy, HostPolicy, ImageCleanup, OnNodeLoss,
+    RebalancePolicy, ReservedHost, RoutePolicy, limits,
 };
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,6 +16,8 @@ const DEVICES: &str = "swarmlite.policy.devices";
 const SHM_SIZE: &str = "swarmlite.policy.shm-size";
 const GPUS: &str = "swarmlite.policy.gpus";
 const DOCKER_SOCKET: &str = "swarmlite.policy.docker-socket";
+const IMAGE_CLEANUP: &str = "swarmlite.policy.image-cleanup";
+const LOG_ROTATION: &str = "swarmlite.policy.log-rotation";
 const REBALANCE: &str = "swarmlite.rebalance";
 const AUTOPILOT: &str = "swarmlite.autopilot";
 const AUTOPILOT_AFTER: &str = "swarmlite.autopilot.after";
@@ -27,12 +30,14 @@ const ROUTE_RESERVED: &str = "swarmlite.route.reserved";
 const ACME_SERVER: &str = "swarmlite.acme.server";
 const ACME_EMAIL: &str = "swarmlite.acme.email";
 const ACME_CA: &str = "swarmlite.acme.ca";
-const KNOWN_LABELS: [&str; 18] = [
+const KNOWN_LABELS: [&str; 20] = [
     PRIVILEGED,
     DEVICES,
     SHM_SIZE,
     GPUS,
     DOCKER_SOCKET,
+    IMAGE_CLEANUP,
+    LOG_ROTATION,
     OnNodeLoss::POLICY_LABEL,
     REBALANCE,
     AUTOPILOT,
@@ -55,8 +60,10 @@ const ACME_SERVERS: [(&str, &str); 2] = [
 
 /// Parses the labels of the swarm. By default, access is denied and features are off.
 pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy, Failure> {
-    let labels = Labels::new("swarm", labels);
-    labels.check_known(&KNOWN_LABELS)?;
+    let all = labels;
+    let labels = Labels::new("swarm", all);
+    labels.check_known(&[&KNOWN_LABELS[..], &SWARM_LABELS].concat())?;
+    SwarmBackup::from_labels(all).map_err(Failure::invalid)?;
     labels.one_of(OnNodeLoss::POLICY_LABEL, &OnNodeLoss::VALUES)?;
     let allowed = |label| labels.one_of(label, &[("allow", true), ("deny", false)]);
     let on = [("on", true), ("off", false)];
@@ -85,7 +92,19 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
             reserved: labels.parsed(ROUTE_RESERVED, EXPECTED_RESERVED, reserved)?.unwrap_or_default(),
         },
         acme: acme(&labels)?,
+        disk: DiskPolicy {
+            image_cleanup: labels.parsed(IMAGE_CLEANUP, "on, off, or a grace period such as 24h", image_cleanup)?,
+            log_rotation: labels.one_of(LOG_ROTATION, &on)?,
+        },
     })
+}
+
+fn image_cleanup(text: &str) -> Option<ImageCleanup> {
+    match text {
+        "on" => Some(ImageCleanup::ON),
+        "off" => Some(ImageCleanup::Off),
+        _ => text.parse::<GoDuration>().ok()?.to_std().filter(|grace| !grace.is_zero()).map(ImageCleanup::After),
+    }
 }
 
 fn acme(labels: &Labels<'_>) -> Result<Option<AcmePolicy>, Failure> {
@@ -180,6 +199,8 @@ mod tests {
             (ROUTE_RESERVED, "*.a.org:team=pay"),
             (ACME_SERVER, "letsencrypt"),
             (ACME_EMAIL, "ops@example.org"),
+            (IMAGE_CLEANUP, "2m"),
+            (LOG_ROTATION, "off"),
         ]);
         let devices = AllowedDevices::These(vec!["/dev/fuse".into(), "/dev/kvm".into()]);
         let docker_socket = DockerSocket::Engine;
@@ -198,7 +219,9 @@ mod tests {
         let trusted_proxies = vec!["2001:db8::/32".parse().unwrap()];
         let routes = RoutePolicy { ignores_traefik: true, is_logged: true, balancers, trusted_proxies, reserved };
         let rebalance = RebalancePolicy::OnJoin;
-        assert_eq!(open, Ok(ClusterPolicy { host, rebalance, autopilot, route_nodes, routes, acme }));
+        let image_cleanup = Some(ImageCleanup::After(Duration::from_secs(120)));
+        let disk = DiskPolicy { image_cleanup, log_rotation: Some(false) };
+        assert_eq!(open, Ok(ClusterPolicy { host, rebalance, autopilot, route_nodes, routes, acme, disk }));
         let closed = read(&[
             (PRIVILEGED, "deny"),
             (GPUS, "deny"),
@@ -226,7 +249,8 @@ mod tests {
             (DEVICES, "/dev/../etc", "expected * or a list of at most 64 device paths"),
             (SHM_SIZE, "0", "expected a maximum size"),
             (DOCKER_SOCKET, "deny", "expected swarm or engine"),
-            (OnNodeLoss::POLICY_LABEL, "move", "expected wait or start-empty"),
+            (OnNodeLoss::POLICY_LABEL, "move", "start-empty or restore"),
+            (IMAGE_CLEANUP, "0s", "expected on, off, or a grace period"),
             (REBALANCE, "on", "expected off or on-join"),
             (AUTOPILOT_AFTER, "10", "expected a duration"),
             (ROUTE_NODES, "edge", "expected managers, all, off, or comma-separated constraints"),

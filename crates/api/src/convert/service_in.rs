@@ -1,6 +1,7 @@
 //! Validation and conversion of a service spec from Docker's JSON to the model. The order of the checks and their
 //! messages follow SwarmKit.
 
+use super::backup_settings::check_service_settings;
 use super::container_in::{container, not_negative};
 use super::labels::{check_update_label, extensions};
 use super::network::{check_requests, requests_in};
@@ -43,6 +44,7 @@ pub(crate) fn service_spec(
         Runtime::Plugin(_) => mode(&plugin::mode(spec.mode)?)?,
     };
     let extensions = extensions(&spec.labels, &mode, state.cluster().map(|cluster| &cluster.spec.policy))?;
+    check_service_settings(state, &name, &spec.labels)?;
     let update = spec.update_config.map(update_config).transpose()?;
     if mode.is_job() && update.is_some() {
         return Err(Failure::invalid("Jobs may not have an update config").into());
@@ -84,7 +86,7 @@ pub(crate) fn service_spec(
     }
     if spec.task.networks.iter().any(is_host_or_none) && !spec.routes.is_empty() {
         return Err(Failure::invalid(
-            "an HTTP route cannot be used with the network host or none: remove that network, or the label swarmlite.route",
+            "an HTTP route cannot be used with the network host or none: remove either that network or the label swarmlite.route",
         )
         .into());
     }
@@ -243,8 +245,8 @@ fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
             return Err(Failure::invalid("EndpointSpec: duplicate published ports provided"));
         }
     }
-    // A container with ingress ports uses the ingress network as its gateway, where host ports are not assigned
-    // automatically.
+    // A container with ingress ports uses the ingress network as its gateway. For such a container, the published port
+    // of a host-mode port is not assigned automatically, so the spec must specify it.
     let automatic = ports.iter().find(|p| p.mode == PublishMode::Host && p.published_port == 0);
     if let Some(automatic) = automatic.filter(|_| ports.iter().any(|p| p.mode == PublishMode::Ingress)) {
         return Err(Failure::invalid(format_args!(

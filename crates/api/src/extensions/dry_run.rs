@@ -1,6 +1,7 @@
 //! Dry runs: `?plan=1` on a route that changes state. The usual handler validates the request, but its transactions are
 //! recorded instead of proposed, and the response predicts their effect. Nothing is changed.
 
+use crate::extensions::volumes::plan;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::{Request, WriteFn};
 use crate::{Api, convert, state::store_access};
@@ -47,13 +48,16 @@ pub(crate) async fn respond(api: &Api, write: WriteFn, request: Request, name: &
     let recorder = Arc::new(ChangeRecorder { state: before.clone(), changes: Mutex::default() });
     write(&api.with_dry_run(recorder.clone()), request, name).await?;
     let changes = std::mem::take(&mut *recorder.changes.lock());
+    if let Some(operation) = plan::requested_move(&changes) {
+        return Ok(json(&plan::move_report(api, &before, &operation).await));
+    }
     respond_with(api, before, changes, DryRunOptions::default()).await
 }
 
 /// Returns the error for a route that does not support dry runs.
 pub(crate) fn not_plannable() -> Failure {
     Failure::bad_request(
-        "this request does not support a dry run: plan=1 works only for changes to services, nodes, secrets, configs and swarm settings; remove it to apply the change",
+        "this request does not support a dry run: plan=1 works only for changes to services, nodes, secrets, configs and swarm settings, and for volume moves; remove plan=1 to apply the change",
     )
 }
 
@@ -65,8 +69,11 @@ pub(crate) async fn respond_with(
     options: DryRunOptions,
 ) -> Result<Reply, Failure> {
     let now = api.now();
-    let found = api.compute(move || simulate(&before, &changes, now, &options)).await?;
-    Ok(json(&convert::dry_run_report(found.map_err(|conflict| store_access::propose_failure(conflict.into()))?)))
+    let state = before.clone();
+    let found = api.compute(move || simulate(&state, &changes, now, &options)).await?;
+    let found = found.map_err(|conflict| store_access::propose_failure(conflict.into()))?;
+    let moves = plan::measure_all(api, &before, &found.volume_moves).await;
+    Ok(json(&convert::dry_run_report(found, moves)))
 }
 
 // === impl Api ===

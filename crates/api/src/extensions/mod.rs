@@ -8,4 +8,5 @@ pub(crate) mod network_check;
 pub(crate) mod rebalance;
 pub(crate) mod simulate;
 pub(crate) mod tokens;
+pub(crate) mod volumes;
 pub(crate) mod watch;

@@ -5,6 +5,7 @@ use crate::swarm::{InitOptions, JoinOptions, LocalState};
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, convert, handlers::swarm_ca};
+use control::backup_settings::REPOSITORY_LABEL;
 use control::change;
 use control::change::cluster::ClusterUpdate;
 use docker_api::errors::LeaveRisk;
@@ -26,6 +27,11 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
     let spec = convert::apply_swarm_spec(sent.spec.clone(), ClusterSpec::default())?;
     // `--force-new-cluster` keeps the existing spec, and the request's settings are applied on top of it.
     let is_manager = api.deps().swarm.local().state == LocalState::Manager;
+    if !sent.force_new_cluster && spec.labels.contains_key(REPOSITORY_LABEL) {
+        return Err(Failure::invalid(format_args!(
+            "cannot set the swarm label {REPOSITORY_LABEL} on a new swarm, which has no secret with the credentials yet: initialize the swarm, create the secret, and then set the label with `swarmlite swarm update`"
+        )));
+    }
     let overrides = (sent.force_new_cluster && is_manager).then_some(sent.spec);
     let options = InitOptions {
         listen_addr,
@@ -56,6 +62,7 @@ async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failu
         let desired = change::cluster::force_new_cluster(before, settings, now, &*api.deps().env.rand)?;
         let new = swarm_ca::apply_ca_action(api, desired).await?;
         let mut tx = Transaction::new(now);
+        convert::check_swarm_settings(&state, &new, &mut tx)?;
         if new != **before {
             tx.update(new);
         }
@@ -182,8 +189,10 @@ pub(crate) async fn update(api: &Api, mut request: Request) -> Result<Reply, Fai
         let settings = swarm_ca::settings(convert::apply_swarm_spec(sent, before.spec.clone())?, ca_config);
         let desired = ClusterUpdate { version, settings, worker_token, manager_token, unlock_key };
         let desired = change::cluster::update(before, desired, now, &*api.deps().env.rand)?;
+        let cluster = swarm_ca::apply_ca_action(api, desired).await?;
         let mut tx = Transaction::new(now);
-        tx.update(swarm_ca::apply_ca_action(api, desired).await?);
+        convert::check_swarm_settings(&state, &cluster, &mut tx)?;
+        tx.update(cluster);
         Ok(tx)
     })
     .await?;

@@ -4,6 +4,7 @@
 mod engine;
 mod history;
 mod message;
+mod volume;
 
 use crate::Api;
 use crate::transport::reply::Reply;
@@ -38,7 +39,7 @@ const FILTERS: [&str; 14] = [
     "volume",
 ];
 /// The filters that never match a swarm event.
-const ENGINE_ONLY_FILTERS: [&str; 5] = ["container", "daemon", "image", "plugin", "volume"];
+const ENGINE_ONLY_FILTERS: [&str; 4] = ["container", "daemon", "image", "plugin"];
 
 type LineSender = mpsc::Sender<Bytes>;
 
@@ -179,5 +180,6 @@ fn matches_filters(m: &EventMessage, filters: &Filters) -> bool {
         && actor("node")
         && actor("secret")
         && actor("service")
+        && actor("volume")
         && !ENGINE_ONLY_FILTERS.iter().any(|f| filters.has(f))
 }

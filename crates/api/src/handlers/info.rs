@@ -6,10 +6,12 @@ use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use crate::{Api, convert};
 use control::autopilot;
-use docker_api::{Failure, Peer, SwarmInfo};
+use control::backup_health::{self, BackupHealth};
+use docker_api::{Failure, GoTime, Peer, SwarmInfo};
 use model::limits::STATE_BYTES_MAX;
-use model::{NodeDescription, Role};
+use model::{NodeDescription, Role, Timestamp};
 use serde_json::{Map, Value, json as value};
+use store::Snapshot;
 
 const TWO_MANAGERS_WARNING: &str = "WARNING: Running Swarm in a two-manager configuration. This configuration provides no fault tolerance, and poses a high risk to lose control over the cluster.";
 
@@ -86,11 +88,24 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     }
     block.warnings.extend(control::certificate_health::warnings(&snapshot, api.now()));
     block.warnings.extend(control::volumes::swarm_warnings(&snapshot));
+    block.warnings.extend(state_backup_warning(&snapshot, api.now()));
     (block.state_bytes, block.state_bytes_max) = (snapshot.bytes(), STATE_BYTES_MAX);
     if block.state_bytes > STATE_BYTES_MAX / 5 * 4 {
         block.warnings.push(NEARLY_FULL_WARNING.into());
     }
     block
+}
+
+/// Returns a warning if the last backup of the swarm's state failed, or a scheduled one is overdue.
+fn state_backup_warning(state: &Snapshot, now: Timestamp) -> Option<String> {
+    let problem = match backup_health::of_state(state, now) {
+        BackupHealth::Failed { error } => format!("The last backup of the swarm's state failed: {error}"),
+        BackupHealth::Overdue { due } => {
+            format!("The backup of the swarm's state that was due at {} is overdue", GoTime::from_unix_ns(due.0))
+        }
+        BackupHealth::NotConfigured | BackupHealth::Pending | BackupHealth::Ok => return None,
+    };
+    Some(format!("WARNING: {}. To try again, run `swarmlite backup upload`.", problem.trim_end_matches('.')))
 }
 
 /// Builds the response without the engine's API. `engine_error` is set if the engine has an API but the request failed.

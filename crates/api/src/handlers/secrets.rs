@@ -218,6 +218,9 @@ pub(crate) fn build_update(
     let (labels, data) = changes(old, sent)?;
     let current = state.payload(&old.payload_id()).map(|payload| &payload.data);
     check_certificate(&old.id, &labels, data.as_ref().or(current), now)?;
+    if let Some(data) = data.as_ref().filter(|data| current != Some(data)) {
+        convert::check_backup_secret(state, old, data)?;
+    }
     // Skip the `keep_https` check if the certificate label is removed: that is how a user deliberately stops serving a
     // certificate.
     let new = data.clone().filter(|_| labels.contains_key(DependencySpec::CERTIFICATE));

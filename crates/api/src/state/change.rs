@@ -56,7 +56,8 @@ impl Api {
             if tx.is_empty() {
                 return Ok(());
             }
-            match store.propose(Transaction { by: self.author(), ..tx }).await {
+            let (by, by_user) = self.author();
+            match store.propose(Transaction { by, by_user, ..tx }).await {
                 Ok(_) => return Ok(()),
                 Err(ProposeError::Conflict(conflict)) if attempt < MAX_ATTEMPTS && is_retryable(&conflict) => {}
                 Err(e) => return Err(store_access::propose_failure(e)),
@@ -65,12 +66,12 @@ impl Api {
         unreachable!("the last attempt returns")
     }
 
-    /// Returns the author that events show for this API's changes.
-    fn author(&self) -> String {
-        match &*self.1 {
-            "" => self.own_hostname().map_or("socket".into(), |name| format!("socket of {name}")),
-            name => name.to_owned(),
-        }
+    /// Returns the event attributes `by` and `by.user` for this API's changes.
+    fn author(&self) -> (String, String) {
+        let socket = || self.own_hostname().map_or("socket".into(), |name| format!("socket of {name}"));
+        let name = self.1.name.clone();
+        let is_socket = self.1.expires_at.is_none() || name.is_empty();
+        if is_socket { (socket(), name) } else { (name, String::new()) }
     }
 
     /// Returns this node's hostname, if it is known yet.

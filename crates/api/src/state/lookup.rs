@@ -2,7 +2,7 @@
 
 use crate::swarm::networks::NetworkView;
 use docker_api::Failure;
-use model::{Network, Node, Service, Task};
+use model::{Network, Node, Service, Task, Volume, VolumeName, VolumeOperation};
 use std::sync::Arc;
 use store::Snapshot;
 
@@ -60,6 +60,30 @@ pub(crate) fn task<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<T
         return Ok(found);
     }
     unique("task", target, snapshot.tasks().filter(|t| t.id.as_str().starts_with(target)))
+}
+
+/// Finds a volume by its full name.
+pub(crate) fn volume<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<Volume>, Failure> {
+    unique("volume", target, target.parse().ok().and_then(|name| snapshot.volume(&name)).into_iter())
+}
+
+/// Parses the name of a volume that the swarm need not have a record of. Without a record, the name must be one that
+/// Docker Engine accepts.
+pub(crate) fn volume_name(snapshot: &Snapshot, target: &str) -> Result<VolumeName, Failure> {
+    let name: VolumeName = target.parse().map_err(Failure::bad_request)?;
+    let is_valid = target.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && target.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+    if !is_valid && snapshot.volume(&name).is_none() {
+        return Err(Failure::bad_request(format_args!(
+            "invalid volume name {target:?}: it must start with a letter or a digit, and contain only letters, digits, \"_\", \".\" and \"-\""
+        )));
+    }
+    Ok(name)
+}
+
+/// Finds a volume operation by ID or ID prefix.
+pub(crate) fn volume_operation<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<VolumeOperation>, Failure> {
+    unique("volume operation", target, snapshot.volume_operations().filter(|o| o.id.as_str().starts_with(target)))
 }
 
 /// Returns the single match, or Docker's "not found" or "ambiguous" error.

@@ -56,7 +56,7 @@ impl Api {
     /// progress is completed first.
     pub async fn serve_connection(&self, stream: BoxStream) {
         if let Ok(permit) = self.0.connections.clone().acquire_owned().await {
-            self.run_local(stream).await;
+            self.run_local(stream, None).await;
             drop(permit);
         }
     }
@@ -66,10 +66,11 @@ impl Api {
         self.run_connection(stream, caller, || false).await;
     }
 
-    async fn run_local(&self, stream: BoxStream) {
+    async fn run_local(&self, stream: BoxStream, user: Option<String>) {
         let connections = self.0.connections.clone();
         let crowded = move || connections.available_permits() <= CONNECTIONS_MAX / 4;
-        self.run_connection(stream, Caller::local(), crowded).await;
+        let caller = Caller { name: user.unwrap_or_default(), ..Caller::local() };
+        self.run_connection(stream, caller, crowded).await;
     }
 
     /// Serves all connections of a listener with administrator access, until `tasks` is stopped. The listener must
@@ -79,16 +80,16 @@ impl Api {
         loop {
             let accept = async || {
                 let permit = self.0.connections.clone().acquire_owned().await.map_err(io::Error::other)?;
-                Ok::<_, io::Error>((listener.accept().await?.0, permit))
+                Ok::<_, io::Error>((listener.accept_with_user().await?, permit))
             };
-            let (stream, permit) = tokio::select! {
+            let ((stream, user), permit) = tokio::select! {
                 biased;
                 () = tasks.stopped() => return,
                 accepted = accept_with_retry("an API connection", accept) => accepted,
             };
             let api = self.clone();
             let serve = async move {
-                api.run_local(stream).await;
+                api.run_local(stream, user).await;
                 drop(permit);
             };
             self.deps().tasks.spawn_graceful("api connection", serve);

@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use model::{
     Cluster, ContainerStatus, JoinTokens, ManagerStatus, Node, NodeDescription, NodeId, NodeSpec, NodeState,
     NodeStatus, ProbeReport, ProbeRequest, Role, RootCa, RootRotation, Service, Task, TaskId, TaskState, TaskStatus,
-    Timestamp, testing,
+    Timestamp, VolumeFailure, VolumeRequest, VolumeResponse, testing,
 };
 use parking_lot::Mutex;
 use seams::{BoxStream as Stream, Clock, Env, Listener, Rand, Tasks};
@@ -101,6 +101,9 @@ pub struct FakeSwarm {
     /// The probe report that each node returns.
     pub reports: Mutex<BTreeMap<NodeId, ProbeReport>>,
     pub probes: Mutex<Vec<(NodeId, ProbeRequest)>>,
+    /// The result that each node returns for every volume request. A node without one never responds.
+    pub volume_results: Mutex<BTreeMap<NodeId, Result<VolumeResponse, VolumeFailure>>>,
+    pub volume_requests: Mutex<Vec<(NodeId, VolumeRequest)>>,
 }
 
 fn exec_error(e: EngineError) -> ExecError {
@@ -198,6 +201,11 @@ impl Swarm for FakeSwarm {
         self.probes.lock().push((node.clone(), request));
         let report = self.reports.lock().get(&node).cloned();
         report.ok_or_else(|| ExecError { status: 503, message: format!("node {node} is not available") })
+    }
+    async fn call_volume(&self, node: &NodeId, request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
+        self.volume_requests.lock().push((node.clone(), request));
+        let Some(result) = self.volume_results.lock().get(node).cloned() else { return std::future::pending().await };
+        result
     }
     async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         self.exec_requests.lock().push(request.clone());
@@ -346,6 +354,8 @@ impl World {
             networks: Mutex::default(),
             reports: Mutex::default(),
             probes: Mutex::default(),
+            volume_results: Mutex::default(),
+            volume_requests: Mutex::default(),
         });
         let fixed = Arc::new(FixedEnv(Mutex::new(0x1234_5678_9abc_def0)));
         let real = seams::real::env();

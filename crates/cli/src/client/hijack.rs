@@ -31,7 +31,7 @@ impl Client {
 
     async fn upgrade(&self, request: http::Request<Full<Bytes>>, operation: &str) -> Result<Hijacked, ClientError> {
         let broken = |e: hyper::Error| ClientError::Connection {
-            host: self.host.clone(),
+            host: self.host(),
             operation: operation.to_owned(),
             reason: e.to_string(),
         };

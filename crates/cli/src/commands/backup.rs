@@ -1,5 +1,6 @@
 //! The `backup`, `restore` and `swarm rotate-gossip-key` commands.
 
+use super::volume::{self, WaitFlags};
 use crate::client::decode;
 use crate::context::Context;
 use crate::error::CliError;
@@ -11,6 +12,7 @@ use node::{DATA_PATH_PORT, GOSSIP_PORT, NodeConfig};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
 /// How long `rotate-gossip-key` waits. A rotation has two phases (distributing the new key, then switching to it), and
@@ -24,6 +26,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) enum BackupCommand {
     /// Write the swarm's state to an encrypted file while the swarm is running (run on a manager)
     Create(CreateArgs),
+    /// Print a new backup key, for --key-file or for SWARM_BACKUP_KEY in the backup secret (needs no daemon)
+    GenerateKey,
+    /// Back up the swarm's state to the backup repository now
+    Upload(WaitFlags),
     /// Check that a backup can be restored (needs no daemon)
     Verify(VerifyArgs),
 }
@@ -59,7 +65,7 @@ pub(crate) struct KeyArgs {
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// Backup file
+    /// Backup file, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -82,7 +88,7 @@ pub(crate) struct RestoreArgs {
     /// UDP port for gossip between nodes, on the listen address
     #[arg(long, env = "SWARMLITE_GOSSIP_PORT", value_name = "PORT", default_value_t = GOSSIP_PORT)]
     gossip_port: u16,
-    /// Backup file
+    /// Backup file, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -111,6 +117,8 @@ struct GossipKeyRotation {
 pub(crate) async fn run(ctx: &Context, command: BackupCommand) -> Result<(), CliError> {
     match command {
         BackupCommand::Create(args) => create(ctx, &args).await,
+        BackupCommand::GenerateKey => ctx.line(BackupKey::generate(&*seams::real::env().rand).to_text()),
+        BackupCommand::Upload(flags) => volume::upload_state(ctx, flags).await,
         BackupCommand::Verify(args) => {
             let backup = open(ctx, &args.file, &args.key).await?;
             ctx.line(describe(&backup))
@@ -187,6 +195,11 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
         restored.advertise_addr,
         data_dir.display()
     ))?;
+    if backup.state.volumes().next().is_some() {
+        ctx.err_bytes(
+            b"Warning: the backup records the node of each volume. If a volume was moved or restored to another node after the backup was created, its service will start with the stale copy on the old node. Restore the newest backup, and check the locations with `swarmlite volume ls`.\n",
+        )?;
+    }
     if backup.state.cluster().is_some_and(|c| c.security.unlock_key.is_some()) {
         ctx.line("The swarm is locked: unlock the manager with `swarmlite swarm unlock` after it starts.")?;
     }
@@ -219,15 +232,31 @@ fn absolute(path: &Path) -> Result<PathBuf, CliError> {
     std::path::absolute(path).map_err(|e| CliError::text(format!("invalid path {}: {e}", path.display())))
 }
 
+/// Reads a backup file, or standard input for `-`.
 async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
+    if path == Path::new("-") {
+        return read_stdin().await;
+    }
     let fail = |reason: String| CliError::text(format!("cannot read {}: {reason}", path.display()));
     let read = ctx.disk.read(path).await.map_err(|e| fail(e.to_string()))?;
     read.ok_or_else(|| fail("no such file or directory".into()))
 }
 
+async fn read_stdin() -> Result<Bytes, CliError> {
+    let fail = |reason: &str| CliError::text(format!("cannot read the backup from standard input: {reason}"));
+    let mut bytes = Vec::new();
+    let read = tokio::io::stdin().take(BACKUP_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).await;
+    match read.map_err(|e| fail(&e.to_string()))? {
+        0 => Err(fail("the input is empty; check the command that writes it")),
+        length if length > BACKUP_BYTES_MAX => Err(fail("the input exceeds the maximum backup size")),
+        _ => Ok(bytes.into()),
+    }
+}
+
 async fn open(ctx: &Context, path: &Path, key: &KeyArgs) -> Result<Backup, CliError> {
     let (key, file) = (key.read(ctx).await?, read(ctx, path).await?);
-    Backup::decrypt(&file, &key).map_err(|e| CliError::text(format!("{}: {e}", path.display())))
+    let source = if path == Path::new("-") { Path::new("standard input") } else { path };
+    Backup::decrypt(&file, &key).map_err(|e| CliError::text(format!("{}: {e}", source.display())))
 }
 
 fn describe(backup: &Backup) -> String {

@@ -3,7 +3,7 @@
 
 use super::ShowArgs;
 use super::join_token::ttl;
-use crate::client::{Client, decode, escape};
+use crate::client::{Client, Host, decode, escape};
 use crate::context::{Context, each};
 use crate::error::CliError;
 use crate::format::duration;
@@ -147,9 +147,11 @@ async fn serve(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
         "The dashboard is running until you press Ctrl-C. Open this single-use link:\n\n    {}\n",
         swarm.new_link()
     ))?;
-    ctx.line(format_args!(
-        "From another host, run `ssh -L {port}:127.0.0.1:{port} THIS-HOST` and open the same link there."
-    ))?;
+    if !matches!(ctx.client.host(), Host::Ssh(_)) {
+        ctx.line(format_args!(
+            "From another host, run `ssh -L {port}:127.0.0.1:{port} THIS-HOST` and open the same link there."
+        ))?;
+    }
     let (tasks, permits) = (Tasks::new(), Arc::new(Semaphore::new(MAX_CONNECTIONS)));
     loop {
         // Connections over the limit wait in the kernel's accept queue.
@@ -220,7 +222,6 @@ impl DashboardBackend for LocalDashboard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Host;
 
     // Promise: dashboard-login
     #[test]

@@ -148,7 +148,7 @@ fn write_swarm(out: &mut String, swarm: &SwarmInfo) -> fmt::Result {
         writeln!(out, "  ClusterID: {}\n  Managers: {}", cluster.id, swarm.managers)?;
         match swarm.managers_may_fail {
             Some(spare) => writeln!(out, "   Can lose: {}", format_spare_managers(spare))?,
-            None => out.push_str("   Can lose: too few managers are reachable already\n"),
+            None => out.push_str("   Can lose: none; too few managers are reachable for a quorum\n"),
         }
         if !swarm.autopilot.is_empty() {
             out.push_str("  Autopilot:\n");

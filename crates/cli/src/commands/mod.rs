@@ -24,6 +24,7 @@ pub(crate) mod system;
 pub(crate) mod tasks;
 pub(crate) mod unlock;
 pub(crate) mod version;
+pub(crate) mod volume;
 pub(crate) mod why;
 
 use crate::opts;

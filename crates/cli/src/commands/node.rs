@@ -1,5 +1,14 @@
 //! The `swarmlite node` command.
 
+mod add;
+mod add_plan;
+mod address;
+mod cloud_init;
+mod facts;
+mod machine;
+mod software;
+mod upgrade;
+
 use super::LsArgs;
 use super::inspect::{self, InspectFlags};
 use super::plan::{self, PlanFlag};
@@ -14,7 +23,7 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{capitalized, natural_cmp, size};
 use crate::opts;
 use clap::{Args, Subcommand};
-use docker_api::{GenericResource, Node, NodeSpec};
+use docker_api::{GenericResource, Node, NodeSpec, SwarmVolume};
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
@@ -22,6 +31,8 @@ use std::fmt::{self, Write as _};
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum NodeCommand {
+    /// Set up machines over SSH and add them to the swarm, or create a swarm from them
+    Add(add::AddArgs),
     /// Demote one or more nodes from manager in the swarm
     Demote(RoleChangeArgs),
     /// Display detailed information on one or more nodes
@@ -40,6 +51,8 @@ pub(crate) enum NodeCommand {
     Rm(RmArgs),
     /// Update a node
     Update(UpdateArgs),
+    /// Upgrade Swarmlite on all nodes over SSH, one node at a time
+    Upgrade(upgrade::UpgradeArgs),
 }
 
 /// Arguments of `node promote` and `node demote`.
@@ -106,6 +119,9 @@ pub(crate) struct UpdateArgs {
     node: String,
 }
 
+/// The status message of a node whose disk is nearly full.
+const DISK_FULL_MESSAGE: &str = "disk nearly full";
+
 const VIEW: TableView = TableView {
     table: "{{.ID}} {{if .Self}}*{{else}} {{ end }}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}\t{{.EngineVersion}}",
     quiet: "{{.ID}}",
@@ -124,6 +140,8 @@ const VIEW: TableView = TableView {
 /// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: NodeCommand) -> Result<(), CliError> {
     match command {
+        NodeCommand::Add(args) => add::run(ctx, &args).await,
+        NodeCommand::Upgrade(args) => upgrade::run(ctx, &args).await,
         NodeCommand::Ls(args) => ls(ctx, &args).await,
         NodeCommand::Inspect(args) => {
             let mut paths = Vec::new();
@@ -175,6 +193,10 @@ async fn ls(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
     // Printed to stderr, so that scripts that parse stdout are not affected.
     if !args.quiet && args.format.is_none() && args.filter.is_empty() {
         ctx.note(format!("\n{}", quorum_summary(&nodes)));
+        for node in nodes.iter().filter(|node| node.status.message == DISK_FULL_MESSAGE) {
+            let name = &node.description.hostname;
+            ctx.note(format!("Node {name} gets no new tasks, because its disk is nearly full. Free some space on it."));
+        }
     }
     Ok(())
 }
@@ -255,6 +277,7 @@ async fn modify_node(
     change: impl FnOnce(&mut NodeSpec) -> Result<bool, CliError>,
 ) -> Result<bool, CliError> {
     let mut node: Node = ctx.client.get(&format!("/nodes/{}", escape(&resolve(ctx, name).await?)), &[]).await?;
+    let was_drained = node.spec.availability == "drain";
     if !change(&mut node.spec)? {
         return Ok(false);
     }
@@ -263,8 +286,26 @@ async fn modify_node(
         plan::post(ctx, &path, &version, &node.spec, &[]).await?;
     } else {
         ctx.client.post(&path, &version, &node.spec).await?;
+        if !was_drained && node.spec.availability == "drain" {
+            note_volumes(ctx, &node).await;
+        }
     }
     Ok(true)
+}
+
+/// Warns that a drained node still has the data of services, so that it is not shut down before the data has moved.
+async fn note_volumes(ctx: &Context, node: &Node) {
+    // The drain has succeeded, so ignore an error. A daemon of an earlier release does not have this route.
+    let volumes: Vec<SwarmVolume> = ctx.client.get("/swarmlite/volumes", &[]).await.unwrap_or_default();
+    let is_on_node = |volume: &&SwarmVolume| volume.copies.iter().any(|copy| copy.node.id == node.id);
+    let in_use = volumes.iter().filter(is_on_node).filter(|volume| !volume.services.is_empty());
+    let names: Vec<&str> = in_use.map(|volume| volume.name.as_str()).collect();
+    if !names.is_empty() {
+        ctx.note(format_args!(
+            "This node has the data of these volumes: {}. Before you shut it down, check with `swarmlite volume ls` that they have moved.",
+            names.join(", ")
+        ));
+    }
 }
 
 async fn change_role(ctx: &Context, args: &RoleChangeArgs, role: &str) -> Result<(), CliError> {
@@ -415,6 +456,11 @@ mod tests {
             "Status": {"State": "ready"}, "ManagerStatus": manager,
         }))
         .unwrap()
+    }
+
+    #[test]
+    fn disk_message_matches_the_daemon() {
+        assert_eq!(DISK_FULL_MESSAGE, model::Node::DISK_FULL_MESSAGE);
     }
 
     #[test]

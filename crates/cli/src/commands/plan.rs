@@ -4,9 +4,11 @@
 use crate::client::{Query, decode};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::table;
+use crate::format::{size, table};
 use clap::Args;
-use docker_api::{DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep, DryRunService, GoDuration};
+use docker_api::{
+    DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep, DryRunService, GoDuration, VolumeMovePlan,
+};
 use serde::Serialize;
 
 /// The exit code of a plan that contains changes, as in Terraform. A plan without changes exits with 0.
@@ -68,6 +70,7 @@ pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
         merged.notes.retain(|note| other.notes.contains(note));
     }
     merged.warnings.extend(other.warnings);
+    merged.volume_moves.extend(other.volume_moves);
     merged.changes |= other.changes;
     merged.objects.extend(other.objects);
     for step in other.steps {
@@ -121,6 +124,7 @@ pub(crate) fn format_plan(dry_run: &DryRunReport) -> String {
     if !dry_run.objects.is_empty() {
         parts.push(dry_run.objects.iter().map(|o| format!("{o}\n")).collect());
     }
+    parts.extend(volume_moves_table(&dry_run.volume_moves));
     parts.extend(steps_table(&dry_run.steps));
     parts.extend(services_table(&dry_run.services));
     parts.extend(unplaced_table(&dry_run.unplaced));
@@ -131,8 +135,11 @@ pub(crate) fn format_plan(dry_run: &DryRunReport) -> String {
     if !dry_run.notes.is_empty() {
         parts.push(dry_run.notes.iter().map(|n| format!("Note: {n}\n")).collect());
     }
-    if !dry_run.warnings.is_empty() {
-        parts.push(dry_run.warnings.iter().map(|w| format!("Warning: {w}\n")).collect());
+    let problems = dry_run.volume_moves.iter().flat_map(|planned| &planned.problems);
+    let warnings: Vec<&String> =
+        dry_run.warnings.iter().chain(problems.filter(|p| !dry_run.warnings.contains(p))).collect();
+    if !warnings.is_empty() {
+        parts.push(warnings.iter().map(|w| format!("Warning: {w}\n")).collect());
     }
     parts.join("\n")
 }
@@ -140,6 +147,29 @@ pub(crate) fn format_plan(dry_run: &DryRunReport) -> String {
 fn align_table(rows: Vec<String>) -> Option<String> {
     // The first row is the header.
     (rows.len() > 1).then(|| table::align(&rows.concat(), table::MIN_WIDTH, table::PADDING))
+}
+
+fn volume_moves_table(moves: &[VolumeMovePlan]) -> Option<String> {
+    let bytes = |bytes: Option<u64>| bytes.map_or("unknown".to_owned(), size::unsigned);
+    let rows = moves.iter().map(|planned| {
+        let downtime = match planned.downtime.and_then(GoDuration::to_std) {
+            _ if planned.services.is_empty() => "none".to_owned(),
+            Some(downtime) => {
+                let seconds = i64::try_from(downtime.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
+                format!("about {} for {}", GoDuration::from_secs(seconds), planned.services.join(", "))
+            }
+            None => "unknown".to_owned(),
+        };
+        format!(
+            "{}\t{} -> {}\t{}\t{}\t{downtime}\n",
+            planned.volumes.join(", "),
+            planned.source.hostname,
+            planned.target.hostname,
+            bytes(planned.bytes),
+            bytes(planned.free_bytes)
+        )
+    });
+    align_table(["VOLUME\tNODE\tTO COPY\tFREE ON TARGET\tDOWNTIME\n".to_owned()].into_iter().chain(rows).collect())
 }
 
 fn steps_table(steps: &[DryRunReportStep]) -> Option<String> {

@@ -10,6 +10,7 @@ use crate::opts::{self, ExternalCaFlag};
 use clap::{Args, Subcommand};
 use docker_api::{GoDuration, InitRequest, JoinRequest, Node, Swarm, SwarmInfo, SwarmSpec};
 use serde::Deserialize;
+use tokio::io::AsyncReadExt as _;
 
 /// Subcommands of `swarm`.
 #[derive(Subcommand, Debug)]
@@ -113,6 +114,9 @@ pub(crate) struct JoinArgs {
     /// Token for entry into the swarm
     #[arg(long, value_name = "string", default_value = "", hide_default_value = true)]
     token: String,
+    /// Read the token from standard input
+    #[arg(long, conflicts_with = "token")]
+    token_stdin: bool,
     /// Address of a manager
     #[arg(value_name = "HOST:PORT")]
     remote: String,
@@ -256,13 +260,22 @@ fn with_join_hint(error: ClientError) -> CliError {
     ))
 }
 
+async fn read_token() -> Result<String, CliError> {
+    const MAX_TOKEN_BYTES: u64 = 1024;
+    let mut token = String::new();
+    let read = tokio::io::stdin().take(MAX_TOKEN_BYTES).read_to_string(&mut token).await;
+    read.map_err(|e| CliError::text(format!("cannot read the token from standard input: {e}")))?;
+    Ok(token.trim().to_owned())
+}
+
 async fn join(ctx: &Context, args: JoinArgs) -> Result<(), CliError> {
+    let token = if args.token_stdin { read_token().await? } else { args.token };
     let request = JoinRequest {
         listen_addr: Some(args.listen_addr).filter(|addr| !addr.is_empty()),
         advertise_addr: args.advertise_addr,
         data_path_addr: args.data_path_addr,
         remote_addrs: vec![args.remote],
-        join_token: args.token.into(),
+        join_token: token.into(),
         availability: opts::availability(&args.availability).map_err(CliError::Text)?,
     };
     ctx.client.post("/swarm/join", &[], &request).await.map_err(with_join_hint)?;

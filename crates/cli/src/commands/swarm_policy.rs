@@ -35,7 +35,10 @@ pub(crate) struct PolicyFlags {
     /// Set a swarm policy; an empty value removes it. Extra container permissions: privileged=allow|deny,
     /// devices=PATH,PATH or *, shm-size=BYTES, gpus=allow|deny. The API behind a mounted Docker socket:
     /// docker-socket=swarm|engine. Behavior of a task whose volume's node is down or drained:
-    /// volume-on-node-loss=wait|start-empty
+    /// volume-on-node-loss=wait|start-empty|restore. Backups: backup-repository=s3:URL, sftp:USER@HOST:PATH or an
+    /// absolute path, backup-secret=SECRET (the credentials). Backups of the swarm's state: backup-schedule=CRON,
+    /// backup-keep=last=3,daily=7 or all. Disk space: image-cleanup=on|off|DURATION (how long nodes keep unused
+    /// images), log-rotation=on|off
     #[arg(long, value_parser = policy, value_name = "key=value")]
     policy: Vec<(String, String)>,
     /// Replace a lost manager by promoting a worker that has the label swarmlite.spare-manager=true ("on", "off")
@@ -87,14 +90,29 @@ fn policy(text: &str) -> Result<(String, String), String> {
         _ if value.is_empty() => Ok(()),
         "privileged" | "gpus" if !matches!(value, "allow" | "deny") => bad("allow or deny"),
         "docker-socket" if !matches!(value, "swarm" | "engine") => bad("swarm or engine"),
-        "volume-on-node-loss" if !matches!(value, "wait" | "start-empty") => bad("wait or start-empty"),
+        "volume-on-node-loss" if !matches!(value, "wait" | "start-empty" | "restore") => {
+            bad("wait, start-empty or restore")
+        }
         "devices" if value != "*" && !value.split(',').all(|path| path.trim().starts_with('/')) => {
             bad("comma-separated absolute paths, or *")
         }
+        "image-cleanup" if !matches!(value, "on" | "off") && opts::duration(value).is_err() => {
+            bad("on, off, or a grace period such as 24h")
+        }
+        "log-rotation" if !matches!(value, "on" | "off") => bad("on or off"),
         "shm-size" => opts::bytes(value).map(drop),
-        "privileged" | "gpus" | "devices" | "docker-socket" | "volume-on-node-loss" => Ok(()),
+        "privileged"
+        | "gpus"
+        | "devices"
+        | "docker-socket"
+        | "volume-on-node-loss"
+        | "image-cleanup"
+        | "log-rotation" => Ok(()),
+        // The daemon validates these values, because they depend on each other.
+        "backup-repository" | "backup-secret" | "backup-schedule" | "backup-keep" => Ok(()),
         _ => Err(format!(
-            "unknown policy {name:?}: must be privileged, devices, shm-size, gpus, docker-socket or volume-on-node-loss"
+            "unknown policy {name:?}: must be privileged, devices, shm-size, gpus, docker-socket, volume-on-node-loss, \
+             image-cleanup, log-rotation, backup-repository, backup-secret, backup-schedule or backup-keep"
         )),
     };
     valid.map(|()| (name.to_owned(), value.to_owned()))
@@ -213,12 +231,25 @@ mod tests {
                 "swarmlite.autopilot.after": "5m", "swarmlite.rebalance": "on-join", "swarmlite.route.nodes": "managers", "swarmlite.route.log": "on", "x": "y"}))
         );
         assert_eq!(labels(&["--policy", "devices="], json!({"swarmlite.policy.devices": "*"})), Ok(json!({})));
+        for (name, value) in [
+            ("volume-on-node-loss", "restore"),
+            ("image-cleanup", "24h"),
+            ("log-rotation", "off"),
+            ("backup-repository", "s3:https://s3.example.org/backups"),
+            ("backup-secret", "backup"),
+            ("backup-schedule", "0 3 * * *"),
+            ("backup-keep", "last=3,daily=7"),
+        ] {
+            let set = labels(&["--policy", &format!("{name}={value}")], json!({}));
+            assert_eq!(set, Ok(json!({format!("swarmlite.policy.{name}"): value})));
+        }
         for (args, want) in [
             (["--policy", "privileged=yes"], "must be allow or deny"),
             (["--policy", "devices=x"], "comma-separated absolute paths, or *"),
             (["--policy", "docker-socket=docker"], "must be swarm or engine"),
-            (["--policy", "volume-on-node-loss=move"], "must be wait or start-empty"),
+            (["--policy", "volume-on-node-loss=move"], "must be wait, start-empty or restore"),
             (["--policy", "shm-size=x"], "invalid size: 'x'"),
+            (["--policy", "image-cleanup=soon"], "must be on, off, or a grace period"),
             (["--policy", "foo=x"], "unknown policy \"foo\""),
             (["--policy", "foo"], "expected POLICY=VALUE"),
             (["--autopilot", "maybe"], "invalid value 'maybe'"),

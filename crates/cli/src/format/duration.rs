@@ -49,6 +49,11 @@ pub(crate) fn pretty(time: GoTime) -> String {
     format!("{text} +0000 utc")
 }
 
+/// Formats a time as RFC 3339 without the fraction: `2026-11-22T00:30:46Z`.
+pub(crate) fn whole_seconds(time: GoTime) -> String {
+    time.timestamp().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

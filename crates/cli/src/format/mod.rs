@@ -7,6 +7,9 @@ pub(crate) mod table;
 pub(crate) mod template;
 pub(crate) mod view;
 
+/// The width of a progress bar between its brackets.
+const BAR_WIDTH: u64 = 50;
+
 /// Returns the first twelve characters of an ID, as Docker shows it in tables.
 pub(crate) fn short_id(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
@@ -15,6 +18,14 @@ pub(crate) fn short_id(id: &str) -> &str {
 /// Formats a count with its noun: `1 node`, `3 nodes`.
 pub(crate) fn count(n: usize, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+}
+
+/// Formats a bar such as `[=====>     ]`, with a leading space.
+pub(crate) fn progress_bar(done: u64, total: u64) -> String {
+    let filled = BAR_WIDTH.saturating_mul(done).checked_div(total).map_or(BAR_WIDTH, |filled| filled.min(BAR_WIDTH));
+    let arrow = if filled < BAR_WIDTH { ">" } else { "" };
+    let width = BAR_WIDTH as usize;
+    format!(" [{:width$}]", format!("{}{arrow}", "=".repeat(filled as usize)))
 }
 
 /// Uppercases the first letter, as Docker does for enum values.

@@ -17,6 +17,11 @@ pub(crate) fn binary(bytes: i64) -> String {
     format!("{}{}", significant(size), units[unit])
 }
 
+/// Like [`binary`], for an unsigned size.
+pub(crate) fn unsigned(bytes: u64) -> String {
+    binary(i64::try_from(bytes).unwrap_or(i64::MAX))
+}
+
 /// Go's `%.4g` for numbers below 1024.
 fn significant(x: f64) -> String {
     let whole_digits = if x < 1.0 { 1 } else { x.log10().floor() as usize + 1 };

@@ -157,6 +157,8 @@ impl Drop for FakeDaemon {
 pub(crate) fn swarmlite(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
     command.args(args).env_remove("SWARMLITE_HOST").env_remove("DOCKER_HOST").kill_on_drop(true);
+    // Keeps the tests away from the swarms in the developer's contexts.
+    command.env("SWARMLITE_CONTEXT", "default");
     command
 }
 

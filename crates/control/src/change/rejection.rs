@@ -54,7 +54,7 @@ pub enum Rejection {
     IsManager(NodeId),
     /// A node that is ready can be removed only with force.
     NotDown(NodeId),
-    /// Services use the secret or config.
+    /// Services or the backup settings use the secret or config.
     InUse(InUse),
     /// Too many versions of the secret's or config's data are in use.
     TooManyVersions(TooManyVersions),
@@ -204,12 +204,22 @@ pub struct InUse {
     pub services: Vec<String>,
     /// Whether the services use it as the certificate of their routes.
     pub is_certificate: bool,
+    /// Whether the swarm's backup settings name it. `services` is then empty.
+    pub is_backup_secret: bool,
 }
 
 // === impl InUse ===
 
 impl std::fmt::Display for InUse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.is_backup_secret {
+            return write!(
+                f,
+                "secret '{}' holds the credentials of the backup repository: first name another secret with `swarmlite swarm \
+                 update --policy backup-secret=SECRET`, or remove the backup settings",
+                self.name
+            );
+        }
         let plural = if self.services.len() == 1 { "" } else { "s" };
         let services = self.services.join(", ");
         write!(f, "{} '{}' is in use by the following service{plural}: {services}", self.kind, self.name)?;

@@ -1,6 +1,7 @@
 //! Creation, update and removal of secrets and configs, which follow the same rules.
 
 use super::rejection::{DataQuotaExceeded, InUse, MAX_TOTAL_DATA_BYTES, Rejection, TooManyVersions};
+use crate::backup_settings::SwarmBackup;
 use crate::tls::certificate_use::{ParseCertificate, replacements};
 use model::{Data, Dependency, Meta, Payload, STACK_LABEL, Timestamp, limits};
 use std::collections::BTreeMap;
@@ -76,13 +77,17 @@ pub fn update(
 /// the transaction fails with `Conflict::Referenced`.
 ///
 /// # Errors
-/// Fails if services use it.
+/// Fails if services use it, or if the swarm's backup settings name it.
 pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Transaction, Rejection> {
     let id = ObjectId::from(&old.id);
     let services: Vec<String> = state.services_referencing(&id).map(|s| s.spec.name.to_string()).collect();
     if !services.is_empty() {
         let (kind, name) = kind_and_name(old);
-        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false }));
+        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false, is_backup_secret: false }));
+    }
+    let (kind, name) = kind_and_name(old);
+    if kind == Kind::Secret && SwarmBackup::of(state).is_some_and(|settings| settings.secret == name) {
+        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false, is_backup_secret: true }));
     }
     let mut tx = Transaction::new(now);
     tx.check(Check::Unreferenced { id: id.clone() });
@@ -106,7 +111,7 @@ pub fn keep_https(
     let new = new.and_then(|data| parse(data.expose()));
     let others = replacements(state, old, new.as_ref(), parse, now).map_err(|services| {
         let (kind, name) = kind_and_name(old);
-        Rejection::InUse(InUse { kind, name, services, is_certificate: true })
+        Rejection::InUse(InUse { kind, name, services, is_certificate: true, is_backup_secret: false })
     })?;
     for other in others {
         // Two certificates for one host must not be removed concurrently.

@@ -6,6 +6,7 @@
 
 mod agents;
 mod describe;
+mod moves;
 mod reasons;
 mod record;
 mod report;
@@ -14,7 +15,7 @@ mod what_if;
 
 pub use what_if::{WhatIfError, what_if};
 
-use model::{TaskId, Timestamp};
+use model::{TaskId, Timestamp, VolumeOperation};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -35,6 +36,8 @@ pub struct DryRun {
     pub unplaced: Vec<UnschedulableTask>,
     /// The final placement of tasks on nodes.
     pub placement: Vec<NodePlacement>,
+    /// The volume moves that the change would start by draining a node.
+    pub volume_moves: Vec<VolumeOperation>,
     /// How the dry run ended.
     pub outcome: DryRunOutcome,
     /// Assumptions, limits and other remarks, one sentence each.

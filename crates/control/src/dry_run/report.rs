@@ -45,6 +45,9 @@ pub(super) fn compare(
     let (kept, mut warnings) =
         volumes::dry_run_notes([base, &run_result.changed, &run_result.end], transactions, affected.keys());
     notes.0.extend(kept);
+    if let Some(change) = transactions.first() {
+        warnings.extend(volumes::drain_warnings(base, &run_result.end, change.at));
+    }
     // `unplaced` omits the tasks that are unschedulable even without the change, so warn here about those that are
     // waiting for a volume.
     warnings.extend(volumes::pending_warnings(&run_result.end, |task| {
@@ -57,6 +60,7 @@ pub(super) fn compare(
         objects,
         unplaced,
         placement: placement(&run_result.end, (!options.show_all_placements).then_some(&affected)),
+        volume_moves: super::moves::caused_by_change(base, &baseline.end, &run_result.end),
         outcome: run_result.outcome,
         steps,
         services,

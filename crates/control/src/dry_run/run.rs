@@ -1,6 +1,7 @@
 //! A discrete-event simulation of the control loops on a private copy of the state.
 
 use super::agents::SimulatedAgents;
+use super::moves;
 use super::record::{Recorder, RunRecord};
 use super::{DryRunOptions, DryRunOutcome};
 use crate::{Budget, ReconcileKey, affected, expand, reconcile_services};
@@ -115,7 +116,9 @@ impl Simulation<'_> {
             fired.iter().for_each(|s| _ = self.timers.remove(s));
             services.extend(fired);
             if services.is_empty() {
-                return Ok(());
+                let Some(step) = moves::next_step(&snapshot, self.now) else { return Ok(()) };
+                self.commit(&step);
+                continue;
             }
             self.task_visits += services.iter().map(|s| snapshot.tasks_of_service(s).count() + 1).sum::<usize>();
             if self.task_visits > self.options.task_visits_max {

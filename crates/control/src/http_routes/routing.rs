@@ -33,7 +33,8 @@ pub fn labels(service: &Service, policy: &RoutePolicy) -> Labels {
     labels_of(service.effective_spec(), policy)
 }
 
-/// Returns the service's [`labels`], plus one label for each `forwardauth` host that names the service it resolves to.
+/// Returns the service's [`labels`], plus one label for each `forwardauth` host. The value of that label is the name of
+/// the service that the host resolves to, or empty if the host does not resolve.
 pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> Labels {
     let mut labels = labels(service, policy);
     for (host, found) in resolver.of(service) {
@@ -69,7 +70,7 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
                 "some requests for {loser} are redirected to HTTPS, where {winner} restricts access: give both the same middlewares to serve them on port 80"
             ),
             (false, true) => format!(
-                "some requests for {loser} are rejected, because {winner} takes precedence and is closed: `service why {other}` names the label to correct"
+                "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: `service why {other}` names the label to correct"
             ),
             (false, false) => format!(
                 "some requests for {loser} are rejected, because {winner} takes precedence and is inactive: see `service why {other}`, or give it the label traefik.enable=false"
@@ -80,7 +81,7 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
     let more = all.len().checked_sub(OVERRIDES_MAX).filter(|more| *more > 0);
     all.into_iter()
         .take(OVERRIDES_MAX)
-        .chain(more.map(|more| format!("{more} more routes lose requests in this way")))
+        .chain(more.map(|more| format!("{more} more routes are overridden by other routes")))
         .collect()
 }
 

@@ -10,7 +10,10 @@ pub(crate) fn inherited(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<Arc<I
     let cluster = snapshot.cluster().map(|c| &c.spec);
     let log_driver = cluster.and_then(|c| c.task_log_driver.clone()).filter(|_| spec.task.log_driver.is_none());
     let docker_socket = cluster.map(|c| c.policy.host.docker_socket).unwrap_or_default();
-    let inherited = Inherited { log_driver, service_labels: labels(spec), docker_socket };
+    let configured = spec.task.log_driver.as_ref().or(log_driver.as_ref());
+    let is_configured = configured.is_some_and(|driver| !driver.name.is_empty() || !driver.options.is_empty());
+    let rotates_logs = !is_configured && cluster.is_some_and(model::ClusterSpec::rotates_logs);
+    let inherited = Inherited { log_driver, service_labels: labels(spec), docker_socket, rotates_logs };
     (inherited != Inherited::default()).then(|| Arc::new(inherited))
 }
 

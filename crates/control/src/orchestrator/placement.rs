@@ -8,8 +8,8 @@ use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::{
     ClusterView, HeldResources, NodeAssignment, ScheduleResult, TaskDistribution, TaskRequirements,
 };
-use crate::volumes::{Affinity, previous_node};
-use model::{Attachment, NodeId, Task, TaskState, Timestamp, UpdateState, limits};
+use crate::volumes::{Affinity, previous_node, required_volumes};
+use model::{Attachment, NodeId, Task, TaskState, UpdateState, limits};
 use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
@@ -23,7 +23,7 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
     }
     if let Some(reason) = context.blocked_reason {
         let unplaced = slots.values_mut().flat_map(|s| &mut s.items).filter(|i| i.is_unplaced());
-        unplaced.for_each(|item| assign(item, None, Some(reason), context.now));
+        unplaced.for_each(|item| assign(item, None, Some(reason), context));
         return;
     }
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref());
@@ -43,30 +43,37 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
         vacated_nodes(snapshot, slot).filter(|_| keeps).chain(vacated).cloned().collect()
     };
     slots.values().flat_map(kept_by).for_each(|node| spread.add(&node));
+    let has_volumes = context.service.spec.task.has_local_volumes();
     let mut fresh: Vec<&mut SlotTask> = Vec::new();
     for slot in slots.values_mut() {
         // A start-first replacement runs alongside the old task, so it cannot reuse that task's resources.
         let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
-        // Skip a task that would start as soon as it is assigned while its predecessor may still be running, as happens
+        // Do not assign a task yet if it would start immediately and its predecessor may still be running. This happens
         // when the predecessor's node has come back.
         let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
         if alone && slot.present().any(would_run) && !restart::is_free(context, slot) {
             continue;
         }
         let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
-        // Only resources on schedulable nodes matter, because nothing is placed on the others.
+        // Only resources on schedulable nodes matter, because nothing is placed on the others. The exception is a task
+        // with volumes, which can restart on a drained node.
         let view = planner.view();
-        let old: Vec<HeldResources> = old.into_iter().filter(|h| view.takes_tasks(&h.node)).collect();
+        let old: Vec<HeldResources> = old.into_iter().filter(|h| has_volumes || view.takes_tasks(&h.node)).collect();
         let mut kept = kept_by(slot);
         let previous = slot.present().any(SlotTask::is_unplaced).then(|| previous_node(slot)).flatten();
+        let full_nodes = earlier_full_nodes(snapshot, slot);
         for item in slot.present_mut().filter(|i| i.is_unplaced()) {
             let affinity = Affinity::of(context, planner, &item.task, previous.as_ref());
-            if old.is_empty() && item.task.for_node.is_none() && matches!(affinity, Affinity::None) {
+            if old.is_empty()
+                && full_nodes.is_empty()
+                && item.task.for_node.is_none()
+                && matches!(affinity, Affinity::None)
+            {
                 fresh.push(item);
                 continue;
             }
             kept.iter().for_each(|node| spread.subtract(node));
-            place_one(item, context, planner, |view, task| affinity.place(view, task, &mut spread, &old));
+            place_one(item, context, planner, |view, task| affinity.place(view, task, &mut spread, &old, &full_nodes));
             if let Some(taken) = kept.iter().position(|node| item.task.node_id.as_ref() == Some(node)) {
                 kept.swap_remove(taken);
             }
@@ -82,7 +89,7 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
         fresh = others;
         let equal: Vec<&mut SlotTask> = equal;
         let request = TaskRequirements::new(&sample.spec, &sample.host_ports);
-        // Allocate addresses first, because a task without one needs no node.
+        // Allocate addresses first, because there is no point in selecting a node for a task that gets no address.
         let (mut addresses, mut address_error) = (Vec::new(), None);
         while addresses.len() < equal.len() && address_error.is_none() {
             match planner.attach(context.service) {
@@ -96,7 +103,7 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
         let unplaced_reason = placed.unplaced_reason.or(address_error);
         let mut assignments = placed.assignments.into_iter().zip(addresses);
         for item in equal {
-            assign(item, assignments.next(), unplaced_reason.as_deref(), context.now);
+            assign(item, assignments.next(), unplaced_reason.as_deref(), context);
             planner.volumes.record_placement(&item.task, &context.service.spec.mode);
         }
     }
@@ -110,6 +117,16 @@ fn vacated_nodes<'a>(snapshot: &'a Snapshot, slot: &'a Slot) -> impl Iterator<It
     slot.items.iter().filter(|i| !i.task.should_run()).filter(was_active).filter_map(|i| i.task.node_id.as_ref())
 }
 
+/// Returns the nodes of the slot's earlier tasks whose disks are nearly full, newest task first. Empty if the slot has
+/// no task to place.
+fn earlier_full_nodes(snapshot: &Snapshot, slot: &Slot) -> Vec<NodeId> {
+    if !slot.present().any(SlotTask::is_unplaced) {
+        return Vec::new();
+    }
+    let nodes = slot.items.iter().rev().filter_map(|i| i.task.node_id.as_ref());
+    nodes.filter(|id| snapshot.node(id).is_some_and(|node| node.is_disk_full())).cloned().collect()
+}
+
 /// Allocates one task's addresses and assigns it to the node that `find` selects.
 fn place_one(
     item: &mut SlotTask,
@@ -119,17 +136,17 @@ fn place_one(
 ) {
     let attachments = match planner.attach(context.service) {
         Ok(attachments) => attachments,
-        Err(address_error) => return assign(item, None, Some(&address_error.to_string()), context.now),
+        Err(address_error) => return assign(item, None, Some(&address_error.to_string()), context),
     };
     let placed = find(planner.view(), &item.task);
     match placed.assignments.into_iter().next() {
         Some(assignment) => {
-            assign(item, Some((assignment, attachments)), None, context.now);
+            assign(item, Some((assignment, attachments)), None, context);
             planner.volumes.record_placement(&item.task, &context.service.spec.mode);
         }
         None => {
             planner.allocations.release(&attachments);
-            assign(item, None, placed.unplaced_reason.as_deref(), context.now);
+            assign(item, None, placed.unplaced_reason.as_deref(), context);
         }
     }
 }
@@ -189,7 +206,7 @@ fn fall_back_to_stop_first(
         let held = HeldResources::by([old.as_ref()]);
         spread.subtract(&from);
         let affinity = Affinity::of(context, planner, &new, Some(&from));
-        let placed = affinity.place(planner.view(), &new, spread, &held);
+        let placed = affinity.place(planner.view(), &new, spread, &held, std::slice::from_ref(&from));
         let Some(assignment) = placed.assignments.into_iter().next() else {
             planner.allocations.release(&attachments);
             spread.add(&from);
@@ -204,7 +221,7 @@ fn fall_back_to_stop_first(
         }
         slot.add(context, RestartState { failures: new.failures, ..RestartState::default() });
         if let Some(new) = slot.items.last_mut() {
-            assign(new, Some((assignment, attachments)), None, context.now);
+            assign(new, Some((assignment, attachments)), None, context);
             planner.volumes.record_placement(&new.task, &context.service.spec.mode);
         }
     }
@@ -215,10 +232,12 @@ pub(crate) fn assign(
     item: &mut SlotTask,
     assignment: Option<(NodeAssignment, Vec<Attachment>)>,
     unplaced_reason: Option<&str>,
-    now: Timestamp,
+    context: &ServiceContext<'_>,
 ) {
+    let now = context.now;
     if let Some((assignment, attachments)) = assignment {
         let task = item.edit();
+        task.required_volumes = required_volumes(context, task, &assignment.node);
         task.node_id = Some(assignment.node);
         task.generic = assignment.generic;
         task.attachments = attachments;

@@ -69,7 +69,7 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
         let is_retrying = updating || update.is_some() && update::keeps_old(context, slot);
         let evidence = if is_retrying { update_evidence(context, slot) } else { BTreeSet::new() };
         let counted = restart::history_needed(context, slot).min(share);
-        prune_slot(slot, limit.max(counted), &evidence);
+        prune_slot(slot, limit.max(counted), &evidence, counted > 0);
     }
 }
 
@@ -91,7 +91,9 @@ fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId
     [before, first, last, youngest, changed].into_iter().flatten().map(|i| i.task.id.clone()).collect()
 }
 
-fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>) {
+/// Deletes the slot's oldest dead tasks beyond `keep`. If the restart policy `counts_attempts`, the tasks that were stopped
+/// for a volume operation are deleted first, so that regular backups do not displace the failed attempts.
+fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>, counts_attempts: bool) {
     let present = slot.present().count();
     // Always keep the newest task, which represents the slot, even if it is dead and the limit is zero.
     let excess = present.saturating_sub(keep).min(present.saturating_sub(1));
@@ -103,5 +105,7 @@ fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>) {
         let is_protected = Some(&i.task.id) == newest.as_ref() || evidence.contains(&i.task.id);
         !i.task.should_run() && i.task.status.state.is_terminal() && !is_protected
     };
-    slot.present_mut().filter(dead).take(excess).for_each(SlotTask::remove);
+    let mut dead: Vec<&mut SlotTask> = slot.present_mut().filter(dead).collect();
+    dead.sort_by_key(|i| !(counts_attempts && i.was_stopped_for_volume()));
+    dead.into_iter().take(excess).for_each(SlotTask::remove);
 }

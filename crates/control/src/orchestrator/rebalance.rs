@@ -51,9 +51,11 @@ pub(crate) fn status_line(service: &Service) -> Option<String> {
     })
 }
 
-/// Returns the task to keep when a slot has two active tasks: the one that the current move created, regardless of
-/// timestamps, or else the newest. If an update has created a task with a later spec version, that task is kept
-/// instead. Otherwise the update and the move would stop each other's tasks for as long as the move is monitored.
+/// Returns the task to keep when a slot has two active tasks. The task that the current move created is preferred,
+/// regardless of timestamps. If the slot has no such task, the newest task is kept.
+///
+/// As an exception, a task that an update created with a later spec version is preferred to the move's task. Without
+/// this exception, the update and the move would stop each other's tasks for as long as the move is monitored.
 pub(crate) fn task_to_keep<'s>(service: &Service, slot: &'s Slot) -> Option<&'s SlotTask> {
     let current_move = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref()).map(|m| &m.task);
     let newest = slot.newest();
@@ -194,7 +196,7 @@ fn start_move(
     let slot = slot::get_or_insert(slots, candidate.slot);
     slot.add(context, RestartState::default());
     let new = slot.items.last_mut().expect("a task was just added");
-    assign(new, assignment.map(|assignment| (assignment, attachments)), None, context.now);
+    assign(new, assignment.map(|assignment| (assignment, attachments)), None, context);
     new.edit().desired = TaskState::Running;
     Some(TaskMove { task: new.task.id.clone(), from: candidate.from })
 }

@@ -4,8 +4,11 @@ use crate::orchestrator::eligibility::{down_since, is_down};
 use crate::orchestrator::enforce;
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
+use crate::volume_location::hold_on;
+use crate::volumes::awaits_move;
 use model::{
-    Availability, Concurrency, RestartCondition, Service, SlotKey, StopReason, Task, TaskState, Timestamp, limits,
+    Availability, Concurrency, RestartCondition, Service, SlotKey, StopReason, Task, TaskState, Timestamp, UpdateState,
+    limits,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +16,12 @@ use store::Snapshot;
 
 /// The maximum expected clock skew between nodes.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+/// How often a task that stays on a drained node is checked. Its move can become impossible without any change that
+/// concerns its service, for example when other tasks fill the remaining nodes.
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Replaces ended tasks after the restart delay, and tasks on down or drained nodes immediately.
+/// Replaces ended tasks after the restart delay. Tasks on down or drained nodes, and tasks whose volumes an operation
+/// holds, are replaced immediately.
 pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut().filter(|s| s.is_occupied()) {
         retire(context, slot);
@@ -29,8 +36,27 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             continue;
         }
         let carry = carryover(context, newest);
+        let interrupted = keeps_its_spec(context, newest).then(|| newest.task.clone());
         slot.add(context, carry);
+        if let (Some(old), Some(new)) = (interrupted, slot.items.last_mut()) {
+            let new = new.edit();
+            (new.spec, new.spec_version) = (old.spec.clone(), old.spec_version);
+            (new.host_ports, new.inherited) = (old.host_ports.clone(), old.inherited.clone());
+        }
     }
+}
+
+/// Returns true if the replacement must use the task's own spec instead of the service's. While an update is paused, the
+/// service's spec is the one that failed, and a backup must not roll it out.
+fn keeps_its_spec(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
+    let state = context.service.current_update().map(|update| update.state);
+    item.was_stopped_for_volume()
+        && matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
+        // The secret and config data of the task's spec is protected from deletion only while the stored task is
+        // active.
+        && context.snapshot.task(&item.task.id).is_some_and(|stored| stored.is_active())
+        // Addresses are allocated on the networks of the service's spec.
+        && item.task.spec.swarm_networks().eq(context.service.spec.task.swarm_networks())
 }
 
 /// Shuts down the tasks that have ended or cannot stay on their node.
@@ -38,7 +64,12 @@ fn retire(context: &mut ServiceContext<'_>, slot: &mut Slot) {
     // A completed task of a job is in its desired state.
     for item in slot.present_mut().filter(|i| i.is_wanted() && !is_done(i)) {
         let ended = item.task.status.state.is_terminal() && !is_in_restart_delay(context, item);
-        if ended || lost_its_node(context, item) {
+        let is_on_lost_node = item.task.node_id.as_ref().is_some_and(|id| is_down(context.snapshot.node(id)));
+        if ended || is_on_lost_node {
+            item.stop(StopMode::Shutdown);
+        } else if must_release_volumes(context.snapshot, &item.task) {
+            item.stop(StopMode::Because(StopReason::VolumeOperation));
+        } else if must_leave_drained_node(context, &item.task) {
             item.stop(StopMode::Shutdown);
         } else if enforce::must_leave(context.snapshot, context.service, &item.task) {
             item.stop(StopMode::Because(StopReason::NodeUnsuitable));
@@ -57,17 +88,34 @@ fn is_in_restart_delay(context: &mut ServiceContext<'_>, item: &SlotTask) -> boo
     item.task.run_after.is_some_and(|at| !context.is_due(at, wait))
 }
 
-fn lost_its_node(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
-    item.task.node_id.as_ref().is_some_and(|id| {
-        let node = context.snapshot.node(id);
-        is_down(node)
-            || !context.bugs.keep_drained.is_on() && node.is_some_and(|n| n.spec.availability == Availability::Drain)
-    })
+/// Returns true if the task must stop because an operation holds one of its volumes. A job's task that was told to start
+/// may finish, and the operation waits for it.
+fn must_release_volumes(snapshot: &Snapshot, task: &Task) -> bool {
+    let is_running_job = task.desired == TaskState::Complete;
+    task.node_id.is_some() && task.is_active() && !is_running_job && hold_on(snapshot, task).is_some()
+}
+
+/// Returns true if the task's node is drained, unless the task stays there until its volumes have moved.
+fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> bool {
+    let snapshot = context.snapshot;
+    let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
+    let Some(node) = node.filter(|n| n.spec.availability == Availability::Drain) else { return false };
+    // The stored service has the current volume policy, even while the rest of an update is deferred.
+    let service = snapshot.service(&task.service_id).map_or(context.service, AsRef::as_ref);
+    let stays = awaits_move(snapshot, service, task, &node.id, context.now);
+    if stays {
+        context.wakes.push(context.now.plus(DRAIN_CHECK_INTERVAL));
+    }
+    !stays && !context.bugs.keep_drained.is_on()
 }
 
 /// Returns true if the restart policy allows a replacement for the slot's newest task. A task that was evicted from its
-/// node does not count as an attempt. As in Docker, the condition `none` never allows a replacement.
+/// node does not count as an attempt. As in Docker, the condition `none` allows no replacement, except for a task that
+/// was stopped for a volume operation.
 pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
+    if newest.was_stopped_for_volume() {
+        return true;
+    }
     let policy = newest.task.spec.restart_policy();
     match policy.condition() {
         RestartCondition::None => return false,
@@ -156,7 +204,8 @@ pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
         let delay_elapsed = waiting.run_after.is_none_or(|at| context.is_due(at, wait));
         let is_free =
             is_free(context, slot) && !of_runs.iter().any(|old| must_precede(context.service, old, &slot.key));
-        if delay_elapsed && is_free {
+        let is_held = waiting.node_id.is_some() && hold_on(context.snapshot, &waiting).is_some();
+        if delay_elapsed && is_free && !is_held {
             let task = slot.items[i].edit();
             task.desired = if task.job_iteration.is_some() { TaskState::Complete } else { TaskState::Running };
             task.run_after = None;
@@ -187,8 +236,8 @@ pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState 
     if !is_down(Some(node)) {
         return ShutdownState::Stopping;
     }
-    // The node can have received the stop request only if it was stored before the node went down. Compare with
-    // `down_since`, not the node's `updated_at`, because users can edit a node while it is down.
+    // The node may have received the stop request only if the request was stored before the node went down. Compare
+    // with `down_since`, not the node's `updated_at`, because users can edit a node while it is down.
     let was_notified = |t: &&Arc<Task>| !t.should_run() && t.meta.updated_at < down_since(node);
     match snapshot.task(&task.id).filter(was_notified) {
         Some(stored) => {

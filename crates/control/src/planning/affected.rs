@@ -1,6 +1,10 @@
 //! Maps a change in the store to the services that must be reconciled.
 
-use model::{Node, OnNodeLoss, RebalancePolicy, Role, ServiceId, Task, TaskState, VirtualIp};
+use crate::backup_settings::REPOSITORY_LABEL;
+use model::{
+    Availability, Cluster, Node, OnNodeLoss, RebalancePolicy, Role, ServiceId, Task, TaskState, VirtualIp, VolumeName,
+    VolumeOperation,
+};
 use std::collections::BTreeSet;
 use store::{Delta, Object, ObjectId, Snapshot};
 
@@ -11,7 +15,8 @@ pub enum ReconcileKey {
     Service(model::ServiceId),
     /// The services with tasks on a node, which may have been removed.
     Node(model::NodeId),
-    /// The services with unassigned tasks.
+    /// The services with tasks that wait for a node: unassigned tasks, and tasks that still run on a drained node
+    /// because their volumes can move to another one.
     Unplaced,
     /// The global services and global jobs.
     Global,
@@ -19,6 +24,8 @@ pub enum ReconcileKey {
     NodeJoined,
     /// The services that reference a secret or config, which may have been removed.
     Dependency(ObjectId),
+    /// The services that mount a local volume.
+    Volume(VolumeName),
     /// All services. Used at startup and after missed changes.
     All,
 }
@@ -34,7 +41,7 @@ pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
 /// a volume's node.
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
     let blocks_records = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
-    let policy = |cluster| OnNodeLoss::from_labels(None, Some(cluster));
+    let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), c.spec.labels.get(REPOSITORY_LABEL).cloned());
     match (delta.before.as_ref()?, &delta.after) {
         (Object::Task(b), Some(Object::Task(a))) => (!b.has_started() && a.has_started() && a.spec.has_local_volumes())
             .then(|| ReconcileKey::Service(a.service_id.clone())),
@@ -77,6 +84,12 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
         (Some(Object::NetworkAttachment(_)), None) => [ReconcileKey::Unplaced].into(),
         (_, Some(Object::NetworkAttachment(_))) => BTreeSet::new(),
         (_, Some(Object::Volume(_))) | (Some(Object::Volume(_)), None) => [ReconcileKey::Unplaced].into(),
+        (Some(Object::VolumeOperation(b)), Some(Object::VolumeOperation(a)))
+            if (b.holds_tasks(), b.is_in_progress(), &b.target) == (a.holds_tasks(), a.is_in_progress(), &a.target) =>
+        {
+            BTreeSet::new()
+        }
+        (_, Some(Object::VolumeOperation(o))) | (Some(Object::VolumeOperation(o)), None) => operation_keys(o),
         // A payload is created with its secret or config, and is removed only when it is unused.
         (_, Some(Object::Payload(_))) | (Some(Object::Payload(_)), None) => BTreeSet::new(),
         (Some(Object::Cluster(b)), Some(Object::Cluster(a)))
@@ -103,7 +116,15 @@ pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Reconc
         match key {
             ReconcileKey::Service(id) => services.extend(and_waiting(id)),
             ReconcileKey::Node(id) => services.extend(snapshot.tasks_on_node(id).map(|t| t.service_id.clone())),
-            ReconcileKey::Unplaced => services.extend(snapshot.unplaced_tasks().map(|t| t.service_id.clone())),
+            ReconcileKey::Unplaced => {
+                let drained = snapshot.nodes().filter(|n| n.spec.availability == Availability::Drain);
+                let staying = drained.flat_map(|n| snapshot.tasks_on_node(&n.id)).filter(|t| t.is_active());
+                services.extend(snapshot.unplaced_tasks().chain(staying).map(|t| t.service_id.clone()));
+            }
+            ReconcileKey::Volume(name) => {
+                services.extend(snapshot.tasks_mounting(name).map(|t| t.service_id.clone()));
+                services.extend(snapshot.services_referencing(&name.into()).map(|s| s.id.clone()));
+            }
             ReconcileKey::Global => services.extend(snapshot.global_services().flat_map(and_waiting)),
             ReconcileKey::NodeJoined
                 if snapshot.cluster().is_some_and(|c| c.spec.policy.rebalance == RebalancePolicy::OnJoin) =>
@@ -119,6 +140,11 @@ pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Reconc
         }
     }
     services
+}
+
+/// Returns the keys for an operation that starts or ends, or that begins or ceases to hold its volumes.
+fn operation_keys(operation: &VolumeOperation) -> BTreeSet<ReconcileKey> {
+    operation.volumes.keys().cloned().map(ReconcileKey::Volume).chain([ReconcileKey::Unplaced]).collect()
 }
 
 fn holds_resources(task: &Task) -> bool {
@@ -172,6 +198,7 @@ fn scheduling_properties(node: &Node) -> impl PartialEq + '_ {
             &engine.plugins,
             &engine.id,
             &d.no_networks,
+            d.is_disk_full,
             d.reads_format,
         )
     });

@@ -4,10 +4,10 @@ use crate::InjectedBugs;
 use crate::allocator::endpoint::{AllocationError, Allocations};
 use crate::orchestrator::eligibility::is_down;
 use crate::scheduler::ClusterView;
-use crate::volume_location::VolumeLocator;
+use crate::volume_location::{VolumeLocator, operation_in_progress};
 use model::{
     Attachment, Availability, NodeId, RebalancePolicy, Service, ServiceId, StopReason, Task, TaskMove, TaskSpec,
-    TaskState, Timestamp, Volume, limits,
+    TaskState, Timestamp, Volume, VolumeName, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,6 +52,8 @@ pub(crate) struct Planner<'a> {
     /// Whether a change group has been added.
     has_groups: bool,
     checked: BTreeSet<ObjectId>,
+    /// The volumes whose records this plan creates or replaces.
+    written_volumes: BTreeSet<VolumeName>,
     wakes: BTreeMap<ServiceId, Timestamp>,
     view: Option<ClusterView>,
     /// The nodes on which this plan stops a task. Their task counts in `view` are reduced when it is next used.
@@ -80,8 +82,9 @@ pub(crate) struct ChangeGroup {
     pub(crate) owner_node: Option<NodeId>,
 }
 
-/// How long after a node starts to accept tasks it can trigger a rebalance. Because a join expires, a service that
-/// needs no rebalance does not have to be written just to record that it has handled the join.
+/// The period during which a node can trigger a rebalance, counted from when the node starts to accept tasks. Without
+/// this limit, a service that needs no rebalance would have to be written to the store just to record that the new node
+/// has been considered.
 const JOIN_WINDOW: Duration = Duration::from_secs(600);
 
 /// The size of a change in addition to its task: the field names, IDs and versions of the change and its check.
@@ -132,6 +135,7 @@ impl<'a> Planner<'a> {
             transaction: Transaction::new(now),
             has_groups: false,
             checked: BTreeSet::new(),
+            written_volumes: BTreeSet::new(),
             wakes: BTreeMap::new(),
             view: None,
             vacated: Vec::new(),
@@ -235,6 +239,7 @@ impl<'a> Planner<'a> {
             Some(stored) => Check::Unchanged { id, version: stored.meta.version },
             None => Check::Absent { id },
         });
+        self.written_volumes.insert(volume.id.clone());
         let volume = Object::from(volume);
         self.has_groups = true;
         self.take_bytes(bytes_of(&volume) as usize + CHANGE_OVERHEAD_BYTES);
@@ -243,7 +248,12 @@ impl<'a> Planner<'a> {
 
     /// Returns true if the plan creates or replaces the record of a volume.
     pub(crate) fn writes_volumes(&self) -> bool {
-        self.transaction.changes.iter().any(|change| matches!(change, Change::Put(Object::Volume(_))))
+        !self.written_volumes.is_empty()
+    }
+
+    /// Returns true if the plan creates or replaces the record of this volume.
+    pub(crate) fn writes_volume(&self, name: &VolumeName) -> bool {
+        self.written_volumes.contains(name)
     }
 
     /// Adds the group if it fits, and returns false otherwise. The first group is always accepted, even if an update of
@@ -261,6 +271,7 @@ impl<'a> Planner<'a> {
         self.has_groups = true;
         self.take_bytes(bytes);
         puts.iter().for_each(|t| self.check_placement(t));
+        puts.iter().for_each(|t| self.check_volumes(t));
         puts.iter().for_each(|t| self.check_addresses(&Object::Task(Arc::clone(t))));
         group.nodes.iter().for_each(|n| self.check_absence(n));
         group.owner_node.iter().for_each(|n| self.check_node(n));
@@ -292,6 +303,26 @@ impl<'a> Planner<'a> {
         }
         if !placed_before {
             task.attachments.iter().for_each(|a| self.check(Check::Exists { id: (&a.network).into() }));
+        }
+    }
+
+    /// Checks that no operation has begun to hold or has moved the volumes of a task that this plan assigns or starts.
+    /// A new operation changes the records of its volumes, and an existing one changes when it begins to hold them.
+    fn check_volumes(&mut self, task: &Task) {
+        let snapshot = self.snapshot;
+        let is_unchanged = |before: &Arc<Task>| before.node_id.is_some() && before.desired == task.desired;
+        if task.node_id.is_none() || !task.should_run() || snapshot.task(&task.id).is_some_and(is_unchanged) {
+            return;
+        }
+        for mount in task.local_mounts() {
+            let record = snapshot.volume(&mount.name).map(|v| (ObjectId::from(&v.id), v.meta.version));
+            let operation = operation_in_progress(snapshot, &mount.name).map(|o| ((&o.id).into(), o.meta.version));
+            for (id, version) in record.into_iter().chain(operation) {
+                if !self.relies_on(&id) {
+                    self.take_bytes(CHANGE_OVERHEAD_BYTES);
+                    self.check(Check::Unchanged { id, version });
+                }
+            }
         }
     }
 

@@ -7,12 +7,13 @@ use crate::orchestrator::dirty::SpecMatchCache;
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::{ChangeGroup, Planner};
 use crate::planning::slot::{self, Slots, StopMode};
+use crate::volume_location::operation_in_progress;
 use crate::{
     orchestrator::cron, orchestrator::data_versions, orchestrator::global, orchestrator::job, orchestrator::placement,
     orchestrator::reaper, orchestrator::rebalance, orchestrator::replicated, orchestrator::restart,
     orchestrator::update, volumes,
 };
-use model::{Mode, Service, ServiceId};
+use model::{Mode, Service, ServiceId, VolumeOperation};
 use std::cell::OnceCell;
 use std::time::Duration;
 use store::Check;
@@ -126,7 +127,12 @@ fn run_loops(
     // A job has no rolling update: each change starts a new run.
     let rolled = if context.service.spec.mode.is_job() { None } else { update::advance(context, slots) };
     restart::promote(context, slots);
-    let rolled = rolled.or_else(|| rebalance::advance(context, slots, planner));
+    // A rebalance assigns its tasks itself, so it pauses while an operation holds one of the service's volumes.
+    let is_held = context
+        .service
+        .local_mounts(1)
+        .any(|mount| operation_in_progress(context.snapshot, &mount.name).is_some_and(VolumeOperation::holds_tasks));
+    let rolled = rolled.or_else(|| if is_held { None } else { rebalance::advance(context, slots, planner) });
     placement::place_tasks(context, slots, planner);
     reaper::orphan(context, slots);
     reaper::reap_removed(context, slots);

@@ -144,6 +144,12 @@ impl SlotTask {
     /// Returns true if the task ended without being told to stop.
     pub(crate) fn ended_on_its_own(&self) -> bool {
         matches!(self.task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
+            && !self.was_stopped_for_volume()
+    }
+
+    /// Returns true if the task was told to stop for a move, backup or restore of its volume.
+    pub(crate) fn was_stopped_for_volume(&self) -> bool {
+        self.task.status.stop_reason() == Some(StopReason::VolumeOperation)
     }
 }
 
@@ -215,6 +221,7 @@ impl Slot {
             generic: Vec::new(),
             attachments: Vec::new(),
             desired: TaskState::Ready,
+            required_volumes: Vec::new(),
             run_after: next.run_after,
             status: TaskStatus {
                 state: TaskState::Pending,

@@ -19,13 +19,16 @@ pub enum Filter {
     HostPorts,
     /// The node is below the service's per-node replica limit.
     MaxReplicas,
+    /// The node's disk is not nearly full. This filter is the last, so that it can be ignored for a task that is tied
+    /// to the node.
+    Disk,
 }
 
 // === impl Filter ===
 
 impl Filter {
     /// All filters, in evaluation order.
-    pub const ALL: [Filter; 7] = [
+    pub const ALL: [Filter; 8] = [
         Filter::Ready,
         Filter::Resources,
         Filter::Plugins,
@@ -33,6 +36,7 @@ impl Filter {
         Filter::Platform,
         Filter::HostPorts,
         Filter::MaxReplicas,
+        Filter::Disk,
     ];
 
     /// Returns the filter's name as shown in the API.
@@ -45,12 +49,18 @@ impl Filter {
             Filter::Platform => "platform",
             Filter::HostPorts => "host-ports",
             Filter::MaxReplicas => "max-replicas",
+            Filter::Disk => "disk",
         }
     }
 
     /// Returns true if the filter rejects nodes only for a lack of capacity, which can be freed.
     pub(crate) fn is_capacity(self) -> bool {
-        matches!(self, Filter::Resources | Filter::HostPorts | Filter::MaxReplicas)
+        matches!(self, Filter::Resources | Filter::HostPorts | Filter::MaxReplicas | Filter::Disk)
+    }
+
+    /// Returns true if the filter keeps a task off the node. `is_tied` means that the task must run on that node.
+    pub(super) fn applies(self, is_tied: bool) -> bool {
+        !(is_tied && self == Filter::Disk)
     }
 
     fn message(self, nodes: usize) -> String {
@@ -63,6 +73,7 @@ impl Filter {
             Filter::Platform => format!("unsupported platform on {n}"),
             Filter::HostPorts => format!("host-mode port already in use on {n}"),
             Filter::MaxReplicas => "max replicas per node limit exceed".into(),
+            Filter::Disk => format!("disk nearly full on {n}"),
         }
     }
 }

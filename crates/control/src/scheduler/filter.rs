@@ -48,6 +48,8 @@ pub(super) fn first_obstacle(
         Some(Filter::HostPorts)
     } else if request.max_replicas().is_some_and(|max| spread.tasks_on(&node.node.id) >= max) {
         Some(Filter::MaxReplicas)
+    } else if node.node.is_disk_full() {
+        Some(Filter::Disk)
     } else {
         None
     }

@@ -85,7 +85,8 @@ impl ClusterView {
         ScheduleResult { assignments: assignment.into_iter().collect(), unplaced_reason }
     }
 
-    /// Places one task on a given node, if it fits. It can reuse the resources of its predecessors.
+    /// Places one task on a given node, even if its disk is nearly full, provided that the task fits. It can reuse the
+    /// resources of its predecessors.
     pub fn place_on(
         &mut self,
         node: &NodeId,
@@ -98,12 +99,26 @@ impl ClusterView {
             return ScheduleResult { assignments: Vec::new(), unplaced_reason: Some(explain([].into_iter())) };
         };
         old.iter().for_each(|h| self.release(h));
-        let obstacle = self.obstacle_for_successor(i, request, spread, old);
+        let obstacle = self.obstacle_for_successor(i, request, spread, old).filter(|f| f.applies(true));
         let assignment = obstacle.is_none().then(|| self.take_shared(i, request, spread, old));
         let elsewhere = |h: &&HeldResources| assignment.as_ref().is_none_or(|s| s.node != h.node);
         old.iter().filter(elsewhere).for_each(|h| self.hold(h));
         let unplaced_reason = obstacle.map(|f| explain::reasons([f].into_iter()));
         ScheduleResult { assignments: assignment.into_iter().collect(), unplaced_reason }
+    }
+
+    /// Like [`ClusterView::place_on`], for a ready node that is drained but still has the task's volumes.
+    pub(crate) fn place_on_drained(
+        &mut self,
+        node: &NodeId,
+        request: &TaskRequirements<'_>,
+        spread: &mut TaskDistribution,
+        old: &[HeldResources],
+    ) -> ScheduleResult {
+        self.set_available(node, true);
+        let placed = self.place_on(node, request, spread, old);
+        self.set_available(node, false);
+        placed
     }
 
     fn explain(&self, request: &TaskRequirements<'_>, spread: &TaskDistribution) -> String {

@@ -35,7 +35,7 @@ impl ClusterView {
         let candidates = (0..self.nodes().len()).filter(|i| only.is_none_or(|id| self.nodes()[*i].node.id == *id));
         let rejected = candidates.filter_map(|i| {
             let view = &self.nodes()[i];
-            let filter = self.obstacle_for_successor(i, request, spread, old)?;
+            let filter = self.obstacle_for_successor(i, request, spread, old).filter(|f| f.applies(only.is_some()))?;
             let held = old.iter().find(|h| h.node == view.node.id);
             let hostname = view.node.description.as_ref().map(|d| d.hostname.clone()).unwrap_or_default();
             let reason = reason(filter, view, request, spread, held);
@@ -56,7 +56,8 @@ impl ClusterView {
     ) -> bool {
         old.iter().for_each(|h| self.release(h));
         let mut candidates = (0..self.nodes().len()).filter(|i| only.is_none_or(|id| self.nodes()[*i].node.id == *id));
-        let fits = candidates.any(|i| self.obstacle_for_successor(i, request, spread, old).is_none());
+        let fits = candidates
+            .any(|i| self.obstacle_for_successor(i, request, spread, old).is_none_or(|f| !f.applies(only.is_some())));
         old.iter().for_each(|h| self.hold(h));
         fits
     }
@@ -72,6 +73,7 @@ fn reason(
     let node = &view.node;
     match filter {
         Filter::Ready => unavailable(node),
+        Filter::Disk => Node::DISK_FULL_MESSAGE.into(),
         Filter::Resources => describe_shortage(view, request, held),
         Filter::Plugins => {
             let missing = missing_plugins(node, request)

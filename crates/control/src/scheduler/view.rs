@@ -49,6 +49,13 @@ impl ClusterView {
         self.index_of(id).map_or(0, |i| self.nodes[i].usage.active())
     }
 
+    /// Overrides whether the node accepts tasks.
+    pub(super) fn set_available(&mut self, id: &NodeId, available: bool) {
+        if let Some(i) = self.index_of(id) {
+            self.nodes[i].available = available;
+        }
+    }
+
     /// Returns the first filter that rejects the node.
     pub(super) fn first_obstacle(
         &self,

@@ -1,11 +1,13 @@
 //! Decides which node a task may run on if it has pinned volumes (local volumes that tie it to their node), and
 //! explains why a task has to wait.
 
+use super::hold::{describe_operation, hold_reason, operation_in_progress};
 use super::observe::{Evidence, observe, on_node_loss, relocate};
 use super::pinned_volumes;
+use crate::backup_settings::{RESTORE_AFTER_DEFAULT, RESTORE_AFTER_LABEL, SwarmBackup};
 use model::{
-    Availability, Mode, NodeId, NodeState, OnNodeLoss, Service, ServiceName, Task, TaskSpec, Volume, VolumeCopy,
-    VolumeName,
+    Availability, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, TaskSpec, Volume,
+    VolumeCopy, VolumeName,
 };
 use std::collections::BTreeMap;
 use std::fmt;
@@ -78,6 +80,9 @@ impl<'a> VolumeLocator<'a> {
 
     /// Decides where a task of the service may run.
     pub(crate) fn decide_task(&mut self, service: &Service, task: &Task) -> PlacementDecision {
+        if let Some(reason) = hold_reason(self.snapshot, task) {
+            return PlacementDecision { target: PlacementTarget::Blocked(reason), abandoned: Vec::new() };
+        }
         self.decide(service, &task.spec, pinned_volumes(task, &service.spec.mode))
     }
 
@@ -93,7 +98,7 @@ impl<'a> VolumeLocator<'a> {
         // The data that the service has used before comes first.
         locations.sort_by_key(|location| !location.copy.services.contains(name));
         let target = match on_node_loss(snapshot, service) {
-            OnNodeLoss::Wait => waiting_target(snapshot, name, spec, &locations),
+            OnNodeLoss::Wait | OnNodeLoss::Restore => waiting_target(snapshot, service, spec, &locations),
             OnNodeLoss::StartEmpty => self.failover_target(name, spec, &locations),
         };
         match &target {
@@ -128,7 +133,8 @@ impl<'a> VolumeLocator<'a> {
     ) -> PlacementTarget {
         let snapshot = self.snapshot;
         let obstacle_at = |location: &VolumeLocation| obstacle(snapshot, spec, &location.copy);
-        // Services that share a copy stay together, so one that waits for the node makes all of them wait.
+        // Services that share a copy of a volume stay together. If any of them waits for the copy's node to return, all
+        // of them must wait.
         for location in locations {
             let Some(obstacle) = obstacle_at(location).filter(|o| o.is_node_loss()) else { continue };
             let waiting = waiting_services(snapshot, service, location);
@@ -155,15 +161,15 @@ impl<'a> VolumeLocator<'a> {
     }
 }
 
-/// Returns the target of a service whose volume policy is `wait`.
+/// Returns the target of a service whose volume policy is `wait` or `restore`.
 fn waiting_target(
     snapshot: &Snapshot,
-    service: &ServiceName,
+    service: &Service,
     spec: &TaskSpec,
     locations: &[VolumeLocation],
 ) -> PlacementTarget {
     let Some(first) = locations.first() else { return PlacementTarget::Any };
-    let mut waiting = vec![service.clone()];
+    let mut waiting = vec![service.spec.name.clone()];
     if let Some(other) = locations.iter().find(|location| location.copy.node != first.copy.node) {
         return PlacementTarget::Blocked(format!(
             "{first}, but {other}; remove one of the mounts{}",
@@ -171,17 +177,76 @@ fn waiting_target(
         ));
     }
     let Some(obstacle) = obstacle(snapshot, spec, &first.copy) else { return PlacementTarget::Node(first.clone()) };
-    if obstacle.is_node_loss() {
-        waiting.extend(waiting_services(snapshot, service, first));
+    let (volume, state) = (&first.volume, obstacle.state());
+    let operation = operation_in_progress(snapshot, volume);
+    if let Some(operation) = operation.filter(|o| matches!(o.kind, OperationKind::Move | OperationKind::Restore { .. }))
+    {
+        return PlacementTarget::Blocked(format!(
+            "{first}, which {state}; {}",
+            describe_operation(snapshot, volume, operation)
+        ));
     }
-    PlacementTarget::Blocked(obstacle.explain(first, &waiting))
+    if obstacle.is_node_loss() {
+        waiting.extend(waiting_services(snapshot, &service.spec.name, first));
+    }
+    let data_remedy = match obstacle {
+        Obstacle::Down | Obstacle::Removed if on_node_loss(snapshot, service) == OnNodeLoss::Restore => {
+            match restore_obstacle(snapshot, volume, &first.copy) {
+                Some(reason) => format!("; the volume cannot be restored automatically: {reason}"),
+                None => {
+                    return PlacementTarget::Blocked(format!(
+                        "{first}, which {state}; {}",
+                        restore_notice(service, volume)
+                    ));
+                }
+            }
+        }
+        Obstacle::Down | Obstacle::Removed if has_backup(snapshot, volume) => {
+            format!("; to continue from the latest backup, run `swarmlite volume restore {volume}`")
+        }
+        Obstacle::Excluded | Obstacle::Paused => format!("; {}", first.move_remedy()),
+        _ => String::new(),
+    };
+    PlacementTarget::Blocked(obstacle.explain(first, &waiting) + &data_remedy)
+}
+
+fn has_backup(snapshot: &Snapshot, volume: &VolumeName) -> bool {
+    snapshot.volume(volume).is_some_and(|volume| volume.backup.last_success.is_some())
+}
+
+/// Returns the reason why the policy `restore` cannot replace this copy when its node is lost.
+pub(crate) fn restore_obstacle(snapshot: &Snapshot, volume: &VolumeName, copy: &VolumeCopy) -> Option<String> {
+    if SwarmBackup::of(snapshot).is_none() {
+        return Some("the swarm has no backup repository".into());
+    }
+    if !has_backup(snapshot, volume) {
+        return Some("it has no backup".into());
+    }
+    let mut services = copy.services.iter().filter_map(|name| snapshot.service_named(name));
+    let other = services.find(|s| on_node_loss(snapshot, s) != OnNodeLoss::Restore && mounts_pinned(s, volume))?;
+    Some(format!("service {} also uses it, and does not have the policy restore", other.spec.name))
+}
+
+/// Announces an automatic restore. It has no countdown, because each change of a task's status is a commit.
+fn restore_notice(service: &Service, volume: &VolumeName) -> String {
+    let default = || format!("{}m", RESTORE_AFTER_DEFAULT.as_secs() / 60);
+    let wait = service.spec.labels.get(RESTORE_AFTER_LABEL).cloned().unwrap_or_else(default);
+    format!(
+        "the volume is restored on another node from its latest backup once the node has been lost for {wait}; to restore \
+         it now, run `swarmlite volume restore {volume}`"
+    )
+}
+
+/// Returns true if the volume may be one of the service's pinned volumes.
+fn mounts_pinned(service: &Service, volume: &VolumeName) -> bool {
+    let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
+    mounts.any(|mount| mount.per_slot || mount.name == *volume)
 }
 
 /// Returns the other services that use the copy and wait for its node.
 fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &VolumeLocation) -> Vec<ServiceName> {
     let waits = |service: &Service| {
-        let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
-        on_node_loss(snapshot, service) == OnNodeLoss::Wait && mounts.any(|m| m.per_slot || m.name == location.volume)
+        on_node_loss(snapshot, service) != OnNodeLoss::StartEmpty && mounts_pinned(service, &location.volume)
     };
     let others = location.copy.services.iter().filter(|name| *name != except);
     others.filter(|name| snapshot.service_named(name).is_some_and(|service| waits(service))).cloned().collect()
@@ -235,8 +300,13 @@ impl VolumeLocation {
     /// Returns the message for a task that the scheduler's filters keep off the volume's node.
     pub(crate) fn rejected(&self, reason: &str) -> String {
         format!(
-            "{self}, which cannot run the task ({reason}); make room on that node, or change the service's requirements"
+            "{self}, which cannot run the task ({reason}); make room on that node, or change the service's requirements; {}",
+            self.move_remedy()
         )
+    }
+
+    fn move_remedy(&self) -> String {
+        format!("to use another node, run `swarmlite volume move {} NODE`", self.volume)
     }
 }
 
@@ -254,18 +324,29 @@ impl Obstacle {
         self.is_node_loss() || self == Obstacle::Excluded
     }
 
+    /// Describes the node, as the predicate of a sentence.
+    fn state(self) -> &'static str {
+        match self {
+            Obstacle::Removed => "was removed from the swarm",
+            Obstacle::Excluded => "does not match the service's constraints or platform",
+            Obstacle::Drained => "is drained",
+            Obstacle::Down => "is down",
+            Obstacle::Paused => "is paused",
+            Obstacle::NotReady => "is not ready",
+        }
+    }
+
     /// Returns the status of the pending task. `waiting` lists the services that would have to choose `start-empty`.
     fn explain(self, location: &VolumeLocation, waiting: &[ServiceName]) -> String {
         let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
-        let (state, remedy) = match self {
-            Obstacle::Removed => ("was removed from the swarm", "join that host again"),
-            Obstacle::Excluded => ("does not match the service's constraints or platform", "allow that node"),
-            Obstacle::Drained => ("is drained", activate.as_str()),
-            Obstacle::Down => ("is down", "bring the node back"),
-            Obstacle::Paused => ("is paused", activate.as_str()),
-            Obstacle::NotReady => ("is not ready", "the task starts when the node reconnects"),
+        let remedy = match self {
+            Obstacle::Removed => "join that host again",
+            Obstacle::Excluded => "allow that node",
+            Obstacle::Drained | Obstacle::Paused => activate.as_str(),
+            Obstacle::Down => "bring the node back",
+            Obstacle::NotReady => "the task starts when the node reconnects",
         };
         let start_empty = if self.allows_failover() { start_empty_remedy(waiting) } else { String::new() };
-        format!("{location}, which {state}; {remedy}{start_empty}")
+        format!("{location}, which {}; {remedy}{start_empty}", self.state())
     }
 }

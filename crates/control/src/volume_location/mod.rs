@@ -2,12 +2,14 @@
 //!
 //! A mount is *pinned* when its volume belongs to one slot ([`model::LocalMount::is_pinned_in`]). The location of such
 //! a volume is derived from its record and from the tasks that mount it (`observe`). `locator` decides where the next
-//! task may run.
+//! task may run, and `hold` finds the move, backup or restore that keeps it from running.
 
+mod hold;
 mod locator;
 mod observe;
 
-pub(crate) use locator::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host};
+pub(crate) use hold::{describe_operation, hold_on, hold_reason, node_name, operation_in_progress};
+pub(crate) use locator::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle};
 pub(crate) use observe::{Evidence, observe, on_node_loss};
 
 use model::{Mode, Task, VolumeName};

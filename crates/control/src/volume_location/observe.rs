@@ -3,8 +3,8 @@
 use super::pinned_volumes;
 use crate::orchestrator::eligibility::{down_since, is_down};
 use model::{
-    Availability, Meta, Node, NodeId, OnNodeLoss, Service, ServiceId, ServiceName, Task, TaskState, Timestamp, Volume,
-    VolumeCopy, VolumeName,
+    Availability, Node, NodeId, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId, ServiceName, Task,
+    TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,14 +31,20 @@ pub(crate) enum Evidence {
 /// Returns the volume's record, updated with the evidence from its tasks. It has no copies if the volume was never
 /// used.
 pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Volume {
-    let empty = || Volume { id: name.clone(), meta: Meta::default(), copies: Vec::new() };
+    let empty = || Volume::new(name.clone());
     let mut volume = snapshot.volume(name).map_or_else(empty, |stored| Volume::clone(stored));
     // A location is stored as soon as a task is starting. If that start fails, the copy has no data.
     for task in snapshot.tasks_mounting(name).filter(|task| task.should_run() && failed_to_start(task)) {
         volume.copies.retain(|copy| !is_first_user(task, copy));
     }
     let may_start = |task: &Task| !task.status.state.is_terminal() && !is_down(node_of(snapshot, task));
-    let counts = |task: &Task| task.has_started() || evidence == Evidence::Assigned && may_start(task);
+    let vacated = vacated_nodes(snapshot, name);
+    let is_superseded = |task: &Task| {
+        let vacated_at = task.node_id.as_ref().and_then(|node| vacated.get(node));
+        !task.is_active() && vacated_at.is_some_and(|at| task.meta.created_at <= *at)
+    };
+    let counts =
+        |task: &Task| !is_superseded(task) && (task.has_started() || evidence == Evidence::Assigned && may_start(task));
     let mut services: BTreeMap<&ServiceName, Vec<&Task>> = BTreeMap::new();
     let mut single_slot = BTreeMap::new();
     for task in snapshot.tasks_mounting(name).filter(|t| counts(t) && pins(snapshot, t, name, &mut single_slot)) {
@@ -75,6 +81,28 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
     }
     follow_hosts(snapshot, &mut volume);
     volume
+}
+
+/// Returns the nodes whose copy of the volume an operation has made stale or deleted, each with the latest time at which
+/// that happened. The earlier tasks on such a node no longer show where the data is.
+fn vacated_nodes<'a>(snapshot: &'a Snapshot, name: &VolumeName) -> BTreeMap<&'a NodeId, Timestamp> {
+    let mut vacated: BTreeMap<&NodeId, Timestamp> = BTreeMap::new();
+    for operation in snapshot.operations_of(name).filter(|o| o.outcome == Some(OperationOutcome::Succeeded)) {
+        let nodes: Vec<&NodeId> = match &operation.kind {
+            OperationKind::Move | OperationKind::Restore { .. } if operation.source != operation.target => {
+                operation.source.iter().collect()
+            }
+            OperationKind::Remove { copies, .. } => {
+                copies.iter().filter(|(_, removed)| removed == name).map(|(node, _)| node).collect()
+            }
+            _ => Vec::new(),
+        };
+        for node in nodes {
+            let at = vacated.entry(node).or_default();
+            *at = operation.phase_since.max(*at);
+        }
+    }
+    vacated
 }
 
 /// Returns true if the engine could not start the task's container, for example because a host port is in use.
@@ -126,11 +154,12 @@ fn add_services(volume: &mut Volume, node: &NodeId, since: Timestamp, services: 
     }
 }
 
-/// Reassigns each copy whose host has left and joined again to that host's new node. Also refreshes the host name and
-/// engine ID of every copy.
+/// If the host of a copy has left the swarm and joined again as a new node, reassigns the copy to the new node. Also
+/// refreshes the host name and engine ID of every copy.
 fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
     for copy in std::mem::take(&mut volume.copies) {
         let node = rejoined(snapshot, &copy).map_or(&copy.node, |node| &node.id).clone();
+        volume.replaced.iter_mut().filter(|old| old.node == copy.node).for_each(|old| old.node = node.clone());
         if volume.copies.iter().any(|known| known.node == node) {
             add_services(volume, &node, copy.since, copy.services);
         } else {
@@ -166,7 +195,9 @@ fn node_of<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Arc<Node>> {
     task.node_id.as_ref().and_then(|id| snapshot.node(id))
 }
 
-/// Returns true if the task runs or will run, on a node that it can stay on.
+/// Returns true if the task runs or will run, on a node that it can stay on. A task that waits on a drained node for
+/// its volume to move does not count as live. This is harmless, because such a task waits only on the node that the
+/// volume's record already names.
 fn is_live(snapshot: &Snapshot, task: &Task) -> bool {
     let node = node_of(snapshot, task);
     task.is_active() && !is_down(node) && node.is_some_and(|n| n.spec.availability != Availability::Drain)

@@ -1,11 +1,15 @@
 //! Turns the location of a task's volumes into a request to the scheduler.
 
+use super::drain;
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slot;
 use crate::scheduler::{ClusterView, HeldResources, ScheduleResult, TaskDistribution, TaskRequirements};
-use crate::volume_location::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, pinned_volumes};
-use model::{NodeId, Service, Task, TaskSpec};
+use crate::volume_location::{
+    Evidence, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, hold_reason, host, observe,
+    on_node_loss, pinned_volumes,
+};
+use model::{Constraint, NodeId, OnNodeLoss, Service, Task, TaskSpec, VolumeName};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};
 
@@ -16,8 +20,11 @@ const GROUP_MAX: usize = 64;
 pub(crate) enum Affinity {
     /// No effect. The task can be placed in a batch with others.
     None,
-    /// The scheduler tries `nodes` first, then the nodes that satisfy `spec`, then any node.
-    Preferred { nodes: Vec<NodeId>, spec: Option<Box<TaskSpec>> },
+    /// The scheduler tries `nodes` first, and then the nodes that satisfy each of `specs` in turn. If none fits, the task
+    /// stays pending with the reason `otherwise`, or runs on any node if that is `None`.
+    Preferred { nodes: Vec<NodeId>, specs: Vec<TaskSpec>, otherwise: Option<String> },
+    /// The task runs only on this drained node, which has its data until a move succeeds.
+    Drained(NodeId),
     /// The task runs only on this node.
     Required(VolumeLocation),
     /// The task stays pending for this reason.
@@ -30,6 +37,27 @@ pub(crate) fn previous_node(slot: &Slot) -> Option<NodeId> {
     task.node_id.clone().filter(|_| task.spec.has_local_volumes())
 }
 
+/// Returns the task's pinned volumes that must already exist on `node`: those that have a backup, and whose current
+/// copy is on that node. If such a volume is missing, its data was lost, and an empty volume would hide the loss.
+///
+/// A volume without a backup is not required, so that users can still reset it with `docker volume rm`.
+pub(crate) fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: &NodeId) -> Vec<VolumeName> {
+    let snapshot = context.snapshot;
+    let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
+    let keeps_data = |service: &Service| on_node_loss(snapshot, service) != OnNodeLoss::StartEmpty;
+    let has_backup = |name: &VolumeName| snapshot.volume(name).is_some_and(|v| v.backup.last_success.is_some());
+    let is_required = |name: &VolumeName| {
+        let volume = observe(snapshot, name, Evidence::Started);
+        let copy = volume.copies.iter().find(|copy| copy.node == *node && !copy.services.is_empty());
+        // A service with `start-empty` must not create an empty volume that another service would then use.
+        copy.is_some_and(|copy| {
+            let mut users = copy.services.iter().filter_map(|name| snapshot.service_named(name));
+            keeps_data(service) || users.any(|user| keeps_data(user))
+        })
+    };
+    pinned_volumes(task, &service.spec.mode).filter(has_backup).filter(is_required).collect()
+}
+
 impl Affinity {
     /// Returns the affinity of a task that needs a node. `previous` is the slot's [`previous_node`].
     pub(crate) fn of(
@@ -38,6 +66,9 @@ impl Affinity {
         task: &Task,
         previous: Option<&NodeId>,
     ) -> Affinity {
+        if let Some(reason) = hold_reason(context.snapshot, task) {
+            return Affinity::Blocked(reason);
+        }
         if task.for_node.is_some() || !task.spec.has_local_volumes() {
             return Affinity::None;
         }
@@ -54,14 +85,17 @@ impl Affinity {
             };
             let node = previous.or_else(|| recorded().filter(|_| task.slot == 1));
             return match node.filter(|node| planner.view().takes_tasks(node)) {
-                Some(node) => Affinity::Preferred { nodes: vec![node.clone()], spec: None },
+                Some(node) => Affinity::Preferred { nodes: vec![node.clone()], specs: Vec::new(), otherwise: None },
                 None => Affinity::None,
             };
         }
+        if let Some(node) = drain::restart_node(snapshot, service, task, context.now) {
+            return Affinity::Drained(node);
+        }
         let PlacementDecision { target, abandoned } = planner.volumes.decide_task(service, task);
         abandoned.iter().for_each(|location| check_failover(planner, location));
-        match target {
-            _ if context.bugs.abandon_volumes.is_on() => Affinity::None,
+        let affinity = match target {
+            _ if context.bugs.abandon_volumes.is_on() => return Affinity::None,
             PlacementTarget::Blocked(reason) => Affinity::Blocked(reason),
             PlacementTarget::Node(location) => Affinity::Required(location),
             PlacementTarget::Any if mode.has_single_slot() => {
@@ -69,26 +103,72 @@ impl Affinity {
             }
             // Overlapping runs of a job share their volumes. Place the task individually instead of in a batch, so that
             // the next run sees its placement.
-            PlacementTarget::Any if mode.is_job() => Affinity::Preferred { nodes: Vec::new(), spec: None },
+            PlacementTarget::Any if mode.is_job() => {
+                Affinity::Preferred { nodes: Vec::new(), specs: Vec::new(), otherwise: None }
+            }
             PlacementTarget::Any => Affinity::None,
-        }
+        };
+        let may_use_stale = on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty;
+        affinity.avoiding(&stale_copies(&mut planner.volumes, service, task), &task.spec, may_use_stale)
     }
 
-    /// Places the task. `old` contains the resources that its predecessors in the slot still hold.
+    /// Keeps the task off the nodes with stale copies. If `is_last_resort` is set, it may use one when no other node fits.
+    fn avoiding(self, stale: &[VolumeLocation], spec: &TaskSpec, is_last_resort: bool) -> Affinity {
+        let on = |node: &NodeId| stale.iter().find(|location| location.copy.node == *node);
+        let refusal = |VolumeLocation { volume, copy }: &VolumeLocation| {
+            (!is_last_resort).then(|| {
+                format!(
+                    "node {} has a stale copy of volume {volume}, and no other node can run the task; to start with an \
+                     empty volume, run `swarmlite volume rm --stale {volume}`",
+                    host(copy)
+                )
+            })
+        };
+        let Some(first) = stale.first() else { return self };
+        let (mut nodes, mut specs) = match self {
+            Affinity::None => (Vec::new(), Vec::new()),
+            Affinity::Preferred { nodes, specs, .. } => (nodes, specs),
+            Affinity::Required(ref location) => {
+                return on(&location.copy.node).and_then(refusal).map_or(self, Affinity::Blocked);
+            }
+            Affinity::Drained(_) | Affinity::Blocked(_) => return self,
+        };
+        nodes.retain(|node| on(node).is_none());
+        specs.push(spec.clone());
+        let exclusion =
+            |location: &VolumeLocation| format!("node.id!={}", location.copy.node).parse::<Constraint>().ok();
+        for spec in &mut specs {
+            spec.placement.get_or_insert_default().constraints.extend(stale.iter().filter_map(exclusion));
+        }
+        Affinity::Preferred { nodes, specs, otherwise: refusal(first) }
+    }
+
+    /// Places the task. `old` contains the resources that its predecessors in the slot still hold. If no other node
+    /// fits, the task may return to one of `earlier_nodes`, even if that node's disk is nearly full.
     pub(crate) fn place(
         &self,
         view: &mut ClusterView,
         task: &Task,
         spread: &mut TaskDistribution,
         old: &[HeldResources],
+        earlier_nodes: &[NodeId],
     ) -> ScheduleResult {
         let request = TaskRequirements::new(&task.spec, &task.host_ports);
+        let place_anywhere = |view: &mut ClusterView, spread: &mut TaskDistribution| {
+            let placed = view.place_successor(&request, spread, old);
+            if !placed.assignments.is_empty() {
+                return placed;
+            }
+            let mut attempts = earlier_nodes.iter().map(|node| view.place_on(node, &request, spread, old));
+            attempts.find(|attempt| !attempt.assignments.is_empty()).unwrap_or(placed)
+        };
         match (self, &task.for_node) {
             (_, Some(node)) => view.place_on(node, &request, spread, old),
-            (Affinity::None, None) => view.place_successor(&request, spread, old),
+            (Affinity::None, None) => place_anywhere(view, spread),
             (Affinity::Blocked(reason), None) => {
                 ScheduleResult { assignments: Vec::new(), unplaced_reason: Some(reason.clone()) }
             }
+            (Affinity::Drained(node), None) => view.place_on_drained(node, &request, spread, old),
             (Affinity::Required(location), None) => {
                 let placed = view.place_on(&location.copy.node, &request, spread, old);
                 ScheduleResult {
@@ -96,7 +176,7 @@ impl Affinity {
                     ..placed
                 }
             }
-            (Affinity::Preferred { nodes, spec }, None) => {
+            (Affinity::Preferred { nodes, specs, otherwise }, None) => {
                 for node in nodes {
                     if spread.failure_penalty(node) == 0 {
                         let placed = view.place_on(node, &request, spread, old);
@@ -105,14 +185,29 @@ impl Affinity {
                         }
                     }
                 }
-                let strict = spec.as_ref().map(|spec| TaskRequirements::new(spec, &task.host_ports));
-                let placed = strict.map(|strict| view.place_successor(&strict, spread, old));
-                placed
-                    .filter(|p| !p.assignments.is_empty())
-                    .unwrap_or_else(|| view.place_successor(&request, spread, old))
+                for spec in specs {
+                    let placed = view.place_successor(&TaskRequirements::new(spec, &task.host_ports), spread, old);
+                    if !placed.assignments.is_empty() {
+                        return placed;
+                    }
+                }
+                match otherwise {
+                    Some(_) => ScheduleResult { assignments: Vec::new(), unplaced_reason: otherwise.clone() },
+                    None => place_anywhere(view, spread),
+                }
             }
         }
     }
+}
+
+/// Returns the stale copies of the task's pinned volumes.
+fn stale_copies(locator: &mut VolumeLocator<'_>, service: &Service, task: &Task) -> Vec<VolumeLocation> {
+    let mut stale = Vec::new();
+    for volume in pinned_volumes(task, &service.spec.mode) {
+        let copies = locator.volume(&volume).copies.iter().filter(|copy| copy.services.is_empty());
+        stale.extend(copies.map(|copy| VolumeLocation { volume: volume.clone(), copy: copy.clone() }));
+    }
+    stale
 }
 
 /// Adds checks for a plan that places a task away from its data, so that the commit fails if the volume's node returns
@@ -155,9 +250,9 @@ fn group_affinity(snapshot: &Snapshot, locator: &mut VolumeLocator<'_>, service:
         }
     }
     let spec = (!constraints.is_empty()).then(|| {
-        let mut spec = Box::new(TaskSpec::clone(&task.spec));
+        let mut spec = TaskSpec::clone(&task.spec);
         spec.placement.get_or_insert_default().constraints.extend(constraints);
         spec
     });
-    Affinity::Preferred { nodes, spec }
+    Affinity::Preferred { nodes, specs: spec.into_iter().collect(), otherwise: None }
 }

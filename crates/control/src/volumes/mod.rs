@@ -2,14 +2,17 @@
 //!
 //! The `record` module stores a volume's location once a task has started there, so a task that never starts does not
 //! tie the volume to its node. `affinity` passes the location to the scheduler, and `report` explains it to users.
+//! `drain` keeps a task on a drained node until its volumes have moved.
 
 mod affinity;
 pub mod anonymous_volumes;
+mod drain;
 mod record;
 mod report;
 
 pub use report::{service_warnings, swarm_warnings};
 
-pub(crate) use affinity::{Affinity, previous_node};
+pub(crate) use affinity::{Affinity, previous_node, required_volumes};
+pub(crate) use drain::{awaits_move, current_on, stays_behind};
 pub(crate) use record::{prune, record_locations};
-pub(crate) use report::{describe, dry_run_notes, pending_warnings};
+pub(crate) use report::{drain_warnings, dry_run_notes, pending_warnings};

@@ -33,7 +33,7 @@ pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots:
     }
     for name in outdated {
         // This plan has already stored the record while reconciling another service, using the tasks of all services.
-        if planner.relies_on(&(&name).into()) {
+        if planner.writes_volume(&name) {
             continue;
         }
         let mut volume = observe(snapshot, &name, Evidence::Started);
@@ -91,7 +91,8 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
             && !volume.copies.iter().flat_map(|copy| &copy.services).any(has_slots)
     };
     let mut unused: Vec<&Arc<Volume>> = snapshot.volumes().filter(is_unused).collect();
-    unused.sort_by_key(|volume| Reverse(volume.meta.version));
+    // Records that tell of a backup or of replaced data are deleted last.
+    unused.sort_by_key(|volume| (volume.backup.is_empty() && volume.replaced.is_empty(), Reverse(volume.meta.version)));
     for volume in unused.into_iter().skip(limits::UNUSED_VOLUMES_MAX).rev() {
         if planner.is_full() {
             break;

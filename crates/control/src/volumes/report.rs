@@ -1,12 +1,13 @@
-//! Warnings and explanations about volumes for `info`, deployments, plans and `service why`.
+//! Warnings and explanations about volumes for `info`, deployments and plans.
 
+use super::drain::{current_on, stays_behind};
 use super::record::blocking_manager;
+use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, SERVICE_PREFIX, SwarmBackup};
 use crate::orchestrator::eligibility::is_down;
-use crate::planning::slot::Slots;
-use crate::volume_location::{Evidence, PlacementTarget, VolumeLocator, host, observe, on_node_loss, pinned_volumes};
+use crate::volume_location::{PlacementTarget, VolumeLocator, host, node_name, on_node_loss, pinned_volumes};
 use model::{
-    Availability, Concurrency, LocalMount, Mode, OnNodeLoss, Service, ServiceId, ServiceSpec, SlotId, Task,
-    UpdateConfig, UpdateOrder, VolumeName,
+    Availability, Concurrency, LocalMount, Mode, NodeId, OnNodeLoss, OperationOutcome, Service, ServiceId, ServiceSpec,
+    Task, Timestamp, UpdateConfig, UpdateOrder, VolumeName,
 };
 use std::collections::BTreeSet;
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
@@ -37,8 +38,8 @@ pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {
 const POLICY_REMEDY: &str =
     "To wait for the node instead, run `swarmlite swarm update --policy volume-on-node-loss=wait`";
 
-/// Returns true if tasks start on another node without their data only because the swarm was created before the volume
-/// policy existed, and no label sets that policy.
+/// Returns true if no label sets the volume policy and the swarm was created before that policy existed. In such a
+/// swarm, a task whose node is lost starts on another node without its data by default.
 fn fails_over_by_default(snapshot: &Snapshot, service: Option<&ServiceSpec>) -> bool {
     snapshot.cluster().is_some_and(|cluster| {
         cluster.spec.initial_on_node_loss == OnNodeLoss::StartEmpty
@@ -55,6 +56,8 @@ pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         let volumes = pinned_in_slot(service, slot);
         let decision = locator.decide(service, &service.spec.task, volumes);
         match decision.target {
+            // The task starts on the drained node, or on the target once the volume has moved.
+            PlacementTarget::Blocked(_) if can_leave_drained_node(snapshot, service, slot) => None,
             PlacementTarget::Blocked(reason) => {
                 Some(format!("new tasks of service {name} will stay pending: {reason}"))
             }
@@ -64,6 +67,17 @@ pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     warnings.extend(placement.take(LINES_MAX));
     warnings.extend(scaling_warnings(snapshot, service));
     warnings
+}
+
+/// Returns true if the slot's volumes are on a drained node and will be moved away from it.
+fn can_leave_drained_node(snapshot: &Snapshot, service: &Service, slot: u64) -> bool {
+    pinned_in_slot(service, slot).any(|name| {
+        let copy = snapshot.volume(&name).and_then(|volume| volume.copy_of(&service.spec.name));
+        copy.and_then(|copy| snapshot.node(&copy.node)).is_some_and(|node| {
+            node.spec.availability == Availability::Drain
+                && stays_behind(snapshot, &node.id, &name, service.meta.updated_at).is_none()
+        })
+    })
 }
 
 /// Warnings for a change between one replica and several, which pins or unpins the service's volumes.
@@ -89,7 +103,7 @@ fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         (is_down(node) || node.is_some_and(|n| n.spec.availability == Availability::Drain)).then(|| {
             format!(
                 "service {name} will start without its data: volume {id} is on node {}, which is unavailable, and several \
-                 replicas do not wait for it",
+                 replicas that share a volume name do not wait for its node",
                 host(own)
             )
         })
@@ -163,6 +177,7 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             OnNodeLoss::LABEL
         ));
     }
+    warnings.extend(backup_warnings(snapshot, service));
     warnings
 }
 
@@ -174,7 +189,7 @@ fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -
             format!(
                 "the replicas of service {name} use one volume name, {volume}: each node has a separate copy, replicas on the same \
                  node write to it concurrently, and a replica that moves leaves its data behind; add {{{{.Task.Slot}}}} to the \
-                 name to give each replica a volume that it stays with"
+                 name to give each replica its own volume and keep it on that volume's node"
             )
         });
     }
@@ -189,30 +204,59 @@ fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -
     ))
 }
 
-/// Lines for `service why`: the location of the service's volumes, and other copies of them.
-pub(crate) fn describe(snapshot: &Snapshot, service: &Service, slots: &Slots) -> Vec<String> {
-    let name = &service.spec.name;
-    let on_loss = match on_node_loss(snapshot, service) {
-        OnNodeLoss::Wait => "waits for it",
-        OnNodeLoss::StartEmpty => "starts on another node without the data",
+/// Warnings about backup settings that have no effect, or that cannot protect the data.
+fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
+    let (spec, name) = (&service.spec, &service.spec.name);
+    let has_labels = spec.labels.keys().any(|label| label.starts_with(SERVICE_PREFIX));
+    let is_pinned = service.local_mounts(1).any(|mount| mount.is_pinned_in(&spec.mode));
+    // The swarm's default policy concerns only services with pinned volumes.
+    let restores = on_node_loss(snapshot, service) == OnNodeLoss::Restore
+        && (is_pinned || spec.labels.contains_key(OnNodeLoss::LABEL));
+    // A volume is backed up if any of its services has a schedule.
+    let is_scheduled = |mount: LocalMount| {
+        let id = ObjectId::from(mount.name);
+        snapshot.services_referencing(&id).any(|other| other.spec.labels.contains_key(SCHEDULE_LABEL))
     };
-    let numbers = slots.keys().filter_map(|key| if let SlotId::Number(n) = key.slot { Some(n) } else { None });
-    let mounts = [1].into_iter().chain(numbers.take(LINES_MAX)).flat_map(|slot| service.local_mounts(slot));
-    let volumes: BTreeSet<VolumeName> = mounts.filter(|m| m.is_pinned_in(&service.spec.mode)).map(|m| m.name).collect();
-    let mut lines = Vec::new();
-    for volume in volumes.iter().take(LINES_MAX).map(|volume| observe(snapshot, volume, Evidence::Started)) {
-        let Some(own) = volume.copy_of(name) else { continue };
-        let id = &volume.id;
-        lines
-            .push(format!("volume {id} is on node {}; if that node is down or drained, the task {on_loss}", host(own)));
-        for copy in volume.copies.iter().filter(|copy| copy.node != own.node).take(LINES_MAX) {
-            lines.push(match copy.services.first() {
-                None => format!("node {} has an older copy of volume {id}, which is no longer used", host(copy)),
-                Some(other) => format!("node {} has a separate copy of volume {id}, of service {other}", host(copy)),
-            });
-        }
+    if !has_labels && !restores {
+        None
+    } else if !is_pinned {
+        Some(format!(
+            "service {name} has backup or restore settings, but no volume that they apply to; mount a named local volume, \
+             and use one replica or add {{{{.Task.Slot}}}} to the volume's name"
+        ))
+    } else if SwarmBackup::of(snapshot).is_none() {
+        Some(format!(
+            "the volumes of service {name} cannot be backed up or restored, because the swarm has no backup repository; \
+             {REPOSITORY_REMEDY}"
+        ))
+    } else if !spec.labels.contains_key(SCHEDULE_LABEL) && !service.local_mounts(1).all(is_scheduled) {
+        Some(format!(
+            "service {name} has no backup schedule, so its volumes are backed up only by `swarmlite volume backup`; to back \
+             them up regularly, set the service label {SCHEDULE_LABEL}"
+        ))
+    } else {
+        None
     }
-    lines
+}
+
+/// Returns a dry run's warnings about the volumes that stay on the nodes that the change drains. `base` is the state
+/// before the change, and `end` the final state.
+pub(crate) fn drain_warnings(base: &Snapshot, end: &Snapshot, now: Timestamp) -> Vec<String> {
+    let is_drained = |state: &Snapshot, id| state.node(id).is_some_and(|n| n.spec.availability == Availability::Drain);
+    let drained = end.nodes().filter(|node| is_drained(end, &node.id) && !is_drained(base, &node.id));
+    let lines = drained.flat_map(|node| {
+        current_on(end, &node.id).filter_map(move |volume| stays_behind(end, &node.id, &volume.id, now))
+    });
+    bounded(lines.collect(), "more volumes stay on a drained node")
+}
+
+/// Returns true if a move to the node succeeded between the states `base` and `end`.
+fn was_moved_to([base, end]: [&Snapshot; 2], volume: &VolumeName, node: &NodeId) -> bool {
+    end.operations_of(volume).any(|operation| {
+        operation.target.as_ref() == Some(node)
+            && operation.outcome == Some(OperationOutcome::Succeeded)
+            && base.volume_operation(&operation.id).is_none_or(|before| before.is_in_progress())
+    })
 }
 
 /// Returns a dry run's notes and warnings about volumes. `base` is the state before the change, `changed` the state
@@ -222,7 +266,7 @@ pub(crate) fn dry_run_notes<'a>(
     transactions: &[Transaction],
     affected: impl Iterator<Item = &'a ServiceId>,
 ) -> (Vec<String>, Vec<String>) {
-    let (mut kept, mut abandoned) = (BTreeSet::new(), BTreeSet::new());
+    let (mut kept, mut moved, mut abandoned) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let mut locator = VolumeLocator::new(base);
     for service in affected.filter_map(|id| end.service(id)) {
         let name = &service.spec.name;
@@ -233,6 +277,12 @@ pub(crate) fn dry_run_notes<'a>(
                 let Some(old) = locator.locate(name, &task.spec, volume) else { continue };
                 if old.copy.node == *node {
                     kept.insert(format!("{name}.{} stays with its data: {old}", task.slot));
+                } else if was_moved_to([base, end], &old.volume, node) {
+                    moved.insert(format!(
+                        "{name}.{} moves with its data: {old} and is copied to node {}; the predicted times exclude the copy",
+                        task.slot,
+                        node_name(end, node)
+                    ));
                 } else {
                     abandoned.insert(format!("{name}.{} would start without its data: {old}", task.slot));
                 }
@@ -248,7 +298,10 @@ pub(crate) fn dry_run_notes<'a>(
             warnings.extend(settings_warnings(changed, service));
         }
     }
-    (bounded(kept, "more volumes keep their tasks in place"), warnings)
+    (
+        [bounded(kept, "more tasks stay with their data"), bounded(moved, "more tasks move with their data")].concat(),
+        warnings,
+    )
 }
 
 /// Returns the first lines, followed by the number of omitted ones.

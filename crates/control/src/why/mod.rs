@@ -11,6 +11,7 @@ mod route_health;
 mod routes;
 mod task;
 mod update;
+mod volumes;
 
 pub use crate::scheduler::NodeRejection;
 pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, trace_to_container, trace_to_service};
@@ -19,14 +20,13 @@ pub use route_health::{RouteFault, RouteHealth};
 use crate::allocator::endpoint::missing_ports;
 use crate::orchestrator::depends_on;
 use crate::orchestrator::dirty::is_up_to_date;
-use crate::orchestrator::eligibility::{Eligibility, eligibility};
+use crate::orchestrator::eligibility::{Eligibility, eligibility, is_down};
 use crate::orchestrator::job;
 use crate::orchestrator::rebalance;
 use crate::planning::slot::{self, Slot, Slots};
 use crate::plural::pluralize;
 use crate::scheduler::{ClusterView, TaskDistribution};
 use crate::volume_location::{PlacementTarget, VolumeLocator};
-use crate::volumes;
 use format::DisplayNames;
 use model::{Mode, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
 use std::collections::BTreeSet;
@@ -84,7 +84,8 @@ struct Explainer<'a> {
     volumes: VolumeLocator<'a>,
 }
 
-/// The maximum number of nodes without a task of a global service that are listed by name. The rest are counted.
+/// The maximum number of nodes to name when listing the nodes that get no task of a global service. The remaining nodes
+/// are only counted.
 const NODES_NAMED_MAX: usize = 5;
 
 /// Explains a service's state at `now`, including when it has converged.
@@ -206,7 +207,12 @@ impl<'a> Explainer<'a> {
         route_faults: &[RouteFault],
     ) -> Vec<String> {
         let summary = self.summary(slots);
-        let worst = tasks.iter().find(|t| t.node.is_none()).or(tasks.first());
+        // A stopped task on a lost node is listed until the node returns, but it says nothing about its replacement.
+        let is_lost = |t: &TaskExplanation| {
+            t.desired >= TaskState::Shutdown && is_down(t.node.as_ref().and_then(|id| self.snapshot.node(id)))
+        };
+        let unassigned = tasks.iter().find(|t| t.node.is_none());
+        let worst = unassigned.or_else(|| tasks.iter().find(|t| !is_lost(t))).or(tasks.first());
         let first = match (worst, update) {
             (Some(t), _) => format!("{summary}; {}: {}", t.name, t.line),
             (None, "") if !route_faults.is_empty() => format!("{summary}, but its routes fail"),
@@ -226,7 +232,7 @@ impl<'a> Explainer<'a> {
         if let Some(excluded) = self.excluded_nodes() {
             lines.push(excluded);
         }
-        lines.extend(volumes::describe(self.snapshot, self.service, slots));
+        lines.extend(volumes::lines(self.snapshot, self.service, slots, self.now));
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
         lines
     }
@@ -311,7 +317,7 @@ impl<'a> Explainer<'a> {
     }
 }
 
-/// Returns the last run of a job that has tasks.
+/// Returns the number of the job's latest run, considering only runs that have tasks.
 fn last_run(slots: &Slots) -> Option<u64> {
     slots.keys().filter_map(|k| k.run).max()
 }

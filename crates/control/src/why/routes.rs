@@ -33,7 +33,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     if parsed.routes.iter().any(|route| route.port.is_none()) {
         let port = super::route_health::default_port(snapshot, service);
         lines.push(format!(
-            "requests go to container port {port}; to use another port, set `--route HOST=PORT` or publish it"
+            "requests go to container port {port}; to use another port, set `--route HOST=PORT` or publish that port"
         ));
     }
     if !service.spec.has_routes() {
@@ -139,7 +139,7 @@ mod tests {
         assert!(new[0].starts_with("no node serves its routes"), "{new:?}");
         assert_eq!(labeled, [""; 0], "the labels are left to Traefik");
         let expected = [
-            "requests go to container port 80; to use another port, set `--route HOST=PORT` or publish it",
+            "requests go to container port 80; to use another port, set `--route HOST=PORT` or publish that port",
             "service old publishes port 80 and receives all requests on it. This is harmless if routes use other ports (--http-port, --https-port)",
             "its hosts have no certificate: set an ACME server with `swarm update --acme-server`, or add your own certificate",
             "requests for a.org go to service old, which is older",

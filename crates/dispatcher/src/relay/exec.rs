@@ -54,7 +54,7 @@ impl RelayProtocol for ExecCalls {
         use agent_message::Body;
         match message.body {
             Some(Body::CallId(_)) => ResponseProgress::Acknowledged,
-            Some(Body::Started(_) | Body::Output(_)) => ResponseProgress::Streaming,
+            Some(Body::Started(_) | Body::Output(_) | Body::VolumeProgress(_)) => ResponseProgress::Streaming,
             _ => ResponseProgress::Finished,
         }
     }

@@ -34,7 +34,7 @@ impl RelayProtocol for TaskLogs {
     const MAX_IN_FLIGHT: usize = 1_000;
     const TOO_MANY: RelayError = RelayError::TooManyReaders;
     const ACK_TIMEOUT: Duration = Duration::from_secs(10);
-    const TIMEOUT_TEXT: &'static str = "did not begin to send";
+    const TIMEOUT_TEXT: &'static str = "did not begin to send logs in time";
 
     fn open(request: Subscription) -> SubscriptionMessage {
         SubscriptionMessage { body: Some(Body::Open(request)) }

@@ -3,6 +3,8 @@
 mod create;
 mod describe;
 mod exec;
+mod images;
+mod log_rotation;
 mod logs;
 mod networks;
 mod observe;
@@ -12,6 +14,7 @@ mod raw;
 mod remount;
 mod sockets;
 mod tmpfs;
+mod volumes;
 
 use crate::{
     ContainerEvent, ContainerState, ContainerSummary, Engine, EngineError, HostFiles, LogChunk, LogOptions,
@@ -83,6 +86,10 @@ pub struct DockerEngine {
     /// See [`crate::Networks::mapped_hosts_dir`].
     mapped_hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
     pulls: Arc<pull::RecentPulls>,
+    /// Whether the engine has a logging configuration of its own. `None` if that is not known for this connection.
+    configures_logging: Arc<Mutex<Option<bool>>>,
+    /// The directories whose free space is measured. `None` if they are not known for this connection.
+    data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -151,6 +158,8 @@ impl DockerEngine {
             root: Arc::default(),
             mapped_hosts_dir: Arc::default(),
             pulls: Arc::default(),
+            configures_logging: Arc::default(),
+            data_dirs: Arc::default(),
         })
     }
 
@@ -178,6 +187,9 @@ impl DockerEngine {
         }
         // bollard omits the version from its paths, which would select the engine's newest API.
         let client = client.with_request_modifier(move |request| versioned(request, version));
+        // The engine may have restarted with another configuration.
+        *self.configures_logging.lock() = None;
+        *self.data_dirs.lock() = None;
         *self.client.lock() = Some(client.clone());
         Ok(client)
     }
@@ -206,7 +218,7 @@ impl DockerEngine {
             if driver == "local" {
                 match self.call_with_timeout("inspect a volume", READ_TIMEOUT, client.inspect_volume(&name)).await {
                     Ok(volume) => options.extend(volume.options),
-                    // The container and then the volume have just been removed.
+                    // The container was removed after it was inspected, and its volume has been removed too.
                     Err(EngineError::NotFound(_)) => {}
                     Err(error) => return Err(error),
                 }
@@ -235,6 +247,26 @@ impl DockerEngine {
             }
         }
         false
+    }
+
+    async fn create_container(&self, container: &NewContainer) -> Result<String, EngineError> {
+        let client = self.client().await?;
+        let body = create::create_body(container, client.client_version())?;
+        let options = query::CreateContainerOptionsBuilder::new().name(&container.name).build();
+        let call = client.create_container(Some(options), body);
+        let created = match self.call_with_timeout("create a container", CREATE_START_TIMEOUT, call).await {
+            // The engine reserves the name before the container becomes visible (moby daemon/create.go).
+            Err(EngineError::Conflict(message))
+                if is_name_taken(&message) && self.inspect(&container.name).await?.is_none() =>
+            {
+                return Err(EngineError::Busy(format!("the engine is still creating the container: {message}")));
+            }
+            created => created?,
+        };
+        for warning in created.warnings {
+            tracing::warn!(container = container.name, "engine warning: {warning}");
+        }
+        Ok(created.id)
     }
 
     fn cache_root(&self, info: &SystemInfo) -> ContainerRoot {
@@ -348,23 +380,11 @@ impl Engine for DockerEngine {
     }
 
     async fn create(&self, container: &NewContainer) -> Result<String, EngineError> {
-        let client = self.client().await?;
-        let body = create::create_body(container, client.client_version())?;
-        let options = query::CreateContainerOptionsBuilder::new().name(&container.name).build();
-        let call = client.create_container(Some(options), body);
-        let created = match self.call_with_timeout("create a container", CREATE_START_TIMEOUT, call).await {
-            // The engine reserves the name before the container becomes visible (moby daemon/create.go).
-            Err(EngineError::Conflict(message))
-                if is_name_taken(&message) && self.inspect(&container.name).await?.is_none() =>
-            {
-                return Err(EngineError::Busy(format!("the engine is still creating the container: {message}")));
-            }
-            created => created?,
-        };
-        for warning in created.warnings {
-            tracing::warn!(container = container.name, "engine warning: {warning}");
+        if container.rotates_logs {
+            self.create_with_log_rotation(container).await
+        } else {
+            self.create_container(container).await
         }
-        Ok(created.id)
     }
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {

@@ -103,7 +103,7 @@ impl DockerEngine {
         let mut last = tokio::time::timeout(PULL_TIMEOUT, pulls.lock())
             .await
             .map_err(|_| EngineError::Timeout { call: "pull an image", after: PULL_TIMEOUT })?;
-        // Another task may have pulled it while this one waited.
+        // Another task may have pulled the image while this task waited for the lock.
         let local = self.local_image(&reference.full).await?;
         let present = local != LocalImage::Missing;
         if present && last.is_some_and(is_fresh) {
@@ -139,10 +139,7 @@ impl DockerEngine {
     /// Returns how much of the image the engine has. Uses a raw request, because bollard rejects the `"RootFS": {}` of
     /// an image for another platform.
     async fn local_image(&self, image: &str) -> Result<LocalImage, EngineError> {
-        // Any other character could change the request's path or query.
-        if !image.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-+:/@[]".contains(&b)) {
-            return Err(EngineError::Rejected(format!("invalid reference format: {image:?}")));
-        }
+        super::images::check_reference(image)?;
         let version = self.client().await?.client_version();
         let request = http::Request::get(format!("/v{version}/images/{image}/json"));
         match self.raw_request("inspect an image", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {

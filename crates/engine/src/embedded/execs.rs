@@ -176,7 +176,7 @@ impl Execs for EmbeddedEngine {
         });
         let json = Bytes::from(json.to_string());
         let fits = json.len() <= max_bytes;
-        if fits { Ok(Some(json)) } else { Err(EngineError::Failed("the description is too long".into())) }
+        if fits { Ok(Some(json)) } else { Err(EngineError::Failed("the inspect response is too large".into())) }
     }
 
     async fn exec_create(&self, container: &str, exec: &NewExec) -> Result<String, EngineError> {

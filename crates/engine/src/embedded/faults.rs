@@ -52,6 +52,8 @@ pub enum EngineCall {
     PluginDisable,
     /// `plugin_remove`
     PluginRemove,
+    /// The calls of [`Volumes`](crate::Volumes)
+    Volume,
 }
 
 /// A handle for injecting faults into an [`EmbeddedEngine`](super::EmbeddedEngine). Clones act on the same engine.
@@ -140,6 +142,7 @@ impl EngineCall {
             EngineCall::PluginEnable => "enable a plugin",
             EngineCall::PluginDisable => "disable a plugin",
             EngineCall::PluginRemove => "remove a plugin",
+            EngineCall::Volume => "access a volume",
         }
     }
 }

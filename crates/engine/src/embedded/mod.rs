@@ -6,14 +6,18 @@
 //! The engine is deterministic. Time comes from the injected clock, and IDs and latencies from the injected RNG. It has
 //! no background task: due state changes are applied during calls and while a stream is polled.
 
+mod backups;
 pub mod behavior;
 mod containers;
 mod execs;
 mod faults;
 mod files;
+mod images;
 mod networks;
 mod plugins;
+mod volumes;
 
+pub use backups::{BackupStorage, RepositoryFault, StoredBackup};
 pub use containers::ContainerStart;
 pub use faults::{EngineCall, Faults};
 pub use files::StoredFile;
@@ -88,11 +92,13 @@ pub(crate) struct State {
     faults: faults::FaultPlan,
     signals: Vec<(String, String)>,
     execs: execs::ExecTable,
+    images: images::ImageTable,
     networks: networks::NetworkTable,
     /// The sockets that the engine reports for every container, set by tests.
     sockets: Option<crate::Sockets>,
     listeners: Option<model::Listeners>,
     plugins: plugins::PluginTable,
+    volumes: volumes::VolumeTable,
 }
 
 /// A clock that follows tokio's time from its creation, for tests with paused time.
@@ -279,11 +285,15 @@ impl Engine for EmbeddedEngine {
 
     async fn pull(&self, image: &str, _registry_auth: Option<&str>) -> Result<(), EngineError> {
         let behavior = Behavior::for_image(image);
-        self.call(EngineCall::Pull, behavior.pull_duration, |_, _| {
+        self.call(EngineCall::Pull, behavior.pull_duration, |s, _| {
             if image.is_empty() {
                 return Err(EngineError::Rejected("invalid reference format: no image was given".into()));
             }
-            if behavior.image_missing { Err(EngineError::NotFound(format!("No such image: {image}"))) } else { Ok(()) }
+            if behavior.image_missing {
+                return Err(EngineError::NotFound(format!("No such image: {image}")));
+            }
+            s.images.pull(image);
+            Ok(())
         })
         .await
     }
@@ -292,7 +302,7 @@ impl Engine for EmbeddedEngine {
         let id = self.new_id();
         self.call(EngineCall::Create, Duration::from_millis(10), |s, _| {
             container.networks.iter().take(1).try_for_each(|endpoint| s.networks.check(endpoint))?;
-            s.containers.create(id, container)
+            s.containers.create(id, container).inspect(|_| s.volumes.create_for(container))
         })
         .await
     }

@@ -77,9 +77,9 @@ impl DataPathLauncher {
     /// Connects to the data path, starting it if needed. The connection then sends it `desired` and serves its address
     /// requests with `allocator`.
     ///
-    /// A data path that already has a state keeps it until `is_synced` reports contact with a manager, because a
-    /// restarted daemon's stored state may be stale. If the data path runs a different build than the daemon, it is
-    /// also replaced only then.
+    /// If the data path already has a desired state, it keeps that state until `is_synced` reports contact with a
+    /// manager, because a restarted daemon's stored state may be stale. If that data path runs a different build than
+    /// the daemon, replacing the process also waits for `is_synced`.
     ///
     /// # Errors
     /// Returns the reason why this host has no working data path.
@@ -109,7 +109,7 @@ impl DataPathLauncher {
             tracing::warn!(
                 %error,
                 "cannot share the data path's DNS sockets, which requires Linux 5.6 and ptrace permission; lookups in \
-                 containers may fail briefly while it is replaced"
+                 containers may fail briefly while the data path process is replaced"
             );
         }
     }
@@ -192,7 +192,8 @@ impl DataPathClient {
                     }
                 }
             }
-            // Replace it only once. Two daemons with different builds on one host would otherwise take turns forever.
+            // Replace the data path process only once. Otherwise, two daemons with different builds on one host would
+            // keep replacing each other's data path forever.
             may_be_replaced = false;
             handshake = loop {
                 match self.launcher.connect_or_start(is_supervised).await {

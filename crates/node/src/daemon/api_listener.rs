@@ -86,9 +86,32 @@ impl Listener for ApiSocket {
         Ok((Box::new(stream), SocketAddr::from(([127, 0, 0, 1], 0))))
     }
 
+    async fn accept_with_user(&self) -> io::Result<(BoxStream, Option<String>)> {
+        let (stream, _) = self.0.accept().await?;
+        // The kernel records the credentials when the client connects, so the client cannot choose them.
+        let user = stream.peer_cred().ok().map(|peer| user_name(peer.uid()));
+        Ok((Box::new(stream), user))
+    }
+
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(SocketAddr::from(([127, 0, 0, 1], 0)))
     }
+}
+
+/// Returns the name of a local user, or the ID if `/etc/passwd` does not list it.
+#[allow(clippy::disallowed_methods)] // daemon only; reads one small file
+fn user_name(uid: u32) -> String {
+    let known = std::fs::read("/etc/passwd").unwrap_or_default();
+    find_user(&String::from_utf8_lossy(&known), uid).map_or_else(|| uid.to_string(), str::to_owned)
+}
+
+/// Looks up a user in the content of `/etc/passwd`, whose lines start with `name:password:id`.
+fn find_user(text: &str, uid: u32) -> Option<&str> {
+    text.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let name = fields.next().filter(|name| !name.is_empty())?;
+        (fields.nth(1)?.parse() == Ok(uid)).then_some(name)
+    })
 }
 
 /// Binds the socket. At no point can anyone but its owner and the group open it.
@@ -279,6 +302,12 @@ impl Authenticator for TlsGate {
 mod tests {
     use super::*;
     use socket2::SockRef;
+
+    #[test]
+    fn users_are_found_by_id() {
+        let text = "root:x:0:0::/root:/bin/sh\nbroken\nann:x:1000:7::/home/ann:/bin/sh\n";
+        assert_eq!([0, 1000, 7].map(|uid| find_user(text, uid)), [Some("root"), Some("ann"), None]);
+    }
 
     const GROUPS: &str =
         "root:x:0:\nadm:x:4:syslog,ada\nbroken\nswarmlite:x:990:ada\n:x:7:\nnumberless:x:what:\nlate:x:991";

@@ -4,18 +4,24 @@ use crate::manager::Manager;
 use crate::node::Node;
 use api::LocalState;
 use async_trait::async_trait;
-use health::{HealthSource, ManagerMetrics, Metrics, NodeHealth, NodeLifecycle};
-use model::{NodeState, TaskState};
+use control::backup_health;
+use health::{HealthSource, ManagerMetrics, Metrics, NodeHealth, NodeLifecycle, VolumeMetrics};
+use model::{NodeState, TaskState, Timestamp};
 use seams::{Net, Tasks};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use store::StoreClient as _;
+use store::{Snapshot, StoreClient as _};
 
 /// How long responses in flight may take when the port closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The label values of the metrics for the health of backups.
+const BACKUP_HEALTH: &[&str] = &["not-configured", "pending", "ok", "overdue", "failed"];
+/// The label values of the metric for volume operations.
+const OPERATION_KINDS: &[&str] = &["move", "backup", "restore", "state-backup", "remove"];
 
 /// The port that reports a node's health. Clones refer to the same port.
 #[derive(Clone, Default)]
@@ -133,12 +139,40 @@ fn manager_metrics(manager: &Manager) -> ManagerMetrics {
     let first_expiry = failing.first().and_then(|(_, order)| order.expires_at);
     ManagerMetrics {
         failing_certificates: failing.len() as u64,
-        failing_certificate_expiry: first_expiry.map(|at| at.since(model::Timestamp(0))),
+        failing_certificate_expiry: first_expiry.map(|at| at.since(Timestamp(0))),
         nodes: nodes.map(|(state, count)| (state.as_str(), count)).to_vec(),
+        nodes_disk_full: state.nodes().filter(|n| n.status.state == NodeState::Ready && n.is_disk_full()).count()
+            as u64,
         tasks: tasks.map(|(state, count)| (state.as_str(), count)).to_vec(),
         term: view.term,
         is_leader: view.role == raft::Role::Leader,
         lag: view.last_log.unwrap_or_default().saturating_sub(view.last_applied.unwrap_or_default()),
         elections: manager.elections.load(Ordering::Relaxed),
+        volumes: volume_metrics(&state, Timestamp::from_unix(manager.env.clock.unix_now())),
     }
+}
+
+fn volume_metrics(state: &Snapshot, now: Timestamp) -> VolumeMetrics {
+    let volumes = || state.volumes();
+    let scheduled = volumes().filter(|volume| !volume.backup.schedule.is_empty());
+    let stale = volumes().map(|v| v.replaced.len() + v.copies.iter().filter(|copy| copy.services.is_empty()).count());
+    let in_progress = state.volume_operations().filter(|operation| operation.is_in_progress());
+    let last_state_backup = state.cluster().and_then(|cluster| cluster.state_backup.last_success.as_ref());
+    VolumeMetrics {
+        by_backup_health: count(BACKUP_HEALTH, volumes().map(|v| backup_health::of_volume(state, v, now).as_str())),
+        oldest_backup_age: scheduled.filter_map(|v| Some(now.since(v.backup.last_success.as_ref()?.time))).max(),
+        stale_copies: stale.sum::<usize>() as u64,
+        operations: count(OPERATION_KINDS, in_progress.map(|operation| operation.kind.as_str())),
+        state_backup_health: count(BACKUP_HEALTH, [backup_health::of_state(state, now).as_str()]),
+        state_backup_time: last_state_backup.map(|backup| backup.time.since(Timestamp(0))),
+    }
+}
+
+/// Counts how often each value occurs. The `known` values are reported even if they do not occur.
+fn count(known: &[&'static str], values: impl IntoIterator<Item = &'static str>) -> Vec<(&'static str, u64)> {
+    let mut counts: BTreeMap<_, _> = known.iter().map(|value| (*value, 0)).collect();
+    for value in values {
+        *counts.entry(value).or_default() += 1;
+    }
+    counts.into_iter().collect()
 }

@@ -29,9 +29,13 @@ pub(crate) async fn call_agent(manager: &Manager, request: ExecRequest) -> Resul
         Body::Resized(_) => Ok(ExecResponse::Resized),
         Body::Started(_) if detached => Ok(ExecResponse::Started(None)),
         Body::Started(_) => Ok(ExecResponse::Started(Some(tunnel(input, output)))),
-        Body::CallId(_) | Body::Failure(_) | Body::Output(_) | Body::End(_) | Body::Probed(_) => {
-            Err(invalid_response())
-        }
+        Body::CallId(_)
+        | Body::Failure(_)
+        | Body::Output(_)
+        | Body::End(_)
+        | Body::Probed(_)
+        | Body::VolumeProgress(_)
+        | Body::VolumeResult(_) => Err(invalid_response()),
     }
 }
 

@@ -15,18 +15,22 @@ pub struct ManagerThreads {
     /// Handles snapshots and backups. It has two threads, so that one snapshot can be read for a follower while the
     /// next is created.
     pub(crate) snapshots: DedicatedRuntime,
+    /// Runs the connections that carry volume data. Workers use it too.
+    pub(crate) transfers: DedicatedRuntime,
 }
 
 // === impl ManagerThreads ===
 
 impl ManagerThreads {
-    /// Creates runtimes sized for this host. No thread starts until a manager needs it.
+    /// Creates runtimes sized for this host. No thread starts until it is needed.
     pub fn real() -> ManagerThreads {
         let processors = available_parallelism().map_or(1, NonZero::get);
         ManagerThreads {
             workers: DedicatedRuntime::new("workers", processors),
             control: DedicatedRuntime::new("control", 1),
             snapshots: DedicatedRuntime::new("snapshots", 2),
+            // A leader that is also one end of a transfer has three connections for it.
+            transfers: DedicatedRuntime::new("transfers", processors.min(3)),
         }
     }
 }

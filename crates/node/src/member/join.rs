@@ -237,6 +237,7 @@ pub(crate) async fn plan_init(
         ingress_made: false,
         tunnel_keys: Default::default(),
         acme: Default::default(),
+        state_backup: Default::default(),
         removed_nodes: Default::default(),
         security: ClusterSecurity {
             unlock_key,

@@ -6,10 +6,10 @@ use crate::storage::state::Membership;
 use agent::{ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use ca::Identity;
-use model::{NodeTls, ProbeReport, ProbeRequest, Role};
+use model::{DataChannel, NodeTls, ProbeReport, ProbeRequest, Role, VolumeFailure};
 use parking_lot::Mutex;
 use rpc::Channels;
-use seams::{Env, RandExt as _};
+use seams::{BoxStream, DedicatedRuntime, Env, RandExt as _};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// For this long after a failure, a manager is chosen only if no other is left.
+/// How long the agent avoids a manager after a failure. During this time, that manager is chosen only if no other
+/// manager is left.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// The interval for checking the wall clock, which may be adjusted.
@@ -49,6 +50,8 @@ pub(crate) struct ManagerLink {
     channels: Channels,
     env: Env,
     prober: Option<Prober>,
+    /// The runtime of the connections for volume data.
+    transfers: DedicatedRuntime,
     /// The identity used for the last channel.
     used: Mutex<Option<Arc<Identity>>>,
     failed: Mutex<BTreeMap<SocketAddr, Instant>>,
@@ -74,6 +77,7 @@ impl ManagerLink {
             channels,
             env,
             prober: None,
+            transfers: DedicatedRuntime::default(),
             used: Mutex::default(),
             failed: Mutex::default(),
             current: Mutex::default(),
@@ -83,6 +87,11 @@ impl ManagerLink {
     /// Adds a prober for connectivity checks to other nodes.
     pub(crate) fn with_prober(self, prober: Prober) -> ManagerLink {
         ManagerLink { prober: Some(prober), ..self }
+    }
+
+    /// Sets the runtime of the connections for volume data, so that their encryption does not delay heartbeats.
+    pub(crate) fn with_transfer_runtime(self, transfers: DedicatedRuntime) -> ManagerLink {
+        ManagerLink { transfers, ..self }
     }
 
     fn is_manager(&self) -> bool {
@@ -145,6 +154,12 @@ impl ManagerConnector for ManagerLink {
             Some(prober) => Some(prober.probe(&request).await),
             None => None,
         }
+    }
+
+    async fn connect_volume_data(&self, channel: &DataChannel) -> Result<BoxStream, VolumeFailure> {
+        let channel = DataChannel { manager: self.dial_addr(channel.manager), ticket: channel.ticket.clone() };
+        let channels = self.channels.clone();
+        self.transfers.run(async move { rpc::volume_data::connect(&channels, &channel).await }).await
     }
 
     /// Resolves when the session should reconnect to use the node's new certificate. If the issuer has changed, it

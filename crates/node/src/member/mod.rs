@@ -151,7 +151,8 @@ impl Member {
         };
         let link =
             ManagerLink::new(membership.subscribe(), identity.subscribe(), tls, interfaces, channels.clone(), env)
-                .with_prober(prober);
+                .with_prober(prober)
+                .with_transfer_runtime(context.threads.transfers.clone());
         let agent_config = AgentConfig {
             hostname,
             api_socket,
@@ -301,13 +302,15 @@ impl Member {
     // --- manager ---
 
     async fn start_manager(self: &Arc<Self>) -> Result<(), ManagerError> {
-        let (raft_id, listen_addr, ticks) = {
-            let m = self.membership.borrow();
-            (m.raft_id, m.listen_addr, RaftTicks::clamped(m.raft_ticks.heartbeat, m.raft_ticks.election))
-        };
+        let Membership { node_id, raft_id, listen_addr, advertise_addr, raft_ticks, .. } =
+            self.membership.borrow().clone();
+        let ticks = RaftTicks::clamped(raft_ticks.heartbeat, raft_ticks.election);
         let parts = ManagerParts {
+            node_id,
             raft_id,
             listen_addr,
+            advertise_addr,
+            restic: self.context.restic.clone(),
             layout: self.layout.clone(),
             env: self.context.env.clone(),
             logs: self.context.raft_logs.clone(),
@@ -365,7 +368,8 @@ impl Member {
         ingress.into_iter().for_each(|network| _ = tx.create(network));
         let mut node = new_cluster.node.clone();
         if let Some(description) = self.describe_node().await {
-            // Store the values that the first session will report, so that its report needs no write.
+            // Store the values that the agent will report in its first session, so that the leader does not have to
+            // write the node again.
             node.description = Some(description);
             node.status.state = NodeState::Ready;
             node.status.addr = new_cluster.membership.advertise_addr.ip().to_string();

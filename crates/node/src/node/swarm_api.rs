@@ -14,7 +14,10 @@ use dispatcher::RelayError;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use identity::CertificateSigner;
-use model::{Cluster, Network, NetworkId, NodeId, ProbeReport, ProbeRequest};
+use model::{
+    Cluster, Network, NetworkId, NodeId, ProbeReport, ProbeRequest, VolumeCall, VolumeFailure, VolumeRequest,
+    VolumeResponse,
+};
 use rpc::proto::logs::LogOptions;
 use seams::{Listener, Tasks};
 use std::collections::BTreeMap;
@@ -177,6 +180,11 @@ impl Swarm for Node {
     async fn probe(&self, node: NodeId, request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         let manager = self.relay_manager()?;
         crate::manager::exec::probe(&manager, &node, &request).await
+    }
+
+    async fn call_volume(&self, node: &NodeId, request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
+        let manager = self.relay_manager().map_err(|error| VolumeFailure::transient(error.message))?;
+        crate::volume_calls::call(&manager.calls, node, &VolumeCall { fence: None, request }).await
     }
 }
 

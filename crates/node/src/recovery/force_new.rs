@@ -5,6 +5,7 @@
 //! starts: either by the call that requested it, or by the next daemon start after a crash.
 
 use crate::context::NodeContext;
+use crate::recovery::volume_operations;
 use crate::storage::state::{KnownManager, Layout, Membership, StateError};
 use crate::storage::store_machine::{StoreBugs, StoreMachine};
 use bytes::Bytes;
@@ -66,7 +67,8 @@ pub(crate) struct NewManager {
 }
 
 /// Returns the transaction that turns the state into the new cluster's: this node is the only manager, all others are
-/// workers until they are promoted again, and gossip has a new key. Returns `None` if the state has no cluster. Pure.
+/// workers until they are promoted again, gossip has a new key, and unfinished volume operations end. Returns `None`
+/// if the state has no cluster. Pure.
 pub(crate) fn new_cluster_transaction(
     state: &Snapshot,
     new_manager: &NewManager,
@@ -112,6 +114,7 @@ pub(crate) fn new_cluster_transaction(
             tx.update(node);
         }
     }
+    volume_operations::end_unfinished(state, is_restored, now, &mut tx);
     let manager = Some(ManagerStatus { raft_id: new_manager.raft_id, addr: new_manager.addr.clone() });
     match state.node(&new_manager.node_id) {
         Some(node) => {

@@ -179,7 +179,8 @@ impl RaftStore {
         response.unwrap_or_else(|| Err(ReadError::NoLeader { waited: started.elapsed() }))
     }
 
-    /// Returns a request that is sent after this call began. All readers that arrive before it is sent share it.
+    /// Returns a read index request that has not been sent yet, so its response covers every write acknowledged before
+    /// this call. All readers that arrive before the request is sent share it.
     fn shared_read_index(&self) -> SharedRead {
         let mut next = self.next_read.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(prepared) = next.as_ref() {
@@ -361,7 +362,7 @@ fn classify(outcome: Result<raft::Applied, raft::ProposeError>) -> Result<Attemp
 fn conflict(bytes: &[u8]) -> ProposeError {
     match decode_conflict(bytes) {
         Some(conflict) => conflict.into(),
-        None => ProposeError::Unknown { reason: "the outcome was written by a newer release".into() },
+        None => ProposeError::Unknown { reason: "the result is in a newer release's format".into() },
     }
 }
 

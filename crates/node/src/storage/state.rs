@@ -165,6 +165,10 @@ impl Layout {
     pub fn agent(&self) -> PathBuf {
         self.0.join("agent")
     }
+    /// The directory in which restic caches the metadata of the backup repository. The agent uses the same one.
+    pub(crate) fn backup_cache(&self) -> PathBuf {
+        self.agent().join("restic-cache")
+    }
 
     /// Deletes the membership: first its file, then the data keys, then everything else that belongs to it.
     pub async fn wipe(&self, disk: &dyn Disk) -> Result<(), StateError> {

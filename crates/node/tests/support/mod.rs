@@ -102,6 +102,7 @@ impl Host {
             interfaces: Arc::new(Loopback(self.ip.parse().expect("an address"))),
             raft_logs: Arc::new(SledLogOpener),
             threads: ManagerThreads::real(),
+            restic: None,
         }
     }
 

@@ -198,7 +198,7 @@ async fn next_append(
         if body.len() + chunk.body.len() > crate::MESSAGE_BYTES_MAX {
             tracing::error!(
                 max = crate::MESSAGE_BYTES_MAX,
-                "a leader's append is too large: it may run another release"
+                "an AppendEntries request is too large: the leader may be running a different release"
             );
             return None;
         }
@@ -213,7 +213,7 @@ async fn next_append(
     match decode("an append", &body) {
         Ok(append) => Some((append, (from, progress))),
         Err(e) => {
-            tracing::error!(error = %e, "failed to decode an append from the leader: it may run another release");
+            tracing::error!(error = %e, "failed to decode AppendEntries: the leader may run a different release");
             None
         }
     }

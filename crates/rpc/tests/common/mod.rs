@@ -152,6 +152,8 @@ pub(crate) struct TestCluster {
     pub(crate) tasks: Tasks,
     /// Has no threads by default, because most tests pause the clock of their own runtime.
     pub(crate) workers: DedicatedRuntime,
+    /// Has no threads by default, like `workers`.
+    pub(crate) transfers: DedicatedRuntime,
 }
 
 pub(crate) const MANAGER_ADDR: &str = "10.0.0.1:2377";
@@ -168,6 +170,7 @@ impl TestCluster {
             root,
             tasks: Tasks::new(),
             workers: DedicatedRuntime::default(),
+            transfers: DedicatedRuntime::default(),
         }
     }
 
@@ -214,7 +217,14 @@ impl TestCluster {
         let (admission, clock) = (Arc::new(self.state.clone()), Arc::new(self.clock.clone()));
         serve(
             listener,
-            ServeConfig { identity, admission, clock, limits, workers: self.workers.clone() },
+            ServeConfig {
+                identity,
+                admission,
+                clock,
+                limits,
+                workers: self.workers.clone(),
+                transfers: self.transfers.clone(),
+            },
             routes,
             &self.tasks,
         );

@@ -98,7 +98,11 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
     }
     let mut labels = scope.label(deploy.labels("labels"));
     let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with("swarmlite.");
-    if let Some(label) = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own))) {
+    let misplaced_route = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own)));
+    // A misplaced backup or volume label puts data at risk, so report it even if `deploy.labels` has other settings.
+    let protects_data = |label: &str| label.starts_with("swarmlite.backup.") || label.starts_with("swarmlite.volume.");
+    let misplaced_data = container.labels.keys().find(|label| protects_data(label) && !labels.contains_key(*label));
+    if let Some(label) = misplaced_data.or(misplaced_route) {
         field.note(format_args!("the label `{label}` has no effect on the container: move it to `deploy.labels`"));
     }
     labels.extend(gpus.or(all_gpus).map(|gpus| ("swarmlite.gpus".to_owned(), gpus)));
@@ -210,7 +214,8 @@ fn legacy_resources(service: &mut Section<'_>) -> LegacyResources {
     let (memory_bytes, reserved_bytes) = (bytes("mem_limit"), bytes("mem_reservation"));
     let memory_and_swap = service.take("memswap_limit").and_then(|field| match field.scalar().as_deref() {
         Some("-1") => Some(-1),
-        _ => field.bytes(),
+        // As in Docker, 0 means that the limit is not set.
+        _ => field.bytes().filter(|bytes| *bytes != 0),
     });
     LegacyResources {
         limits: Limit {

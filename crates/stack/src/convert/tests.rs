@@ -271,6 +271,24 @@ fn route_labels_on_container_get_a_note() {
 }
 
 #[test]
+fn backup_labels_belong_in_deploy_labels() {
+    let labels = "labels: {swarmlite.backup.schedule: '0 3 * * *', swarmlite.volume.on-node-loss: restore}";
+    let (stack, notes) = convert_text(&web(&format!("deploy: {{{labels}}}"))).unwrap();
+    assert_eq!(stack.services[0].spec.labels["swarmlite.backup.schedule"], "0 3 * * *");
+    assert!(notes.is_empty(), "{notes:?}");
+    let (_, notes) = convert_text(&web(&format!("{labels}\ndeploy: {{labels: {{swarmlite.route: a}}}}"))).unwrap();
+    assert!(notes.concat().contains("the label `swarmlite.backup.schedule` has no effect"), "{notes:?}");
+}
+
+#[test]
+fn memswap_limit_of_zero_is_not_set() {
+    for (limit, swap) in [("0", None), ("0m", None), ("-1", Some(-1)), ("1m", Some(0)), ("3m", Some(2 << 20))] {
+        let service = read(&web(&format!("mem_limit: 1m\nmemswap_limit: {limit}"))).services.remove(0);
+        assert_eq!(service.spec.task_template.resources.unwrap().swap_bytes, swap, "{limit}");
+    }
+}
+
+#[test]
 fn pids_limit_can_be_removed() {
     for (lines, pids) in [
         ("pids_limit: 5", Some(5)),

@@ -57,6 +57,7 @@ pub(crate) fn cluster() -> Cluster {
                 ca_cert_pem: "root".into(),
             }],
             initial_on_node_loss: OnNodeLoss::StartEmpty,
+            limits_disk_use: false,
         },
         root_ca: RootCa { cert_pem: "CERT".into(), key_pem: "KEY".into() },
         join_tokens: JoinTokens { worker: "SWMTKN-1-w".into(), manager: "SWMTKN-1-m".into() },
@@ -131,6 +132,7 @@ pub(crate) fn node() -> Node {
             data_path: None,
             no_networks: None,
             proxy_error: None,
+            is_disk_full: false,
             routes: Vec::new(),
         }),
         status: NodeStatus {
@@ -291,6 +293,7 @@ pub(crate) fn task() -> Task {
         host_ports: vec![port(PublishMode::Host)],
         node_id: Some(id('n')),
         desired: TaskState::Shutdown,
+        required_volumes: Vec::new(),
         run_after: Some(Timestamp(11)),
         status: TaskStatus {
             state: TaskState::Failed,

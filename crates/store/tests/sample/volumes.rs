@@ -14,7 +14,7 @@ pub(crate) fn volume() -> Volume {
         services: services.iter().map(|name| name.parse().expect("a service name")).collect(),
     };
     let copies = vec![copy('m', &[]), copy('n', &["backup", "db"])];
-    Volume { id: "shop_data".parse().expect("a volume name"), meta: Meta::default(), copies }
+    Volume { copies, ..Volume::new("shop_data".parse().expect("a volume name")) }
 }
 
 pub(crate) fn objects() -> Vec<Object> {
@@ -31,4 +31,42 @@ pub(crate) fn transaction() -> Transaction {
         transaction.create(object);
     }
     transaction
+}
+
+/// Returns an operation, and the objects with the fields for moves and backups. No golden file has them yet.
+pub(crate) fn objects_with_operation() -> Vec<Object> {
+    let info = BackupInfo { id: "4f2a".into(), time: Timestamp(90), swarm: "swarm".into(), bytes: Some(7) };
+    let failure = Some((Timestamp(91), "the repository is full".to_owned()));
+    let backup = BackupStatus {
+        last_success: Some(info.clone()),
+        repository: "/backups".into(),
+        last_failure: failure.clone(),
+        schedule: "0 3 * * * UTC".into(),
+        scheduled_since: Timestamp(80),
+        scheduled_until: Timestamp(92),
+    };
+    let name: VolumeName = "shop_data.oooooooo".parse().expect("a volume name");
+    let replaced =
+        ReplacedCopy { node: id('n'), hostname: "host-n".into(), name: name.clone(), replaced_at: Timestamp(93) };
+    let staging = Some(StagingVolume { name, directory_id: "8:42".into() });
+    let progress = OperationVolume { bytes: Some(7), transferred_bytes: 5, staging, backup: Some(info) };
+    let operation = VolumeOperation {
+        id: id('o'),
+        meta: Meta::default(),
+        kind: OperationKind::Restore { at: Some(Timestamp(90)) },
+        trigger: OperationTrigger::NodeLoss,
+        volumes: [(volume().id, progress)].into(),
+        source: Some(id('m')),
+        target: Some(id('n')),
+        phase: OperationPhase::CleaningUp,
+        phase_since: Timestamp(95),
+        live_passes: 2,
+        failures: 1,
+        last_failure: failure,
+        stopped_at: Some(Timestamp(94)),
+        released_at: Some(Timestamp(95)),
+        outcome: Some(OperationOutcome::Failed("the node is down".into())),
+    };
+    let cluster = Cluster { state_backup: backup.clone(), ..cluster() };
+    vec![cluster.into(), Volume { replaced: vec![replaced], backup, ..volume() }.into(), operation.into()]
 }

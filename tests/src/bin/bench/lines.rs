@@ -33,6 +33,7 @@ pub(crate) enum Unit {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Target {
     AtMost(Unit, f64),
+    AtLeast(Unit, f64),
     /// At least this many times as good as Docker Swarm.
     TimesSwarm(f64),
     /// No target: the result is informational.
@@ -50,6 +51,9 @@ const fn at_most(row: u8, id: &'static str, description: &'static str, unit: Uni
 const fn rate(row: u8, id: &'static str, description: &'static str, times: f64) -> Benchmark {
     line(row, id, description, Unit::PerSecond, Target::TimesSwarm(times))
 }
+
+/// The target for the throughput of a volume move, relative to that of rsync.
+const RSYNC_TARGET: Target = Target::AtLeast(Unit::Times, 0.7);
 
 /// All benchmarks, in table order.
 pub(crate) const BENCHMARKS: &[Benchmark] = &[
@@ -142,6 +146,19 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(17, "https-slowest", "new connection latency, 99.9th percentile", Unit::Seconds, Target::None),
     at_most(17, "https-slowest-traefik", "99.9th percentile latency: Swarmlite ÷ Traefik", Unit::Times, 1.0),
     at_most(17, "https-memory", "memory with 1,000 routes and certificates", Unit::Megabytes, 60.0),
+    line(18, "copy-large", "volume move, 2 GB in large files", Unit::Seconds, Target::None),
+    line(18, "copy-large-rsync", "`rsync -a` over SSH, 2 GB in large files", Unit::Seconds, Target::None),
+    line(18, "copy-large-ratio", "throughput, large files: move ÷ rsync", Unit::Times, RSYNC_TARGET),
+    line(18, "copy-small", "volume move, 100,000 files of 1 KiB", Unit::Seconds, Target::None),
+    line(18, "copy-small-rsync", "`rsync -a` over SSH, 100,000 files of 1 KiB", Unit::Seconds, Target::None),
+    line(18, "copy-small-ratio", "throughput, small files: move ÷ rsync", Unit::Times, RSYNC_TARGET),
+    line(19, "move-downtime", "downtime of a 2 GB database: move at 1 Gbit/s, 1% changed", Unit::Seconds, Target::None),
+    line(19, "restart-downtime", "downtime of a 2 GB database: `service update --force`", Unit::Seconds, Target::None),
+    at_most(19, "move-downtime-extra", "downtime: move − restart", Unit::Seconds, 3.0),
+    at_most(20, "move-memory", "peak extra memory of a daemon during volume moves", Unit::Megabytes, 64.0),
+    line(21, "ssh-list", "`service ls` over SSH", Unit::Seconds, Target::None),
+    line(21, "ssh-login", "`ssh host true`", Unit::Seconds, Target::None),
+    at_most(21, "ssh-ratio", "`service ls` over SSH ÷ `ssh host true`", Unit::Times, 1.2),
 ];
 
 // === impl Unit ===
@@ -189,6 +206,7 @@ impl Target {
     pub(crate) fn is_met(self, value: f64, advantage: Option<f64>) -> Option<bool> {
         match self {
             Self::AtMost(_, limit) => Some(value <= limit),
+            Self::AtLeast(_, limit) => Some(value >= limit),
             Self::TimesSwarm(times) => advantage.map(|advantage| advantage >= times),
             Self::None => None,
         }
@@ -199,6 +217,7 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AtMost(unit, limit) => write!(f, "≤ {}", unit.format(*limit)),
+            Self::AtLeast(unit, limit) => write!(f, "≥ {}", unit.format(*limit)),
             Self::TimesSwarm(times) => write!(f, "≥ {times} × Swarm's"),
             Self::None => Ok(()),
         }
@@ -215,7 +234,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=17).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=21).collect::<Vec<_>>());
     }
 
     #[test]
@@ -232,6 +251,7 @@ mod tests {
         assert_eq!(Target::AtMost(Unit::Count, 0.0).is_met(1.0, None), Some(false));
         assert_eq!(Target::TimesSwarm(2.0).is_met(100.0, Some(2.1)), Some(true));
         assert_eq!(Target::TimesSwarm(2.0).is_met(100.0, None), None);
+        assert_eq!(RSYNC_TARGET.is_met(0.6, None), Some(false));
         assert_eq!(Target::None.is_met(1.0, Some(1.0)), None);
     }
 }

@@ -22,9 +22,11 @@ mod plan;
 mod proxies;
 mod rates;
 mod rolling;
+mod ssh;
 mod stack;
 mod swarm;
 mod table;
+mod volumes;
 
 use failover::LeaderLoss;
 use hosts::{BenchCluster, MANAGERS};
@@ -118,6 +120,12 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     if plan.rows.contains(&stack::ROW) {
         stack::measure(plan, table).await;
+    }
+    if plan.lite {
+        volumes::measure(plan, table).await;
+    }
+    if plan.lite && plan.rows.contains(&ssh::ROW) {
+        ssh::measure(table).await;
     }
     if plan.swarm {
         let rounds = plan.swarm_rounds();

@@ -86,7 +86,7 @@ async fn tasks(cluster: &Cluster) -> Outcome<[RunningTasks; 3]> {
 }
 
 /// Checks that the upgraded leader has learned the volume's node from the running task, so that with the `wait` policy
-/// a drain does not move the task.
+/// a drain moves the volume along with the task.
 async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
     let (home, _) = db.into_values().next().ok_or("db has no task")?;
@@ -96,11 +96,12 @@ async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
     }
     cli.ok(node, &["swarm", "update", "--policy", "volume-on-node-loss=wait"]).await?;
     cli.ok(node, &["node", "update", "--availability", "drain", &home]).await?;
-    let list = ["service", "ps", "--no-trunc", "db"];
-    cli.until(node, &list, "db waits for its volume", |tasks| tasks.contains("volume rows is on node")).await?;
-    cli.ok(node, &["node", "update", "--availability", "active", &home]).await?;
-    match wait_running(node, "db", 1).await?.into_values().next() {
-        Some((now, _)) if now == home => Ok(()),
-        other => Err(format!("db should run on node {home} again, but runs on {other:?}")),
-    }
+    wait::until("db runs on another node", TIMEOUT, || async {
+        match wait_running(node, "db", 1).await?.into_values().next() {
+            Some((now, _)) if now != home => Ok(()),
+            _ => Err(format!("db still runs on node {home}")),
+        }
+    })
+    .await?;
+    cli.ok(node, &["node", "update", "--availability", "active", &home]).await.map(drop)
 }

@@ -1,7 +1,7 @@
 //! A bounded history of the swarm events that this manager has seen since it started, each once and in log order. All
 //! subscribers read from it, so they see the same events in the same order.
 
-use super::message::{has_events, message};
+use super::message::{Author, has_events, messages};
 use crate::Swarm;
 use bytes::Bytes;
 use docker_api::EventMessage;
@@ -151,8 +151,9 @@ impl EventHistory {
         self.0.recording.send_replace(true);
     }
 
-    /// Waits until changes are being recorded. On its own, recording starts only shortly after the node becomes a
-    /// manager. Call this before making or awaiting a change, so that the change's event is not lost.
+    /// Starts the recording of changes if necessary, and waits until it is active. Without this call, there is a short
+    /// delay between the node becoming a manager and the start of recording. Call this before making or awaiting a
+    /// change, so that the change's event is not lost.
     pub(crate) async fn wait_until_recording(&self) {
         let mut recording = self.0.recording.subscribe();
         if *recording.borrow_and_update() {
@@ -170,28 +171,34 @@ impl EventHistory {
                 Event::Commit(commit) if commit.index <= tracked.index => {}
                 Event::Commit(commit) => {
                     tracked.apply(&commit);
-                    self.add(commit.index, commit.at.0, &commit.by, &commit.deltas);
+                    let state = swarm.store().map(|store| store.local()).unwrap_or_default();
+                    let author = Author { by: &commit.by, user: &commit.by_user };
+                    self.add(&state, commit.index, commit.at.0, author, &commit.deltas);
                 }
                 // Commits were missed, so record their net effect.
                 Event::Resync => {
                     let Ok(store) = swarm.store() else { return };
-                    let now = TrackedObjects::of(&store.local());
+                    let state = store.local();
                     drop(store);
+                    let now = TrackedObjects::of(&state);
                     let deltas = tracked.difference(&now);
                     let at = now.latest_unix_ns();
                     tracked = now;
-                    self.add(tracked.index, at, "", &deltas);
+                    self.add(&state, tracked.index, at, Author::default(), &deltas);
                 }
                 Event::Closed => return,
             }
         }
     }
 
-    fn add(&self, index: u64, at_unix_ns: u64, by: &str, deltas: &[Delta]) {
+    fn add(&self, state: &Snapshot, index: u64, at_unix_ns: u64, author: Author<'_>, deltas: &[Delta]) {
         let next = {
             let mut ring = self.0.ring.lock();
             for delta in deltas {
-                ring.add(index, at_unix_ns, by, delta);
+                let at = at_unix_ns.max(ring.latest_unix_ns);
+                for message in messages(state, delta, at, author) {
+                    ring.add(index, at, &message);
+                }
             }
             ring.next
         };
@@ -207,11 +214,9 @@ impl Ring {
         self.events.front().map_or(self.next, |e| e.number)
     }
 
-    fn add(&mut self, index: u64, at_unix_ns: u64, by: &str, delta: &Delta) {
-        let at = at_unix_ns.max(self.latest_unix_ns);
-        let Some(message) = message(delta, at, by) else { return };
+    fn add(&mut self, index: u64, at: u64, message: &EventMessage) {
         self.latest_unix_ns = at;
-        let mut line = serde_json::to_vec(&message).expect("an event is a map with string keys, which always encodes");
+        let mut line = serde_json::to_vec(message).expect("an event is a map with string keys, which always encodes");
         line.push(b'\n');
         let (line, number, epoch) = (Bytes::copy_from_slice(&line), self.next, self.epoch);
         self.events.push_back(Arc::new(HistoryEntry { line, at_unix_ns: at, number, epoch, index }));
@@ -350,7 +355,7 @@ mod tests {
         let history = EventHistory::default();
         // The second change comes from a manager whose clock is behind.
         for (index, at) in [(5, 100), (6, 90), (7, 120)] {
-            history.add(index, at, "", &[created(index)]);
+            history.add(&Snapshot::default(), index, at, Author::default(), &[created(index)]);
         }
         let (five, six, seven) = (("create c5", 100), ("create c6", 100), ("create c7", 120));
         for (since, expected) in [
@@ -369,11 +374,11 @@ mod tests {
     #[tokio::test]
     async fn live_events_are_selected_by_index_not_time() {
         let history = EventHistory::default();
-        history.add(5, 100, "", &[created(5)]);
+        history.add(&Snapshot::default(), 5, 100, Author::default(), &[created(5)]);
         let mut reader = history.reader(Some(6), Some(1_000));
         // Committed before the request, recorded after it.
-        history.add(6, 110, "", &[created(6)]);
-        history.add(7, 120, "", &[created(7)]);
+        history.add(&Snapshot::default(), 6, 110, Author::default(), &[created(6)]);
+        history.add(&Snapshot::default(), 7, 120, Author::default(), &[created(7)]);
         assert!(reader.next_replayed().is_none());
         assert_eq!(reader.next().await.index, 7);
     }
@@ -384,7 +389,7 @@ mod tests {
         let mut slow = history.reader(Some(0), None);
         let all = u64::try_from(EVENTS_MAX).expect("it fits") + 10;
         for n in 1..=all {
-            history.add(n, n, "", &[created(n)]);
+            history.add(&Snapshot::default(), n, n, Author::default(), &[created(n)]);
         }
         assert_eq!(history.0.ring.lock().events.len(), EVENTS_MAX);
         assert_eq!(slow.next().await.index, 11);
@@ -402,7 +407,7 @@ mod tests {
         let before = of(4, &[config(1, 1, 10), config(2, 2, 20), config(3, 3, 30)]);
         let now = of(9, &[config(1, 1, 10), config(2, 8, 80), config(4, 7, 70)]);
         let history = EventHistory::default();
-        history.add(now.index, now.latest_unix_ns(), "", &before.difference(&now));
+        history.add(&Snapshot::default(), now.index, now.latest_unix_ns(), Author::default(), &before.difference(&now));
         let expected = named(&[("create c4", 80), ("update c2", 80), ("remove c3", 80)]);
         assert_eq!(replayed(&history, 9, Some(0)), expected);
         assert!(now.difference(&now).is_empty());
@@ -416,7 +421,7 @@ mod tests {
         history.start_recording(&Snapshot::default(), &tracked);
         // The event's time (400) is raised to the state's latest time (500), as on a manager that had recorded the
         // earlier change.
-        history.add(2, 400, "", &[created(2)]);
+        history.add(&Snapshot::default(), 2, 400, Author::default(), &[created(2)]);
         assert_eq!(replayed(&history, 2, Some(0)), named(&[("create c2", 500)]));
         history.0.ring.lock().cluster = Some("c".repeat(25).parse().expect("an id"));
         history.start_recording(&Snapshot::default(), &TrackedObjects::default());

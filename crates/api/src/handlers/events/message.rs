@@ -1,40 +1,72 @@
 //! Converts changes in the store to Docker event messages.
 
+use super::volume;
 use crate::convert;
 use docker_api::{Actor, EventMessage};
+use model::Timestamp;
 use std::collections::BTreeMap;
-use store::{Delta, Kind, Object};
+use store::{Delta, Kind, Object, Snapshot};
+
+/// Who requested a change. Both fields are empty for the swarm's own changes.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Author<'a> {
+    /// The attribute `by`: the name of a certificate or login, or a node's socket.
+    pub(super) by: &'a str,
+    /// The attribute `by.user`: the user who connected to that socket.
+    pub(super) user: &'a str,
+}
 
 /// Returns whether changes to objects of this kind produce events.
 pub(super) fn has_events(kind: Kind) -> bool {
     !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment | Kind::Volume)
 }
 
-/// Returns the event for a change, or `None` if its kind of object has no events.
-pub(super) fn message(delta: &Delta, at_unix_ns: u64, by: &str) -> Option<EventMessage> {
-    let object = delta.after.as_ref().or(delta.before.as_ref()).filter(|o| has_events(o.kind()))?;
-    let mut attributes: BTreeMap<String, String> = match object {
+/// Returns the events for a change. `state` supplies the hostnames in the events of a volume operation.
+pub(super) fn messages(state: &Snapshot, delta: &Delta, at_unix_ns: u64, author: Author<'_>) -> Vec<EventMessage> {
+    let Some(object) = delta.after.as_ref().or(delta.before.as_ref()).filter(|o| has_events(o.kind())) else {
+        return Vec::new();
+    };
+    let (kind, events) = match (object, &delta.before) {
+        // The removal of an old operation's record is not an event.
+        (Object::VolumeOperation(_), _) if delta.after.is_none() => return Vec::new(),
+        (Object::VolumeOperation(operation), before) => {
+            let before = if let Some(Object::VolumeOperation(before)) = before { Some(&**before) } else { None };
+            (Kind::Volume, volume::events(state, before, operation, Timestamp(at_unix_ns)))
+        }
+        _ => (object.kind(), vec![object_event(object, delta)]),
+    };
+    let nanos = i64::try_from(at_unix_ns).unwrap_or(i64::MAX);
+    let message = |(action, mut actor): (&str, Actor)| {
+        for (name, value) in [("by", author.by), ("by.user", author.user)] {
+            if !value.is_empty() {
+                actor.attributes.insert(name.to_owned(), value.to_owned());
+            }
+        }
+        EventMessage {
+            kind: kind.to_string(),
+            action: action.into(),
+            actor,
+            scope: "swarm".into(),
+            time_unix_s: nanos / 1_000_000_000,
+            time_unix_ns: nanos,
+        }
+    };
+    events.into_iter().map(message).collect()
+}
+
+/// Returns the action and the actor of the event for a created, updated or removed object.
+fn object_event(object: &Object, delta: &Delta) -> (&'static str, Actor) {
+    let attributes: BTreeMap<String, String> = match object {
         Object::Service(_) => service_attributes(delta),
         Object::Node(_) => node_attributes(delta),
         other => other.name().map(|name| ("name".to_owned(), name.to_owned())).into_iter().collect(),
     };
-    if !by.is_empty() {
-        attributes.insert("by".to_owned(), by.to_owned());
-    }
     let action = match (&delta.before, &delta.after) {
         (None, Some(_)) => "create",
         (_, None) => "remove",
         (Some(_), Some(_)) => "update",
     };
-    let nanos = i64::try_from(at_unix_ns).unwrap_or(i64::MAX);
-    Some(EventMessage {
-        kind: object.kind().to_string(),
-        action: action.into(),
-        actor: Actor { id: object.id().as_str().to_owned(), attributes },
-        scope: "swarm".into(),
-        time_unix_s: nanos / 1_000_000_000,
-        time_unix_ns: nanos,
-    })
+    (action, Actor { id: object.id().as_str().to_owned(), attributes })
 }
 
 fn add_change_attributes(

@@ -8,7 +8,7 @@ use clap::Args;
 use docker_api::{CheckedNode, NetworkCheck, NetworkCheckRequest, PathCounts};
 
 /// Arguments of `network check`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub(crate) struct CheckArgs {
     /// Format output: 'json'
     #[arg(short, long, value_name = "string")]
@@ -24,7 +24,7 @@ const MAX_ROWS: usize = 15;
 const MAX_FAULTS: usize = 20;
 
 /// Runs the connectivity check. Exits with status 1 if it finds a problem.
-pub(super) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> {
     let is_json = match args.format.as_deref() {
         None | Some("") => false,
         Some("json") => true,
@@ -54,7 +54,10 @@ fn format_report(check: &NetworkCheck) -> String {
         more => out.push_str(&format!("and {more} more nodes (use --format json to see all)\n")),
     }
     if check.left_out > 0 {
-        out.push_str(&format!("{} other nodes were not tested: name them to include them\n", check.left_out));
+        out.push_str(&format!(
+            "{} other nodes were not tested; pass their names as arguments to test them\n",
+            check.left_out
+        ));
     }
     out.push('\n');
     if check.faults.is_empty() {
@@ -131,7 +134,7 @@ h1     ok        ok       -           1450   ok
         let shown = format_report(&many);
         assert_eq!(shown.lines().count(), 1 + MAX_ROWS + 4, "{shown}");
         assert!(shown.ends_with(
-            "and 85 more nodes without problems\n300 other nodes were not tested: name them to include them\n\nAll nodes can reach each other.\n"
+            "and 85 more nodes without problems\n300 other nodes were not tested; pass their names as arguments to test them\n\nAll nodes can reach each other.\n"
         ));
     }
 }

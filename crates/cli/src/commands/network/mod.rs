@@ -1,6 +1,6 @@
 //! The `swarmlite network` commands, for both swarm networks and those of the local engine.
 
-mod check;
+pub(super) mod check;
 mod connect;
 mod create;
 mod ipam;

@@ -130,8 +130,8 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
     let named = flags.many::<PortSelector>("publish-rm");
     let unmatched: Vec<&PortSelector> = named.iter().filter(|named| !named.remove_from(ports)).collect();
     for named in unmatched {
-        // The error suggests a similar port to remove. Skip ports that this command adds, because they are meant to
-        // stay.
+        // If the service publishes the same port number in another form, fail and suggest removing that port. Never
+        // suggest a port that this command adds, because the user wants to keep it.
         if let Some(port) = ports.iter().find(|p| named.shares_number(p) && !added.contains(&key(p))) {
             return Err(CliError::text(format!(
                 "--publish-rm {}: the service does not publish this port, but it does publish {port}; to remove that port, specify it exactly",
@@ -148,7 +148,7 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
             None => ports.push(new),
             Some(port) if new.host_ips.is_empty() && !port.host_ips.is_empty() => {
                 return Err(CliError::text(format!(
-                    "--publish-add {}: the port is bound to {}; to open it on all addresses, also pass it to --publish-rm",
+                    "--publish-add {}: the port is bound to {}; to open it on all addresses, also pass the port to --publish-rm",
                     opts::long_form(port),
                     opts::host_prefixes(port).join(", ")
                 )));

@@ -169,7 +169,7 @@ pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), C
     let record = DeploymentRecord::read(ctx, &args.stack).await?.unwrap_or_default();
     let none = || {
         CliError::text(format!(
-            "no previous deployment of stack {0} is recorded: `swarmlite stack deploy` has not changed it",
+            "no previous deployment of stack {0} is recorded: `swarmlite stack deploy` has not updated the stack",
             args.stack
         ))
     };
@@ -494,7 +494,7 @@ impl<'a> Deployment<'a> {
             || !has_subnets
         {
             self.ctx.note(format_args!(
-                    "Note: network {} differs from the Compose file and was not updated: remove it first to apply the change",
+                    "Note: network {} differs from the Compose file and was not updated: remove the network first to apply the change",
                     network.name
                 ));
         }
@@ -514,7 +514,8 @@ impl<'a> Deployment<'a> {
             let drivers = existing.entry(&mount.source).or_default();
             drivers.push(driver(mount));
             drivers.dedup();
-            // Two distinct drivers are enough: at least one of them differs from any new driver.
+            // The check below only asks whether some existing driver differs from the driver in the file. Keeping two
+            // distinct drivers is enough for that, because they cannot both be equal to it.
             drivers.truncate(2);
         }
         let is_own = |mount: &Mount| mount.volume_options.as_ref().is_some_and(|options| self.owns(&options.labels));

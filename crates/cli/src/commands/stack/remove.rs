@@ -5,6 +5,7 @@ use crate::context::{Context, each};
 use crate::error::CliError;
 use clap::Args;
 use docker_api::{Network, SecretOrConfig, Service, Task};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The interval for polling for running tasks.
@@ -29,6 +30,7 @@ pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
 async fn remove(ctx: &Context, stack: &str, detach: bool) -> Result<(), CliError> {
     let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;
     services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    let mut remaining_services: BTreeSet<String> = services.iter().map(|service| service.id.clone()).collect();
     let mut objects: Vec<(&str, String, String)> =
         services.into_iter().map(|service| ("service", service.spec.name, service.id)).collect();
     for kind in ["secret", "config"] {
@@ -45,10 +47,13 @@ async fn remove(ctx: &Context, stack: &str, detach: bool) -> Result<(), CliError
     let removed = each!(ctx, &objects, async |(kind, name, id): &(&str, String, String)| {
         ctx.line(format!("Removing {kind} {name}"))?;
         let failed = |error| CliError::text(format!("failed to remove {kind} {name}: {error}"));
-        ctx.client.delete(&format!("/{kind}s/{id}"), &[]).await.map_err(failed)
+        ctx.client.delete(&format!("/{kind}s/{id}"), &[]).await.map_err(failed)?;
+        remaining_services.remove(id);
+        Ok::<_, CliError>(())
     });
-    while !detach && list_in_stack::<Task>(ctx, "/tasks", stack).await?.iter().any(|task| is_alive(&task.status.state))
-    {
+    // The tasks of a service that could not be removed keep running, so do not wait for them.
+    let is_stopping = |task: &Task| is_alive(&task.status.state) && !remaining_services.contains(&task.service_id);
+    while !detach && list_in_stack::<Task>(ctx, "/tasks", stack).await?.iter().any(is_stopping) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     removed

@@ -94,6 +94,7 @@ fn every_field_maps_to_the_create_body() {
         swap_bytes: Some(4),
         memory_swappiness: Some(0),
         memory_reservation_bytes: 8,
+        rotates_logs: false,
         log_driver: Some(LogDriver { name: text("json-file"), options: [(text("max-size"), text("1m"))].into() }),
         ports: vec![
             PortConfig {

@@ -13,7 +13,8 @@ use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
 
 /// The commands that cannot run in a test, by their first words, with the reason. Every other command is run.
-const EXCEPTIONS: [(&str, &str); 8] = [
+const EXCEPTIONS: [(&str, &str); 9] = [
+    ("swarmlite node add ", "needs machines with systemd; the package test runs it"),
     ("cargo install ", "makes a release build from crates.io; the binary under test is used instead"),
     ("cargo xtask package", "makes a release build"),
     ("apt install ", "installs packages on the host"),
@@ -155,7 +156,8 @@ impl<'a> Reader<'a> {
         }
         log_step(command);
         let (command, expected) = (self.replace_samples(command), self.replace_samples(documented));
-        // A listing shows a state that the swarm reaches asynchronously. Other commands get one attempt.
+        // Retry `ls` and `ps` commands, because they show a state that the swarm reaches asynchronously. Other commands
+        // get one attempt.
         let is_listing = command.split(' ').any(|word| word == "ls" || word == "ps");
         let printed = if is_listing {
             wait::until("the listing matches the page", TIMEOUT, || self.check(host, &command, &expected)).await?

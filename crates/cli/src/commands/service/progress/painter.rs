@@ -1,9 +1,8 @@
 //! Renders progress lines. On a terminal they are redrawn in place; otherwise each change is printed as a new line.
 
 use super::ProgressLines;
+use crate::format::progress_bar;
 
-/// Width of a bar between its brackets.
-const BAR_WIDTH: u64 = 50;
 /// The width of the longest state, so that the bars line up.
 const STATE_WIDTH: usize = 9;
 
@@ -35,7 +34,7 @@ impl Painter {
         let mut out = if self.painted > 0 { format!("\x1b[{}A", self.painted) } else { String::new() };
         for name in &lines.names {
             let line = &lines.lines[name];
-            let bar = line.step.map(|(done, total)| bar(done, total)).unwrap_or_default();
+            let bar = line.step.map(|(done, total)| progress_bar(done, total)).unwrap_or_default();
             let width = if line.step.is_some() { STATE_WIDTH } else { 0 };
             out.push_str(&format!("\x1b[2K\r{}{:width$}{bar}\n", prefix(name), line.text));
         }
@@ -48,12 +47,4 @@ impl Painter {
 
 fn prefix(name: &str) -> String {
     if name.is_empty() { String::new() } else { format!("{name}: ") }
-}
-
-/// Formats a bar such as `[=====>     ]`.
-fn bar(done: u64, total: u64) -> String {
-    let filled = (BAR_WIDTH * done).checked_div(total).map_or(BAR_WIDTH, |filled| filled.min(BAR_WIDTH));
-    let arrow = if filled < BAR_WIDTH { ">" } else { "" };
-    let width = BAR_WIDTH as usize;
-    format!(" [{:width$}]", format!("{}{arrow}", "=".repeat(filled as usize)))
 }

@@ -1,0 +1,80 @@
+//! Watches the free space on the engine's disks.
+
+use crate::AgentContext;
+use engine::DiskSpace;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the disks are measured.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
+/// The lower limit of a disk's [`reserve`]. If a fifth of the disk's size is smaller, that is the lower limit instead.
+const MIN_RESERVE_BYTES: u64 = 512 << 20;
+/// The upper limit of a disk's [`reserve`].
+const MAX_RESERVE_BYTES: u64 = 5 << 30;
+
+/// Returns the free space below which a disk is nearly full: 5% of the disk's size, within the limits above.
+fn reserve(disk: DiskSpace) -> u64 {
+    (disk.total_bytes / 20).clamp(MIN_RESERVE_BYTES.min(disk.total_bytes / 5), MAX_RESERVE_BYTES)
+}
+
+/// Returns whether a disk is nearly full. It stays so until 1.5 times the reserve is free, so that a disk near the
+/// threshold does not cause a report to the managers with every measurement.
+fn is_full(disk: DiskSpace, was_full: bool) -> bool {
+    let reserve = reserve(disk);
+    disk.free_bytes < if was_full { reserve + reserve / 2 } else { reserve }
+}
+
+/// Returns whether a disk has so little space that unused images should be removed early.
+fn is_low(disk: DiskSpace) -> bool {
+    disk.free_bytes < 3 * reserve(disk)
+}
+
+/// Measures the disks, and returns whether any of them is under pressure.
+pub(crate) async fn is_under_pressure(context: &AgentContext) -> bool {
+    context.engine.disk_space().await.is_ok_and(|disks| disks.into_iter().any(is_low))
+}
+
+/// Keeps `AgentContext::disk_full` up to date until the agent stops.
+pub(crate) async fn watch(context: Arc<AgentContext>) {
+    loop {
+        // While the engine does not respond, the last result stays in effect.
+        if let Ok(disks) = context.engine.disk_space().await {
+            let was_full = *context.disk_full.borrow();
+            let full = disks.into_iter().find(|disk| is_full(*disk, was_full));
+            if full.is_some() != was_full {
+                match full {
+                    Some(disk) => tracing::warn!(
+                        "the container engine's disk is nearly full ({} MiB free): this node gets no new tasks until you free some space",
+                        disk.free_bytes >> 20
+                    ),
+                    None => tracing::info!("the container engine's disk has enough free space again"),
+                }
+                context.disk_full.send_replace(full.is_some());
+            }
+        }
+        tokio::time::sleep(MEASURE_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thresholds_suit_the_size_of_the_disk() {
+        // The sizes are in MiB. The results are: becomes full, stays full, is under pressure.
+        for (total, free, expected) in [
+            (40_000, 1_999, (true, true, true)),
+            (40_000, 2_500, (false, true, true)),
+            (40_000, 3_000, (false, false, true)),
+            (40_000, 6_000, (false, false, false)),
+            (10_000_000, 20_000, (false, false, false)),
+            (10_000_000, 5_000, (true, true, true)),
+            (4_000, 500, (true, true, true)),
+            (500, 400, (false, false, false)),
+        ] {
+            let disk = DiskSpace { total_bytes: total << 20, free_bytes: free << 20 };
+            assert_eq!((is_full(disk, false), is_full(disk, true), is_low(disk)), expected, "{free} of {total}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Pulls images, records those that are new to the node, and removes them once the swarm no longer needs them.
+//!
+//! Every removal follows a manager's confirmation, so a node without a session, or with a manager of an earlier
+//! release, removes nothing. An image that is missing from the records is never removed, so losing them is safe.
+
+mod records;
+
+use crate::handle::WorkerHandle;
+use crate::{AgentContext, disk, names};
+use engine::EngineError;
+use parking_lot::Mutex;
+use records::{PRESSURE_GRACE_PERIOD, Records};
+use rpc::proto::dispatcher::CheckImagesRequest;
+use rpc::proto::dispatcher::dispatcher_client::DispatcherClient;
+use seams::Disk;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tonic::transport::Channel;
+
+/// How often the records are compared with the node's tasks.
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a manager is asked while nothing changes on the node.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// Timeout for a manager's response.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a manager's response is valid, counted from the request. No image removal starts after this time.
+const RESPONSE_TTL: Duration = Duration::from_secs(15);
+
+/// The images that the swarm pulled onto this node.
+pub(crate) struct PulledImages {
+    records: Mutex<Records>,
+    /// Pulls share this lock, and a removal holds it exclusively.
+    engine_access: tokio::sync::RwLock<()>,
+    /// Serializes writes to the file.
+    file_access: tokio::sync::Mutex<()>,
+}
+
+/// Returns the path of the file with the records.
+fn file_path(state_file: &Path) -> PathBuf {
+    state_file.with_extension("images")
+}
+
+/// Deletes the records, so that a swarm that the node joins later does not remove the images.
+pub(crate) async fn forget_all(disk: &dyn Disk, state_file: &Path) -> std::io::Result<()> {
+    disk.remove(&file_path(state_file)).await
+}
+
+impl PulledImages {
+    /// Reads the saved records. An unreadable file counts as empty.
+    pub(crate) async fn read(disk: &dyn Disk, state_file: &Path) -> PulledImages {
+        let path = file_path(state_file);
+        let read = disk.read(&path).await.and_then(|bytes| {
+            bytes
+                .map_or(Ok(Records::default()), |bytes| model::persisted::decode(&bytes).map_err(std::io::Error::other))
+        });
+        let records = read.unwrap_or_else(|error| {
+            tracing::warn!("failed to read {}, so the images in it will not be cleaned up: {error}", path.display());
+            Records::default()
+        });
+        PulledImages {
+            records: Mutex::new(records),
+            engine_access: tokio::sync::RwLock::new(()),
+            file_access: tokio::sync::Mutex::new(()),
+        }
+    }
+}
+
+/// Saves the records. A failure must not stop tasks, and the next change saves them again.
+async fn save(context: &AgentContext) {
+    let _writing = context.images.file_access.lock().await;
+    // Encoding plain data cannot fail.
+    let bytes = rmp_serde::to_vec_named(&*context.images.records.lock()).unwrap_or_default();
+    let path = file_path(&context.config.state_file);
+    if let Err(error) = context.env.disk.write_atomic(&path, bytes.into(), 0o600).await {
+        tracing::warn!("failed to record the pulled images in {}: {error}", path.display());
+    }
+}
+
+// === Pulls ===
+
+/// Pulls an image, and records it if the node did not have it.
+pub(crate) async fn pull(context: &AgentContext, reference: &str, auth: Option<&str>) -> Result<(), EngineError> {
+    let AgentContext { engine, images, config, .. } = context;
+    if config.shares_engine() {
+        return engine.pull(reference, auth).await;
+    }
+    let _pulling = images.engine_access.read().await;
+    // `before` has the engine's images before the pull. It is `None` if the result must not be recorded.
+    let before = match engine.image(reference).await {
+        Err(error) if error.is_unavailable() => return Err(error),
+        // The pull reports an invalid reference itself.
+        Err(_) => None,
+        // The swarm did not create this name, so it must keep whichever image the name refers to after the pull.
+        Ok(Some(image)) if !images.records.lock().contains(&image.id) => None,
+        // Pulling a digest always yields the same image, so there is no need to list the others.
+        Ok(Some(image)) if reference.contains('@') => Some([(image.id, image.references)].into()),
+        Ok(_) => engine.images().await.ok(),
+    };
+    engine.pull(reference, auth).await?;
+    if let Some(before) = before
+        && let Ok(Some(image)) = engine.image(reference).await
+    {
+        let changed = images.records.lock().add(reference, &image, before.get(&image.id));
+        if changed {
+            save(context).await;
+        }
+    }
+    Ok(())
+}
+
+// === Cleanup ===
+
+/// Removes unused images for as long as the session lasts.
+pub(crate) async fn clean_up(
+    context: &AgentContext,
+    worker: &WorkerHandle,
+    mut client: DispatcherClient<Channel>,
+    session_id: &str,
+) -> Infallible {
+    let records = &context.images.records;
+    let (mut checked_keys, mut checked_at, mut grace) = (BTreeSet::new(), Instant::now(), None);
+    loop {
+        tokio::time::sleep(SCAN_INTERVAL).await;
+        if context.config.shares_engine() || records.lock().is_empty() {
+            continue;
+        }
+        let keys = records.lock().mark_used(&worker.image_keys());
+        if keys.is_empty() {
+            checked_keys.clear();
+            continue;
+        }
+        let is_low = grace.is_some() && disk::is_under_pressure(context).await;
+        let interval = if is_low { PRESSURE_GRACE_PERIOD } else { CHECK_INTERVAL };
+        let is_due = grace.is_some_and(|grace| records.lock().next_removal(grace, is_low, Instant::now()).is_some());
+        if !is_due && keys == checked_keys && checked_at.elapsed() < interval {
+            continue;
+        }
+        let request = CheckImagesRequest { session_id: session_id.to_owned(), keys: keys.iter().cloned().collect() };
+        (checked_keys, checked_at, grace) = (keys, Instant::now(), None);
+        let Ok(Ok(response)) = timeout(CHECK_TIMEOUT, client.check_images(request)).await else {
+            tracing::debug!("keeping all images, because no manager confirmed which are needed");
+            continue;
+        };
+        let response = response.into_inner();
+        let needed = BTreeSet::from_iter(response.needed);
+        grace = Some(Duration::from_millis(response.grace_period_ms)).filter(|grace| !grace.is_zero());
+        let unused = if grace.is_some() { &checked_keys - &needed } else { BTreeSet::new() };
+        records.lock().mark_unused(&unused, Instant::now());
+        if let Some(grace) = grace {
+            remove_due(context, worker, grace, checked_at + RESPONSE_TTL).await;
+        }
+    }
+}
+
+/// Removes images until none is due, a pull is in progress, or the deadline has passed.
+async fn remove_due(context: &AgentContext, worker: &WorkerHandle, grace: Duration, deadline: Instant) {
+    let images = &context.images;
+    loop {
+        let is_low = disk::is_under_pressure(context).await;
+        let next = images.records.lock().next_removal(grace, is_low, Instant::now());
+        let Some(id) = next.filter(|_| Instant::now() < deadline) else { return };
+        // Waiting for the lock would hold up new pulls behind a slow one.
+        let Ok(_removing) = images.engine_access.try_write() else { return };
+        let is_gone = remove(context, worker, &id).await.unwrap_or_else(|error| {
+            tracing::info!(image = id, "keeping an image that the swarm no longer needs: {error}");
+            false
+        });
+        if is_gone {
+            images.records.lock().forget(&id);
+            save(context).await;
+        } else {
+            images.records.lock().postpone(&id);
+        }
+    }
+}
+
+/// Removes one image, unless something needs it after all. Returns whether it is gone.
+async fn remove(context: &AgentContext, worker: &WorkerHandle, id: &str) -> Result<bool, EngineError> {
+    let AgentContext { engine, images, config, .. } = context;
+    let Some(image) = engine.image(id).await? else { return Ok(true) };
+    let is_of_other_node = |container: &engine::ContainerSummary| {
+        container.labels.get(names::NODE_LABEL).is_some_and(|node| node != config.node_id.as_str())
+            && !names::has_copied_labels(&container.name, &container.labels)
+    };
+    if engine.list(names::NODE_LABEL).await?.iter().any(is_of_other_node) {
+        return Err(EngineError::Conflict("the engine also has containers of another node".into()));
+    }
+    // A task that has arrived since the manager responded may be between its pull and its container's creation.
+    images.records.lock().mark_used(&worker.image_keys());
+    if !images.records.lock().may_remove(&image) {
+        return Ok(false);
+    }
+    engine.image_remove(&image).await?;
+    tracing::info!(image = id, references = ?image.references, "removed an unused image");
+    Ok(true)
+}

@@ -1,0 +1,160 @@
+//! The records of the images that the swarm pulled, and the decision which of them to remove. This module does no I/O.
+
+use engine::ImageState;
+use model::image_key;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Maximum number of recorded images. Further images are not recorded, and therefore never removed.
+const MAX_IMAGES: usize = 4096;
+/// The grace period under disk pressure, unless the policy's is shorter.
+pub(super) const PRESSURE_GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+/// The images that the swarm pulled, by image ID.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub(super) struct Records(BTreeMap<String, Record>);
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+struct Record {
+    /// The references that the swarm's pulls gave to the image. Any other reference is a user's.
+    references: BTreeSet<String>,
+    /// The keys of the tags that it was last pulled for. The engine drops the tag of a `name:tag@digest` reference,
+    /// but the record of a stack can name the image by that tag alone.
+    tags: BTreeSet<String>,
+    /// When a manager first confirmed that nothing needs the image. The grace period starts again after a restart.
+    #[serde(skip)]
+    unused_since: Option<Instant>,
+}
+
+impl Record {
+    fn keys(&self, id: &str) -> impl Iterator<Item = String> {
+        self.references.iter().map(|name| image_key(name)).chain(self.tags.iter().cloned()).chain([id.to_owned()])
+    }
+}
+
+impl Records {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn contains(&self, id: &str) -> bool {
+        self.0.contains_key(id)
+    }
+
+    /// Records that pulling `reference` resulted in `image`. `before` has the references that the image had before the
+    /// pull, and is `None` if the engine did not have it. Returns whether the records must be saved.
+    pub(super) fn add(&mut self, reference: &str, image: &ImageState, before: Option<&BTreeSet<String>>) -> bool {
+        let tag = image_key(reference.split('@').next().unwrap_or(reference));
+        let mut changed = false;
+        // The tag may have moved here from an older image.
+        for (_, other) in self.0.iter_mut().filter(|(id, _)| **id != image.id) {
+            changed |= other.tags.remove(&tag);
+            image.references.iter().for_each(|name| changed |= other.references.remove(name));
+        }
+        if self.contains(&image.id) || before.is_none() && self.0.len() < MAX_IMAGES {
+            let record = self.0.entry(image.id.clone()).or_default();
+            for name in image.references.iter().filter(|name| before.is_none_or(|known| !known.contains(*name))) {
+                changed |= record.references.insert(name.clone());
+            }
+            changed |= record.tags.insert(tag);
+            record.unused_since = None;
+        }
+        changed
+    }
+
+    pub(super) fn forget(&mut self, id: &str) {
+        self.0.remove(id);
+    }
+
+    /// Starts the grace period of an image again.
+    pub(super) fn postpone(&mut self, id: &str) {
+        self.0.get_mut(id).into_iter().for_each(|record| record.unused_since = None);
+    }
+
+    /// Marks the images that have one of the `needed` keys as used, and returns the keys of all others.
+    pub(super) fn mark_used(&mut self, needed: &BTreeSet<String>) -> BTreeSet<String> {
+        let mut others = BTreeSet::new();
+        for (id, record) in &mut self.0 {
+            if record.keys(id).any(|key| needed.contains(&key)) {
+                record.unused_since = None;
+            } else {
+                others.extend(record.keys(id));
+            }
+        }
+        others
+    }
+
+    /// Starts the grace period of the images whose keys are all `unused`, and cancels that of all others.
+    pub(super) fn mark_unused(&mut self, unused: &BTreeSet<String>, now: Instant) {
+        for (id, record) in &mut self.0 {
+            let is_unused = record.keys(id).all(|key| unused.contains(&key));
+            record.unused_since = is_unused.then(|| record.unused_since.unwrap_or(now));
+        }
+    }
+
+    /// Returns the ID of the image to remove next: the least recently used one, if its grace period is over.
+    pub(super) fn next_removal(&self, grace: Duration, is_under_pressure: bool, now: Instant) -> Option<String> {
+        let grace = if is_under_pressure { grace.min(PRESSURE_GRACE_PERIOD) } else { grace };
+        let (since, id) = self.0.iter().filter_map(|(id, record)| Some((record.unused_since?, id))).min()?;
+        (now.saturating_duration_since(since) >= grace).then(|| id.clone())
+    }
+
+    /// Returns true if the image is still unused, and has no reference that a user added.
+    pub(super) fn may_remove(&self, image: &ImageState) -> bool {
+        self.0.get(&image.id).is_some_and(|r| r.unused_since.is_some() && image.references.is_subset(&r.references))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn set(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    fn image(id: &str, references: &[&str]) -> ImageState {
+        ImageState { id: id.into(), references: set(references) }
+    }
+
+    fn mark(records: &mut Records, needed: &[&str], now: Instant) {
+        let unused = records.mark_used(&set(needed));
+        records.mark_unused(&unused, now);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn least_recently_used_image_goes_first() {
+        let (mut records, start) = (Records::default(), Instant::now());
+        records.add("app:1", &image("a", &["app:1"]), None);
+        records.add("app:2", &image("b", &["app:2"]), None);
+        mark(&mut records, &["app:1"], start);
+        mark(&mut records, &[], start + PRESSURE_GRACE_PERIOD);
+        assert_eq!(records.next_removal(HOUR, true, start), None);
+        assert_eq!(records.next_removal(HOUR, false, start + HOUR / 2), None);
+        assert_eq!(records.next_removal(HOUR, true, start + HOUR / 2).as_deref(), Some("b"));
+        mark(&mut records, &["app:2"], start + HOUR);
+        assert_eq!(records.next_removal(HOUR, false, start + HOUR * 2).as_deref(), Some("a"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn moved_tag_keeps_only_the_newest_image() {
+        let mut records = Records::default();
+        records.add("app", &image("old", &["app:latest", "app@sha256:1"]), None);
+        records.add("app", &image("new", &["app:latest", "app@sha256:2"]), None);
+        mark(&mut records, &["app:latest"], Instant::now());
+        assert!(records.may_remove(&image("old", &["app@sha256:1"])));
+        assert!(!records.may_remove(&image("old", &["app@sha256:1", "mine:1"])), "a user tagged it");
+        assert!(!records.may_remove(&image("new", &["app:latest", "app@sha256:2"])));
+    }
+
+    #[test]
+    fn image_that_existed_under_another_name_is_not_recorded() {
+        let mut records = Records::default();
+        assert!(!records.add("app:1", &image("a", &["app:1"]), Some(&set(&[]))));
+        assert!(records.is_empty());
+    }
+}

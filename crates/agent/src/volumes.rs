@@ -1,0 +1,262 @@
+//! Handles managers' requests about this node's volumes: measuring, moving, backing up, restoring and removing them.
+//!
+//! Requests and their errors are never logged here, because they may contain credentials or a command's output.
+
+mod command;
+mod fences;
+mod sizes;
+mod transfer;
+
+use crate::names;
+use crate::requests::{RequestContext, RequestLimiter};
+use engine::staging::{self, StagingOutcome};
+use engine::{Engine, NewBackup, RepositoryAccess, VolumeUser, VolumeWork};
+use model::{
+    BackupPass, CopyPass, RegistryAuth, TaskState, TransferProgress, VolumeCall, VolumeFailure, VolumeName,
+    VolumeRequest, VolumeResponse, VolumeUsage, persisted,
+};
+use seams::Tasks;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Maximum number of concurrent volume calls. They do not count against the limit for exec calls.
+const MAX_CALLS: usize = 64;
+/// Maximum number of calls beyond `MAX_CALLS` that can be sent an error response concurrently.
+const MAX_REJECTIONS: usize = 16;
+/// Maximum number of concurrent calls that are not part of an operation, so that they cannot keep operations waiting.
+const MAX_QUERIES: usize = 32;
+/// The interval between progress messages.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The time limit for pulling all images of a request.
+const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// The directory beside the agent's state file in which restic caches the metadata of backup repositories.
+const CACHE_DIR: &str = "restic-cache";
+
+/// The state of volume calls, which successive sessions share.
+pub(crate) struct VolumeCalls {
+    pub(crate) limiter: RequestLimiter,
+    queries: Semaphore,
+    fences: fences::Fences,
+    sizes: Arc<sizes::Sizes>,
+}
+
+// === impl VolumeCalls ===
+
+impl VolumeCalls {
+    /// Returns the initial state. Measurements of volumes run in `tasks`.
+    pub(crate) fn new(tasks: Tasks) -> VolumeCalls {
+        VolumeCalls {
+            limiter: RequestLimiter::new(MAX_CALLS, MAX_REJECTIONS),
+            queries: Semaphore::new(MAX_QUERIES),
+            fences: fences::Fences::default(),
+            sizes: Arc::new(sizes::Sizes::new(tasks)),
+        }
+    }
+}
+
+/// Returns the error for a call that exceeds a concurrency limit.
+pub(crate) fn too_many_calls() -> VolumeFailure {
+    VolumeFailure::transient("the node is handling too many volume requests; try again later")
+}
+
+/// Runs an encoded [`VolumeCall`], and passes its progress to `report` every second. Dropping the future cancels it.
+pub(crate) async fn serve(
+    node: &RequestContext,
+    encoded: &[u8],
+    report: impl Fn(TransferProgress),
+) -> Result<VolumeResponse, VolumeFailure> {
+    let VolumeCall { fence, request } = persisted::decode(encoded)
+        .map_err(|_| VolumeFailure::permanent("the node does not support this volume request; upgrade the node"))?;
+    let volumes = named_volumes(&request);
+    volumes.iter().try_for_each(|name| engine::check_volume_name(name))?;
+    let (volume, done_bytes) = (volumes.first().copied().cloned(), Arc::new(AtomicU64::new(0)));
+    let calls = &node.context.volume_calls;
+    let run = async {
+        // A progress query must not cancel the request that it asks about.
+        let Some(fence) = fence.filter(|_| !matches!(request, VolumeRequest::Progress { .. })) else {
+            let _permit = calls.queries.try_acquire().map_err(|_| too_many_calls())?;
+            return execute(node, request, &VolumeWork::new(Arc::clone(&done_bytes), ())).await;
+        };
+        let run = |work| async move { execute(node, request, &work).await };
+        calls.fences.run(fence, volume.clone(), Arc::clone(&done_bytes), run).await
+    };
+    let mut run = Box::pin(run);
+    loop {
+        match tokio::time::timeout(PROGRESS_INTERVAL, &mut run).await {
+            Ok(result) => return result,
+            Err(_) => {
+                report(TransferProgress { volume: volume.clone(), done_bytes: done_bytes.load(Ordering::Relaxed) });
+            }
+        }
+    }
+}
+
+/// Returns the volumes that a request names, starting with the one that its progress refers to.
+fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
+    use VolumeRequest as R;
+    match request {
+        R::Progress { .. } | R::Pull { .. } | R::RunCommand { .. } => Vec::new(),
+        R::Inspect { volumes, .. } => volumes.iter().collect(),
+        R::Stage { volume, staging, .. } | R::Discard { volume, staging, .. } => vec![volume, staging],
+        R::Activate { volume, staging } => vec![volume, &staging.name],
+        R::Receive { staging, .. } | R::Restore { staging, .. } => vec![&staging.name],
+        R::Send { volume, .. }
+        | R::Remove { volume }
+        | R::Backup { volume, .. }
+        | R::ListBackups { volume, .. }
+        | R::ExpireBackups { volume, .. } => vec![volume],
+    }
+}
+
+async fn execute(
+    node: &RequestContext,
+    request: VolumeRequest,
+    work: &VolumeWork,
+) -> Result<VolumeResponse, VolumeFailure> {
+    let context = &*node.context;
+    let (engine, calls) = (&*context.engine, &context.volume_calls);
+    let cache_dir = &context.config.state_file.with_file_name(CACHE_DIR);
+    let done = |()| VolumeResponse::Done;
+    match request {
+        VolumeRequest::Inspect { volumes, allow_cached } => inspect(node, volumes, allow_cached).await,
+        VolumeRequest::Progress { operation } => Ok(VolumeResponse::Progress(calls.fences.progress(&operation))),
+        VolumeRequest::Pull { images } => pull(context, &images).await.map(done),
+        VolumeRequest::Stage { volume, staging, labels, required_bytes } => {
+            staging::stage(engine, &volume, &staging, &labels, required_bytes, work).await.map(VolumeResponse::Staged)
+        }
+        VolumeRequest::Send { volume, pass, channel } => {
+            if pass == CopyPass::Final {
+                check_no_writers(engine, &volume).await?;
+            }
+            let mut connection = transfer::Connection::open(&*context.connector, &channel).await?;
+            let watchdog = connection.watchdog(work);
+            let sent = watchdog.run(engine.volume_send(&volume, pass, &mut connection.stream, work)).await;
+            connection.close().await;
+            let bytes = sent?;
+            // A container that started meanwhile would go on writing to the copy that is about to become stale.
+            if pass == CopyPass::Final {
+                check_no_writers(engine, &volume).await?;
+            }
+            Ok(VolumeResponse::Transferred { bytes })
+        }
+        VolumeRequest::Receive { staging, channel } => {
+            staging::verify(engine, &staging).await?;
+            let mut connection = transfer::Connection::open(&*context.connector, &channel).await?;
+            let watchdog = connection.watchdog(work);
+            let received = watchdog.run(engine.volume_receive(&staging.name, &mut connection.stream, work)).await;
+            connection.close().await;
+            Ok(VolumeResponse::Transferred { bytes: received? })
+        }
+        VolumeRequest::Activate { volume, staging } => {
+            let outcome = staging::activate(engine, &volume, &staging, work).await;
+            calls.sizes.forget(&volume);
+            outcome.map(staging_response)
+        }
+        VolumeRequest::Discard { volume, staging, directory_id } => {
+            staging::discard(engine, &volume, &staging, directory_id.as_deref(), work).await.map(staging_response)
+        }
+        VolumeRequest::Remove { volume } => remove(node, &volume).await.map(done),
+        VolumeRequest::RunCommand { task, command } => command::run(node, &task, command).await.map(done),
+        VolumeRequest::Backup { volume, repository, swarm, pass, time, create_repository } => {
+            if pass == BackupPass::Stopped {
+                check_no_writers(engine, &volume).await?;
+            }
+            let access = RepositoryAccess { repository: &repository, cache_dir };
+            let new = NewBackup { volume, swarm, time, pass, create_repository };
+            engine.volume_back_up(access, &new, work).await.map(VolumeResponse::BackedUp)
+        }
+        VolumeRequest::ListBackups { volume, repository } => {
+            let access = RepositoryAccess { repository: &repository, cache_dir };
+            engine.volume_backups(access, &volume).await.map(VolumeResponse::Backups)
+        }
+        VolumeRequest::Restore { staging, repository, backup } => {
+            staging::verify(engine, &staging).await?;
+            let access = RepositoryAccess { repository: &repository, cache_dir };
+            engine.volume_restore(access, &backup, &staging.name, work).await?;
+            Ok(VolumeResponse::Transferred { bytes: backup.bytes.unwrap_or(work.done_bytes()) })
+        }
+        VolumeRequest::ExpireBackups { volume, repository, swarm, retention } => {
+            let access = RepositoryAccess { repository: &repository, cache_dir };
+            engine.volume_expire_backups(access, &volume, &swarm, retention).await.map(done)
+        }
+    }
+}
+
+fn staging_response(outcome: StagingOutcome) -> VolumeResponse {
+    VolumeResponse::Staging { activated: outcome.activated, has_replaced_data: outcome.has_replaced_data }
+}
+
+async fn inspect(
+    node: &RequestContext,
+    names: Vec<VolumeName>,
+    allow_cached: bool,
+) -> Result<VolumeResponse, VolumeFailure> {
+    let (engine, sizes) = (&node.context.engine, &node.context.volume_calls.sizes);
+    let free_bytes = engine.volume_free_bytes().await?;
+    let mut volumes = BTreeMap::new();
+    for name in names {
+        let Some(state) = engine.volume(&name).await? else { continue };
+        let size = sizes.get(engine, &name, allow_cached).await?;
+        let (labels, unsupported) = (state.labels, state.unsupported);
+        volumes.insert(name, VolumeUsage { bytes: size.bytes, files: size.files, labels, unsupported });
+    }
+    Ok(VolumeResponse::Usage { volumes, free_bytes })
+}
+
+/// Pulls every image, and returns the first error.
+async fn pull(context: &crate::AgentContext, images: &[(String, Option<RegistryAuth>)]) -> Result<(), VolumeFailure> {
+    let pull_all = async {
+        let mut result = Ok(());
+        for (image, auth) in images {
+            result = result.and(crate::images::pull(context, image, auth.as_ref().map(|auth| auth.0.as_str())).await);
+        }
+        result.map_err(VolumeFailure::from)
+    };
+    let too_slow = |_| VolumeFailure::permanent(format!("failed to pull the images within {PULL_TIMEOUT:?}"));
+    tokio::time::timeout(PULL_TIMEOUT, pull_all).await.map_err(too_slow)?
+}
+
+/// Fails if a running container can write to the volume.
+async fn check_no_writers(engine: &dyn Engine, volume: &VolumeName) -> Result<(), VolumeFailure> {
+    match engine.volume_users(volume).await?.iter().find(|user| user.can_write && user.is_running()) {
+        None => Ok(()),
+        Some(user) => Err(VolumeFailure::permanent(format!(
+            "cannot take a consistent copy of volume {volume}: the running container {} can write to it; stop the \
+             container and try again",
+            user.container.name
+        ))),
+    }
+}
+
+/// Removes a volume. The engine refuses that while any container refers to it, so this first removes the containers
+/// that ended tasks have left behind. It removes nothing if another container uses the volume.
+async fn remove(node: &RequestContext, volume: &VolumeName) -> Result<(), VolumeFailure> {
+    let engine = &node.context.engine;
+    let users = engine.volume_users(volume).await?;
+    for user in &users {
+        check_removable(node, volume, user)?;
+    }
+    for user in &users {
+        engine.remove(&user.container.id).await?;
+    }
+    node.context.volume_calls.sizes.forget(volume);
+    engine.volume_remove(volume).await
+}
+
+fn check_removable(node: &RequestContext, volume: &VolumeName, user: &VolumeUser) -> Result<(), VolumeFailure> {
+    let name = &user.container.name;
+    let Some(task) = names::task_of(name, &user.container.labels, &node.context.config.node_id) else {
+        return Err(VolumeFailure::permanent(format!(
+            "cannot remove volume {volume}: container {name} uses it; remove the container and try again"
+        )));
+    };
+    if user.is_running() || node.worker.task(&task).is_some_and(|task| task.status.state <= TaskState::Running) {
+        return Err(VolumeFailure::transient(format!(
+            "cannot remove volume {volume}: the task of container {name} still uses it; try again when it has stopped"
+        )));
+    }
+    Ok(())
+}

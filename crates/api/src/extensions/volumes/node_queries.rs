@@ -1,0 +1,127 @@
+//! Asks nodes for what the store does not have: the sizes of copies and the progress of operations. A node that does not
+//! respond in time leaves a value unknown, and never fails the request.
+
+use crate::Api;
+use crate::convert::{self, CopySizes};
+use docker_api::GoDuration;
+use futures::{StreamExt as _, stream};
+use model::{
+    Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName, VolumeOperation, VolumeOperationId,
+    VolumeRequest, VolumeResponse, VolumeUsage,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use store::Snapshot;
+use tokio::time::{sleep, timeout};
+
+/// The time that all nodes together have to report sizes.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that all nodes together have to report progress.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of concurrent calls to nodes for one API request.
+pub(super) const CONCURRENT_CALLS_MAX: usize = 64;
+
+/// Returns whether the node can answer requests about volumes.
+pub(super) fn is_available(node: &Node) -> bool {
+    node.status.state == NodeState::Ready && node.supports_volumes()
+}
+
+/// Sends a request to a node. The error states the cause, but does not name the node.
+pub(super) async fn call(
+    api: &Api,
+    state: &Snapshot,
+    id: &NodeId,
+    request: VolumeRequest,
+    limit: Duration,
+) -> Result<VolumeResponse, String> {
+    if !state.node(id).is_some_and(|node| is_available(node)) {
+        return Err("the node is not ready, or runs an older release".into());
+    }
+    match timeout(limit, api.deps().swarm.call_volume(id, request)).await {
+        Ok(result) => result.map_err(|failure| failure.message),
+        Err(_) => Err(format!("the node did not respond within {}", GoDuration::from(limit))),
+    }
+}
+
+/// Returns the usage of those volumes that exist on the node, and the node's free disk space in bytes.
+pub(super) async fn inspect(
+    api: &Api,
+    state: &Snapshot,
+    node: &NodeId,
+    volumes: Vec<VolumeName>,
+    limit: Duration,
+) -> Result<(BTreeMap<VolumeName, VolumeUsage>, u64), String> {
+    match call(api, state, node, VolumeRequest::Inspect { volumes, allow_cached: true }, limit).await? {
+        VolumeResponse::Usage { volumes, free_bytes } => Ok((volumes, free_bytes)),
+        _ => Err("the node sent an unexpected response".into()),
+    }
+}
+
+/// Returns the sizes of the volumes' copies, including stale ones.
+pub(super) async fn sizes(api: &Api, state: &Snapshot, volumes: &[&Arc<Volume>]) -> CopySizes {
+    let mut by_node: BTreeMap<NodeId, Vec<VolumeName>> = BTreeMap::new();
+    for volume in volumes {
+        let copies = volume.copies.iter().map(|copy| (&copy.node, &volume.id));
+        for (node, name) in copies.chain(volume.replaced.iter().map(|copy| (&copy.node, &copy.name))) {
+            by_node.entry(node.clone()).or_default().push(name.clone());
+        }
+    }
+    let calls = by_node.into_iter().map(|(node, names)| async move {
+        let (usage, _) = inspect(api, state, &node, names, SIZE_TIMEOUT).await.ok()?;
+        Some((node, usage))
+    });
+    let mut sizes = CopySizes::new();
+    for (node, usage) in collect_within(SIZE_TIMEOUT, calls.collect()).await {
+        sizes.extend(usage.into_iter().map(|(name, usage)| ((node.clone(), name), usage.bytes)));
+    }
+    sizes
+}
+
+/// Sets `DoneBytes` in those of the operations that are copying data. An operation may occur several times.
+pub(super) async fn add_progress(api: &Api, state: &Snapshot, shown: Vec<&mut docker_api::VolumeOperation>) {
+    let mut calls = BTreeMap::new();
+    for id in shown.iter().filter_map(|operation| operation.id.parse::<VolumeOperationId>().ok()) {
+        if let Some(operation) = state.volume_operation(&id) {
+            calls.insert(id, done_bytes(api, state, operation));
+        }
+    }
+    let calls = calls.into_values().collect();
+    let done: BTreeMap<String, u64> = collect_within(PROGRESS_TIMEOUT, calls).await.into_iter().collect();
+    for operation in shown {
+        operation.done_bytes = done.get(&operation.id).copied();
+    }
+}
+
+/// Returns the operation's ID, and the bytes of all its volumes that the running pass has processed.
+async fn done_bytes(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Option<(String, u64)> {
+    if !matches!(operation.phase, OperationPhase::Copying | OperationPhase::Finalizing) {
+        return None;
+    }
+    let node =
+        if matches!(operation.kind, OperationKind::Restore { .. }) { &operation.target } else { &operation.source };
+    let request = VolumeRequest::Progress { operation: operation.id.clone() };
+    let Ok(VolumeResponse::Progress(Some(progress))) =
+        call(api, state, node.as_ref()?, request, PROGRESS_TIMEOUT).await
+    else {
+        return None;
+    };
+    // A pass handles the volumes one after another, in the order of their names. A restore reports the staging volume.
+    let current = progress.volume.as_ref();
+    let position = operation.volumes.iter().position(|(name, volume)| {
+        current == Some(name) || volume.staging.as_ref().is_some_and(|staging| current == Some(&staging.name))
+    });
+    let completed = operation.volumes.values().take(position.unwrap_or(0)).filter_map(|volume| volume.bytes);
+    Some((operation.id.to_string(), completed.fold(progress.done_bytes, u64::saturating_add)))
+}
+
+/// Runs the calls concurrently, and returns the results that arrive within `limit`.
+async fn collect_within<T>(limit: Duration, calls: Vec<impl Future<Output = Option<T>>>) -> Vec<T> {
+    let results = stream::iter(calls).buffer_unordered(CONCURRENT_CALLS_MAX).take_until(sleep(limit));
+    results.collect::<Vec<_>>().await.into_iter().flatten().collect()
+}
+
+/// Returns a node's hostname for a message.
+pub(super) fn hostname(state: &Snapshot, node: &NodeId) -> String {
+    convert::node_with_hostname(state, node, "").hostname
+}

@@ -1,0 +1,139 @@
+//! Starts, lists and cancels volume operations. A handler only stores the operation; the leader carries it out.
+
+use super::node_queries;
+use crate::transport::reply::{Reply, json, json_with};
+use crate::transport::request::Request;
+use crate::{Api, convert, state::lookup};
+use control::volume_operations::{self, OperationError, Removal, Started};
+use docker_api::{Failure, VolumeMoveRequest, VolumeRestoreRequest};
+use http::StatusCode;
+use model::{NodeId, Timestamp, VolumeName, VolumeOperationId};
+use seams::RandExt as _;
+use std::collections::BTreeSet;
+use store::Snapshot;
+
+/// `GET /swarmlite/volume-operations`
+pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let state = api.read(request).await?;
+    let operations = match request.query.get("volume") {
+        "" => convert::newest_first(state.volume_operations()),
+        name => convert::newest_first(state.operations_of(&name.parse().map_err(Failure::bad_request)?)),
+    };
+    let now = api.now();
+    Ok(json(&operations.iter().map(|op| convert::volume_operation(&state, op, now)).collect::<Vec<_>>()))
+}
+
+/// `GET /swarmlite/volume-operations/{id}`
+pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
+    let state = api.read(request).await?;
+    let mut shown = convert::volume_operation(&state, lookup::volume_operation(&state, id)?, api.now());
+    node_queries::add_progress(api, &state, vec![&mut shown]).await;
+    Ok(json(&shown))
+}
+
+/// `POST /swarmlite/volume-operations/{id}/cancel`
+pub(crate) async fn cancel(api: &Api, id: &str) -> Result<Reply, Failure> {
+    api.change(|state, now| {
+        let operation = lookup::volume_operation(state, id)?;
+        Ok(volume_operations::cancel(state, &operation.id, now).map_err(failure)?)
+    })
+    .await?;
+    let (_, state) = api.read_for_write().await?;
+    Ok(json(&convert::volume_operation(&state, lookup::volume_operation(&state, id)?, api.now())))
+}
+
+/// `POST /swarmlite/volumes/{id}/move`
+pub(crate) async fn start_move(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
+    let sent: VolumeMoveRequest = request.json().await?;
+    start(api, |state, id, now| {
+        let volume = lookup::volume_name(state, name)?;
+        let (target, from) = (optional_node(state, &sent.node)?, optional_copy_node(state, &volume, &sent.from)?);
+        volume_operations::start_move(state, &volume, target.as_ref(), from.as_ref(), id, now).map_err(failure)
+    })
+    .await
+}
+
+/// `POST /swarmlite/volumes/{id}/backup`
+pub(crate) async fn start_backup(api: &Api, name: &str) -> Result<Reply, Failure> {
+    start(api, |state, id, now| {
+        volume_operations::start_backup(state, &lookup::volume_name(state, name)?, id, now).map_err(failure)
+    })
+    .await
+}
+
+/// `POST /swarmlite/volumes/{id}/restore`
+pub(crate) async fn start_restore(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
+    let sent: VolumeRestoreRequest = request.json().await?;
+    // Go clients send the zero time for a field that is not set.
+    let at = sent.at.filter(|at| !at.is_zero()).map(|at| {
+        let out_of_range = |_| Failure::bad_request(format_args!("invalid time {at}: use a year from 1970 to 2500"));
+        u64::try_from(at.unix_ns()).map(Timestamp).map_err(out_of_range)
+    });
+    let at = at.transpose()?;
+    start(api, |state, id, now| {
+        let (volume, node) = (lookup::volume_name(state, name)?, optional_node(state, &sent.node)?);
+        volume_operations::start_restore(state, &volume, at, node.as_ref(), id, now).map_err(failure)
+    })
+    .await
+}
+
+/// `DELETE /swarmlite/volumes/{id}`
+pub(crate) async fn start_remove(api: &Api, request: Request, name: &str) -> Result<Reply, Failure> {
+    let query = request.query;
+    let flag = |name| query.parsed_bool(name).map(|value| value.unwrap_or(false));
+    let (stale_only, force, node) = (flag("stale")?, flag("force")?, query.get("node"));
+    start(api, |state, id, now| {
+        let volume = lookup::volume_name(state, name)?;
+        let removal = Removal { stale_only, node: optional_copy_node(state, &volume, node)?, force };
+        volume_operations::start_remove(state, &volume, removal, id, now).map_err(failure)
+    })
+    .await
+}
+
+/// `POST /swarmlite/backup/upload`
+pub(crate) async fn start_state_backup(api: &Api) -> Result<Reply, Failure> {
+    start(api, |state, id, now| volume_operations::start_state_backup(state, id, now).map_err(failure)).await
+}
+
+/// Stores the operation that `build` returns, and responds with it.
+async fn start(
+    api: &Api,
+    build: impl Fn(&Snapshot, VolumeOperationId, Timestamp) -> Result<Started, Failure>,
+) -> Result<Reply, Failure> {
+    let id: VolumeOperationId = api.deps().env.rand.id25().parse().expect("id25 makes ids");
+    let mut shown = None;
+    api.change(|state, now| {
+        let Started { mut operation, transaction } = build(state, id.clone(), now)?;
+        // The store sets the same time when it commits the transaction.
+        operation.meta.created_at = now;
+        shown = Some(convert::volume_operation(state, &operation, now));
+        Ok(transaction)
+    })
+    .await?;
+    Ok(json_with(StatusCode::ACCEPTED, &shown))
+}
+
+fn optional_node(state: &Snapshot, target: &str) -> Result<Option<NodeId>, Failure> {
+    (!target.is_empty()).then(|| lookup::node(state, target).map(|node| node.id.clone())).transpose()
+}
+
+/// Like [`optional_node`], but first searches the volume's record, which also has nodes that were removed.
+fn optional_copy_node(state: &Snapshot, volume: &VolumeName, target: &str) -> Result<Option<NodeId>, Failure> {
+    let is_named = |(id, recorded): &(&NodeId, &str)| {
+        id.as_str() == target || convert::node_with_hostname(state, id, recorded).hostname == target
+    };
+    let recorded = state.volume(volume).into_iter().flat_map(|volume| convert::recorded_nodes(volume));
+    let named: BTreeSet<_> = recorded.filter(is_named).map(|(id, _)| id).collect();
+    if named.is_empty() {
+        return optional_node(state, target);
+    }
+    lookup::unique("node", target, named.into_iter()).map(|id| Some(id.clone()))
+}
+
+fn failure(error: OperationError) -> Failure {
+    match error {
+        OperationError::NotFound(message) => Failure::new(404, message),
+        OperationError::Invalid(message) => Failure::new(400, message),
+        OperationError::Conflict(message) => Failure::new(409, message),
+    }
+}

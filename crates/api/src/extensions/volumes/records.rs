@@ -1,0 +1,81 @@
+//! `GET /swarmlite/volumes`: the swarm's volume records, and a volume's backups in the repository.
+
+use super::node_queries;
+use crate::transport::reply::{Reply, json};
+use crate::transport::request::Request;
+use crate::{Api, convert, state::lookup};
+use control::backup_settings;
+use docker_api::{Failure, SwarmVolume};
+use model::{NodeId, Volume, VolumeName, VolumeRequest, VolumeResponse};
+use std::sync::Arc;
+use std::time::Duration;
+use store::Snapshot;
+
+/// The number of finished operations that an inspected volume shows.
+const RECENT_OPERATIONS_MAX: usize = 10;
+/// The time that a node has to list the backups in the repository.
+const LIST_BACKUPS_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// `GET /swarmlite/volumes`
+pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let state = api.read(request).await?;
+    let volumes: Vec<_> = state.volumes().collect();
+    Ok(json(&describe(api, request, &state, &volumes, 1).await?))
+}
+
+/// `GET /swarmlite/volumes/{id}`
+pub(crate) async fn inspect(api: &Api, request: &Request, name: &str) -> Result<Reply, Failure> {
+    let state = api.read(request).await?;
+    let volume = lookup::volume(&state, name)?;
+    Ok(json(&describe(api, request, &state, &[volume], RECENT_OPERATIONS_MAX).await?.pop()))
+}
+
+/// Converts the records, and adds the progress of their operations and, if the request asks for them, their sizes.
+async fn describe(
+    api: &Api,
+    request: &Request,
+    state: &Snapshot,
+    volumes: &[&Arc<Volume>],
+    recent_max: usize,
+) -> Result<Vec<SwarmVolume>, Failure> {
+    let sizes = match request.query.parsed_bool("size")? {
+        Some(true) => node_queries::sizes(api, state, volumes).await,
+        _ => convert::CopySizes::new(),
+    };
+    let now = api.now();
+    let mut shown: Vec<_> = volumes.iter().map(|v| convert::swarm_volume(state, v, &sizes, recent_max, now)).collect();
+    let operations = shown.iter_mut().filter_map(|volume| volume.operation.as_mut()).collect();
+    node_queries::add_progress(api, state, operations).await;
+    Ok(shown)
+}
+
+/// `GET /swarmlite/volumes/{id}/backups`: needs no record of the volume, so that a new swarm can list the backups of a
+/// lost one.
+pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<Reply, Failure> {
+    let state = api.read(request).await?;
+    let volume = lookup::volume_name(&state, name)?;
+    let failure = |status, reason: &str| {
+        Failure::new(status, format_args!("cannot list the backups of volume {volume}: {reason}"))
+    };
+    let repository = backup_settings::credentials(&state).map_err(|reason| failure(400, &reason))?.repository;
+    let node = listing_node(api, &state, &volume)
+        .ok_or_else(|| failure(409, "no ready node runs a release that supports backups; start or upgrade a node"))?;
+    let list = VolumeRequest::ListBackups { volume: volume.clone(), repository };
+    let reason = match node_queries::call(api, &state, &node, list, LIST_BACKUPS_TIMEOUT).await {
+        Ok(VolumeResponse::Backups(backups)) => {
+            return Ok(json(&backups.iter().map(convert::volume_backup).collect::<Vec<_>>()));
+        }
+        Ok(_) => "the node sent an unexpected response".to_owned(),
+        Err(reason) => reason,
+    };
+    Err(failure(502, &format!("node {}: {reason}", node_queries::hostname(&state, &node))))
+}
+
+/// Selects the node that reads the repository. It prefers a node with a current copy, which needs restic and access to
+/// the repository in any case, and then this node.
+fn listing_node(api: &Api, state: &Snapshot, volume: &VolumeName) -> Option<NodeId> {
+    let copies = state.volume(volume).into_iter().flat_map(|volume| &volume.copies);
+    let current = copies.filter(|copy| !copy.services.is_empty()).map(|copy| copy.node.clone());
+    let preferred = current.chain(api.deps().swarm.local().node_id).filter_map(|id| state.node(&id));
+    preferred.chain(state.nodes()).find(|node| node_queries::is_available(node)).map(|node| node.id.clone())
+}

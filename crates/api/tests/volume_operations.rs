@@ -1,0 +1,338 @@
+//! Tests of `/swarmlite/volumes`, `/swarmlite/volume-operations`, the backup settings and the events of operations.
+
+use crate::support::{TestResponse, World, escape, manager, minimal, node_id};
+use crate::watch::{next_update, watch};
+use model::{
+    BackupInfo, Cluster, Node, NodeState, OperationOutcome, OperationPhase, ReplacedCopy, Role, TaskState, Timestamp,
+    TransferProgress, Volume, VolumeCopy, VolumeFailure, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
+};
+use serde_json::{Value, json};
+use store::{Object, StoreClient as _, Transaction};
+use swarmlite_api::{AccessLevel, routes::TABLE};
+
+/// The time of the fixture's clock.
+const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
+const REPOSITORY: &str = "swarmlite.policy.backup-repository";
+const SECRET: &str = "swarmlite.policy.backup-secret";
+
+async fn update(world: &World, object: impl Into<Object>) {
+    let mut transaction = Transaction::new(NOW);
+    transaction.update(object);
+    world.store.propose(transaction).await.expect("an update");
+}
+
+async fn change_node(world: &World, n: usize, change: impl FnOnce(&mut Node)) {
+    let mut node = Node::clone(world.store.local().node(&node_id(n)).expect("a node"));
+    change(&mut node);
+    update(world, node).await;
+}
+
+/// Changes the only operation, as the leader would.
+async fn change_operation(world: &World, change: impl FnOnce(&mut VolumeOperation)) {
+    let mut operation = VolumeOperation::clone(world.store.local().volume_operations().next().expect("an operation"));
+    change(&mut operation);
+    update(world, operation).await;
+}
+
+fn copy(n: usize, services: &[&str]) -> VolumeCopy {
+    let services = services.iter().map(|name| name.parse().expect("a name")).collect();
+    VolumeCopy { node: node_id(n), hostname: format!("host{n}"), engine_id: String::new(), since: NOW, services }
+}
+
+/// Returns a swarm of three nodes. The service `db` runs on host1 with the volume `rows`, which has a stale copy on the
+/// removed host9 and replaced data on host3.
+async fn swarm() -> World {
+    let world = manager().await;
+    world.add_node(2, Role::Worker).await;
+    world.add_node(3, Role::Worker).await;
+    for n in 1..=3 {
+        change_node(&world, n, |node| node.description.as_mut().expect("a description").reads_format = 1000).await;
+    }
+    let mut spec = minimal("db", 1);
+    spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([{"Type": "volume", "Source": "rows", "Target": "/data"}]);
+    spec["Labels"] = json!({"swarmlite.backup.schedule": "0 3 * * *", "swarmlite.volume.on-node-loss": "restore"});
+    world.post("/services/create", &spec).await.ok(201);
+    world.add_task("db", 1, TaskState::Running, TaskState::Running).await;
+    let name = "rows.old".parse().expect("a name");
+    world
+        .put(Volume {
+            copies: vec![copy(9, &[]), copy(1, &["db"])],
+            replaced: vec![ReplacedCopy { node: node_id(3), hostname: "host3".into(), name, replaced_at: NOW }],
+            ..Volume::new("rows".parse().expect("a name"))
+        })
+        .await;
+    world
+}
+
+async fn set_labels(world: &World, labels: Value) -> TestResponse {
+    let swarm = world.get("/swarm").await.json();
+    let mut spec = swarm["Spec"].clone();
+    spec["Labels"] = labels;
+    world.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await
+}
+
+async fn create_secret(world: &World, name: &str, text: &str) {
+    use base64::Engine as _;
+    let data = base64::engine::general_purpose::STANDARD.encode(text);
+    world.post("/secrets/create", &json!({"Name": name, "Data": data})).await.ok(201);
+}
+
+async fn set_repository(world: &World) {
+    let key = format!("SWMBAK-1-{}", "A".repeat(43));
+    create_secret(world, "backup", &format!("RESTIC_PASSWORD=hunter2\nSWARM_BACKUP_KEY={key}\n")).await;
+    set_labels(world, json!({REPOSITORY: "/srv/backups", SECRET: "backup"})).await.ok(200);
+}
+
+fn respond(world: &World, n: usize, response: VolumeResponse) {
+    world.swarm.volume_results.lock().insert(node_id(n), Ok(response));
+}
+
+fn usage(bytes: u64, free_bytes: u64) -> VolumeResponse {
+    let usage = VolumeUsage { bytes, files: 7, ..VolumeUsage::default() };
+    VolumeResponse::Usage { volumes: [("rows".parse().expect("a name"), usage)].into(), free_bytes }
+}
+
+/// Returns a backup that was taken two hours ago.
+fn backup() -> BackupInfo {
+    BackupInfo { id: "f00d".into(), time: Timestamp(NOW.0 - 7_200_000_000_000), swarm: "other".into(), bytes: Some(5) }
+}
+
+#[track_caller]
+fn fails(response: &TestResponse, status: u16, part: &str) {
+    let message = response.message();
+    assert!(response.status == status && message.contains(part), "{} {message}", response.status);
+}
+
+#[test]
+fn viewers_only_read_the_records() {
+    let open = TABLE.iter().filter(|route| route.access == AccessLevel::Viewer);
+    let open: Vec<_> = open.filter(|route| route.path.starts_with("/swarmlite/volume")).collect();
+    assert!(open.len() == 4 && open.iter().all(|r| r.method == "GET" && !r.path.ends_with("/backups")), "{open:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn list_shows_copies_and_the_sizes_that_arrive_in_time() {
+    let world = swarm().await;
+    set_repository(&world).await;
+    respond(&world, 1, usage(4096, 0));
+    let plain = world.get("/swarmlite/volumes/rows").await.ok(200).json();
+    assert!(plain["Copies"][0]["Size"].is_null() && world.swarm.volume_requests.lock().is_empty(), "{plain}");
+
+    let list = world.get("/swarmlite/volumes?size=1").await.ok(200).json();
+    let summary = |copy: &Value| json!([copy["Node"]["Hostname"], copy["Node"]["State"], copy["Name"], copy["Size"]]);
+    let volume = &list[0];
+    assert_eq!(summary(&volume["Copies"][0]), json!(["host1", "ready", "rows", 4096]));
+    assert_eq!(summary(&volume["StaleCopies"][0]), json!(["host9", "removed", "rows", null]));
+    assert_eq!(summary(&volume["StaleCopies"][1]), json!(["host3", "ready", "rows.old", null]));
+    assert_eq!(volume["Services"], json!(["db"]));
+    let expected =
+        json!({"Health": "pending", "Schedule": "0 3 * * *", "NextAt": "2023-11-15T03:00:00Z", "Last": null});
+    assert_eq!(volume["Backup"], expected);
+}
+
+#[tokio::test]
+async fn move_is_started_followed_and_canceled() {
+    let world = swarm().await;
+    let started = world.post("/swarmlite/volumes/rows/move", &json!({"Node": "host2"})).await.ok(202).json();
+    assert_eq!((&started["Kind"], &started["Trigger"]), (&json!("move"), &json!("user")));
+    assert_eq!((&started["Source"]["Hostname"], &started["Target"]["Hostname"]), (&json!("host1"), &json!("host2")));
+    world.post("/swarmlite/volumes/rows/move", &json!({"Node": "host3"})).await.ok(409);
+
+    change_operation(&world, |operation| {
+        operation.phase = OperationPhase::Copying;
+        operation.volumes.values_mut().for_each(|volume| volume.bytes = Some(100));
+    })
+    .await;
+    let progress = TransferProgress { volume: "rows".parse().ok(), done_bytes: 40 };
+    respond(&world, 1, VolumeResponse::Progress(Some(progress)));
+    let path = format!("/swarmlite/volume-operations/{}", &started["ID"].as_str().expect("an ID")[..8]);
+    let shown = world.get(&path).await.ok(200).json();
+    assert_eq!((&shown["DoneBytes"], &shown["TotalBytes"]), (&json!(40), &json!(100)));
+    assert_eq!(world.get("/swarmlite/volumes").await.json()[0]["Operation"], shown);
+    assert_eq!(world.get("/swarmlite/volume-operations?volume=rows").await.json()[0]["ID"], started["ID"]);
+    assert_eq!(world.get("/swarmlite/volume-operations?volume=other").await.json(), json!([]));
+
+    assert_eq!(world.call("POST", &format!("{path}/cancel"), None).await.ok(200).json()["Outcome"], "canceled");
+}
+
+#[tokio::test]
+async fn invalid_requests_change_nothing() {
+    let world = swarm().await;
+    let before = world.store.local().index();
+    for (method, path, body, status, part) in [
+        ("GET", "volumes/row", json!({}), 404, "volume row not found"),
+        ("GET", "volumes?size=maybe", json!({}), 400, "invalid value for size"),
+        ("GET", "volumes/a,b/backups", json!({}), 400, "invalid volume name"),
+        ("GET", "volumes/rows/backups", json!({}), 400, "no backup repository"),
+        ("GET", "volume-operations/x", json!({}), 404, "volume operation x not found"),
+        ("POST", "volume-operations/x/cancel", json!({}), 404, "volume operation x not found"),
+        ("POST", "volumes/rows/move", json!({"Node": "host7"}), 404, "node host7 not found"),
+        ("POST", "volumes/rows/move", json!({"Node": 2}), 400, "Node"),
+        ("POST", "volumes/rows/restore", json!({"At": "yesterday"}), 400, "is not a time"),
+        ("POST", "volumes/rows/restore", json!({"At": "1960-01-01T00:00:00Z"}), 400, "invalid time"),
+        ("POST", "volumes/rows/restore?plan=1", json!({}), 400, "does not support a dry run"),
+        ("DELETE", "volumes/rows?stale=yes", json!({}), 400, "invalid value for stale"),
+        ("DELETE", "volumes/rows?plan=1", json!({}), 400, "does not support a dry run"),
+        ("DELETE", "volumes/rows", json!({}), 409, "db"),
+    ] {
+        fails(&world.call(method, &format!("/swarmlite/{path}"), Some(&body)).await, status, part);
+    }
+    assert_eq!(world.store.local().index(), before);
+}
+
+#[tokio::test]
+async fn removal_finds_a_removed_node_by_its_recorded_hostname() {
+    let world = swarm().await;
+    world.delete("/swarmlite/volumes/rows?stale=1&node=host9").await.ok(202);
+    let stale = world.get("/swarmlite/volumes/rows").await.json()["StaleCopies"].clone();
+    assert_eq!((&stale[0]["Name"], &stale[1]), (&json!("rows.old"), &Value::Null));
+}
+
+#[tokio::test(start_paused = true)]
+async fn plans_show_the_cost_of_a_move_and_change_nothing() {
+    let world = swarm().await;
+    change_node(&world, 3, |node| node.status.state = NodeState::Down).await;
+    let before = world.store.local().index();
+    let plan = async || {
+        let response = world.post("/swarmlite/volumes/rows/move?plan=1", &json!({"Node": "host2"})).await;
+        response.ok(200).json()["VolumeMoves"][0].clone()
+    };
+    respond(&world, 1, usage(4096, 0));
+    let silent = plan().await;
+    assert!(silent["Fits"].is_null() && silent["Problems"].to_string().contains("did not respond"), "{silent}");
+    respond(&world, 2, usage(0, 100));
+    assert_eq!(plan().await["Fits"], false);
+    respond(&world, 2, usage(0, 1 << 40));
+    let fits = plan().await;
+    let shown =
+        json!([fits["Volumes"], fits["Services"], fits["Bytes"], fits["Files"], fits["Fits"], fits["Problems"]]);
+    assert_eq!(shown, json!([["rows"], ["db"], 4096, 7, true, null]));
+    assert!(fits["Downtime"].as_u64() > Some(0), "{fits}");
+
+    let version = world.version_of("/nodes/host1").await;
+    let drain = json!({"Role": "manager", "Availability": "drain"});
+    let report = world.post(&format!("/nodes/host1/update?version={version}&plan=1"), &drain).await.ok(200).json();
+    assert_eq!(report["VolumeMoves"], json!([fits]));
+    assert_eq!(world.store.local().index(), before);
+}
+
+#[tokio::test]
+async fn backups_are_listed_without_a_record() {
+    let world = swarm().await;
+    set_repository(&world).await;
+    respond(&world, 1, VolumeResponse::Backups(vec![backup()]));
+    let expected = json!([{"ID": "f00d", "Time": "2023-11-14T20:13:20Z", "SwarmID": "other", "Size": 5}]);
+    assert_eq!(world.get("/swarmlite/volumes/lost/backups").await.ok(200).json(), expected);
+    let (_, request) = world.swarm.volume_requests.lock().remove(0);
+    assert!(matches!(request, VolumeRequest::ListBackups { repository, .. } if repository.password == "hunter2"));
+
+    change_node(&world, 1, |node| node.status.state = NodeState::Down).await;
+    world.swarm.volume_results.lock().insert(node_id(2), Err(VolumeFailure::permanent("wrong password")));
+    let response = world.get("/swarmlite/volumes/rows/backups").await;
+    response.is(502, "cannot list the backups of volume rows: node host2: wrong password");
+}
+
+#[tokio::test]
+async fn backups_of_a_volume_and_of_the_state_are_started() {
+    let world = swarm().await;
+    set_repository(&world).await;
+    let volume = world.call("POST", "/swarmlite/volumes/rows/backup", None).await.ok(202).json();
+    assert_eq!((&volume["Kind"], &volume["Method"]), (&json!("backup"), &json!("stop")));
+    assert_eq!(world.call("POST", "/swarmlite/backup/upload", None).await.ok(202).json()["Kind"], "state-backup");
+
+    let mut cluster = Cluster::clone(world.store.local().cluster().expect("a cluster"));
+    cluster.state_backup.last_failure = Some((NOW, "the repository is full".into()));
+    update(&world, cluster).await;
+    let warnings = world.get("/info").await.json()["Warnings"].to_string();
+    assert!(warnings.contains("backup of the swarm's state failed: the repository is full"), "{warnings}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_is_reported_by_events_and_the_watch() {
+    let world = swarm().await;
+    set_repository(&world).await;
+    let mut lines = watch(&world).await;
+    next_update(&mut lines).await;
+    world.post("/swarmlite/volumes/rows/restore", &json!({"Node": "host2"})).await.ok(202);
+    change_operation(&world, |operation| operation.phase = OperationPhase::Copying).await;
+    change_operation(&world, |operation| {
+        (operation.phase, operation.outcome) = (OperationPhase::CleaningUp, Some(OperationOutcome::Succeeded));
+        operation.volumes.values_mut().for_each(|volume| volume.backup = Some(backup()));
+    })
+    .await;
+    change_operation(&world, |operation| operation.phase = OperationPhase::Finished).await;
+    assert!(next_update(&mut lines).await["Kinds"].to_string().contains("volume operation"));
+
+    let events = async |filters: Value| -> Vec<Value> {
+        let path = format!("/events?since=1&until=1700000001&filters={}", escape(&filters.to_string()));
+        let body = world.get(&path).await.ok(200).body;
+        serde_json::Deserializer::from_slice(&body).into_iter().map(|event| event.expect("JSON")).collect()
+    };
+    let found = events(json!({"type": ["volume"], "volume": ["rows"], "scope": ["swarm"]})).await;
+    assert_eq!(found.iter().map(|event| &event["Action"]).collect::<Vec<_>>(), ["operation_start", "operation_end"]);
+    let end = &found[1]["Actor"]["Attributes"];
+    let shown = ["name", "kind", "trigger", "source", "target", "outcome", "backup.age"].map(|key| &end[key]);
+    assert_eq!(shown, ["rows", "restore", "user", "host1", "host2", "succeeded", "2h0m0s"]);
+    assert!(events(json!({"volume": ["other"]})).await.is_empty());
+    assert!(events(json!({"type": ["volume"], "event": ["create"]})).await.is_empty());
+    assert_eq!(world.get("/swarmlite/volumes/rows").await.json()["RecentOperations"][0]["Outcome"], "succeeded");
+}
+
+#[tokio::test]
+async fn repository_setting_requires_a_valid_secret() {
+    let world = swarm().await;
+    create_secret(&world, "typo", "RESTIC_PASWORD=hunter2").await;
+    create_secret(&world, "bad-key", "RESTIC_PASSWORD=x\nSWARM_BACKUP_KEY=SWMBAK-1-hunter2").await;
+    create_secret(&world, "no-key", "RESTIC_PASSWORD=hunter2").await;
+    for (secret, part) in [
+        ("missing", "does not exist"),
+        ("typo", "unknown key"),
+        ("bad-key", "invalid SWARM_BACKUP_KEY"),
+        ("no-key", "add SWARM_BACKUP_KEY"),
+    ] {
+        let labels =
+            json!({REPOSITORY: "/srv/backups", SECRET: secret, "swarmlite.policy.backup-schedule": "0 3 * * *"});
+        let response = set_labels(&world, labels).await;
+        fails(&response, 400, part);
+        assert!(!response.message().contains("hunter2"));
+    }
+    let labels = json!({REPOSITORY: "/srv/backups", SECRET: "no-key"});
+    set_labels(&world, labels.clone()).await.ok(200);
+    fails(&world.post("/swarm/init", &json!({"Spec": {"Labels": labels}})).await, 400, "on a new swarm");
+}
+
+#[tokio::test]
+async fn backup_labels_require_valid_values_and_upgraded_managers() {
+    let world = manager().await;
+    for (label, value, part) in [
+        ("swarmlite.backup.schedule", "often", "swarmlite.backup.schedule"),
+        ("swarmlite.backup.shedule", "0 3 * * *", "unknown service label"),
+        ("swarmlite.backup.schedule", "0 3 * * *", "manager host1 runs an older release"),
+        ("swarmlite.volume.on-node-loss", "restore", "manager host1 runs an older release"),
+    ] {
+        let mut spec = minimal("db", 1);
+        spec["Labels"] = json!({label: value});
+        fails(&world.post("/services/create", &spec).await, 400, part);
+        let errors = world.post("/swarmlite/validate", &json!({"Services": [spec]})).await.ok(200).json();
+        assert!(errors.to_string().contains(part), "{errors}");
+    }
+    let response = set_labels(&world, json!({REPOSITORY: "/srv/backups", SECRET: "backup"})).await;
+    fails(&response, 400, "manager host1 runs an older release");
+}
+
+#[tokio::test]
+async fn update_of_the_backup_secret_is_validated() {
+    use base64::Engine as _;
+    let world = swarm().await;
+    set_repository(&world).await;
+    create_secret(&world, "other", "text").await;
+    let update = async |name: &str, text: &str| {
+        let version = world.version_of(&format!("/secrets/{name}")).await;
+        let spec = json!({"Name": name, "Data": base64::engine::general_purpose::STANDARD.encode(text)});
+        world.post(&format!("/secrets/{name}/update?version={version}"), &spec).await
+    };
+    fails(&update("backup", "RESTIC_PASSWORD").await, 400, "invalid backup secret backup");
+    fails(&update("backup", "RESTIC_PASSWORD=a\nSWARM_BACKUP_KEY=SWMBAK-1-a").await, 400, "invalid SWARM_BACKUP_KEY");
+    update("backup", "RESTIC_PASSWORD=new").await.ok(200);
+    update("other", "RESTIC_PASSWORD").await.ok(200);
+}

@@ -1,0 +1,352 @@
+//! The `node add` command, which sets up machines over SSH and joins them to a swarm.
+//!
+//! It checks all machines before it changes any. Each step is derived from a machine's current state, so repeating the
+//! command completes an interrupted one.
+
+use super::add_plan::{Setup, Target};
+use super::facts::Facts;
+use super::machine::{
+    HEALTH_TIMEOUT, MAX_PARALLEL, Machine, POLL_INTERVAL, SSH_LABEL, parallel_logins, run_all, with_advice,
+};
+use super::software::{PackageFlag, Software};
+use super::{address, cloud_init, upgrade};
+use crate::client::{Client, ClientError, DEFAULT_HOST, Host, decode, escape};
+use crate::commands::network::check;
+use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
+use crate::commands::swarm::Info;
+use crate::context::Context;
+use crate::contexts::{self, Store};
+use crate::error::CliError;
+use crate::ssh::Destination;
+use clap::Args;
+use docker_api::{GoDuration, Node, TokenCreateRequest, TokenCreateResponse};
+use seams::Tasks;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+/// The limit on machines in one command. Each has an open SSH connection.
+const MAX_MACHINES: usize = 100;
+/// The name of a new swarm's context, unless `--new-swarm` gives another.
+const CONTEXT_NAME: &str = "swarmlite";
+/// How long an unused join token remains valid: 10 minutes.
+const TOKEN_TTL: GoDuration = GoDuration(600_000_000_000);
+/// The default port of the control plane.
+const CONTROL_PORT: u16 = 2377;
+/// The file that a node has while it is a member of a swarm.
+const MEMBERSHIP_FILE: &str = "/var/lib/swarmlite/node.json";
+
+/// Arguments of `node add`.
+#[derive(Args, Debug)]
+pub(crate) struct AddArgs {
+    /// Interface or, for a single machine, IP address at which other nodes reach the machine
+    #[arg(long, value_name = "string")]
+    advertise_addr: Option<String>,
+    /// Add the machines as managers instead of workers
+    #[arg(long)]
+    manager: bool,
+    /// Create a separate swarm even if you have one, and save it as a context with this name
+    #[arg(long, value_name = "NAME", value_parser = context_name)]
+    new_swarm: Option<String>,
+    #[command(flatten)]
+    package: PackageFlag,
+    #[command(flatten)]
+    plan: PlanFlag,
+    #[command(flatten)]
+    cloud_init: cloud_init::CloudInitFlags,
+    /// SSH destinations of the machines
+    #[arg(value_name = "[USER@]HOST[:PORT]", required_unless_present = "print_cloud_init")]
+    machines: Vec<String>,
+}
+
+/// A machine that has passed the checks, and its plan.
+struct Job<'a> {
+    machine: &'a Machine,
+    facts: &'a Facts,
+    setup: Setup<'a>,
+    /// The address to advertise. It is `None` for a member, and if the daemon's configuration file sets it.
+    address: Option<IpAddr>,
+    creates_swarm: bool,
+    is_manager: bool,
+}
+
+fn context_name(name: &str) -> Result<String, &'static str> {
+    let is_valid = contexts::is_valid_name(name);
+    is_valid.then(|| name.to_owned()).ok_or("use at least two letters or digits, and a name other than `default`")
+}
+
+/// Runs the command.
+pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
+    if args.cloud_init.print_cloud_init {
+        return cloud_init::print(ctx, &args.cloud_init, &args.package.load(ctx).await?).await;
+    }
+    let destinations: Result<Vec<Destination>, _> = args.machines.iter().map(|text| text.parse()).collect();
+    let destinations = destinations.map_err(|error| CliError::text(error.to_string()))?;
+    if !(1..=MAX_MACHINES).contains(&destinations.len()) {
+        return Err(CliError::text(format!("specify between 1 and {MAX_MACHINES} machines")));
+    }
+    if destinations.len() > 1 && args.advertise_addr.as_ref().is_some_and(|value| value.parse::<IpAddr>().is_ok()) {
+        return Err(CliError::text(
+            "machines cannot share one --advertise-addr: pass an interface, or add them one by one",
+        ));
+    }
+    let software = args.package.load(ctx).await?;
+    let selected = if args.new_swarm.is_some() { None } else { selected_swarm(ctx).await? };
+
+    let unchanged = with_advice("No machine was changed.");
+    let machines = run_all(parallel_logins(), destinations.iter().map(Machine::connect)).await.map_err(&unchanged)?;
+    let inspections = machines.iter().map(|machine| async move {
+        machine.report(ctx, "checking")?;
+        machine.inspect(ctx).await
+    });
+    let facts = run_all(MAX_PARALLEL, inspections).await.map_err(&unchanged)?;
+    let target = selected.map_or_else(|| Target::among(&facts), Target::Selected);
+    let mut jobs = plan(args, &machines, &facts, &target, &software).map_err(&unchanged)?;
+    choose_addresses(args, &mut jobs, &target).await.map_err(&unchanged)?;
+    let name = args.new_swarm.as_deref().unwrap_or(CONTEXT_NAME);
+    if target.first_manager().is_some() {
+        check_context_is_free(name, &jobs).await.map_err(&unchanged)?;
+    }
+    if args.plan.plan {
+        return print_plan(ctx, &jobs);
+    }
+
+    let tasks = Tasks::new();
+    let result = apply(ctx, &jobs, &target, name, &tasks).await;
+    tasks.stop();
+    result.map_err(with_advice("Correct the problem, and run the same command again to continue."))
+}
+
+/// Returns the nodes of the swarm that the CLI is connected to, or `None` if the user appears to have no swarm.
+async fn selected_swarm(ctx: &Context) -> Result<Option<Vec<Node>>, CliError> {
+    let is_local = ctx.client.host().to_string() == DEFAULT_HOST;
+    let has_no_swarm = match ctx.client.get::<Info>("/info", &[]).await {
+        Ok(info) => is_local && info.swarm.local_node_state == "inactive",
+        Err(ClientError::NoDaemon(_)) => is_local && matches!(Path::new(MEMBERSHIP_FILE).try_exists(), Ok(false)),
+        Err(_) => false,
+    };
+    let advice =
+        with_advice("Select a manager with --context or -H, or create a separate swarm with --new-swarm NAME.");
+    if !has_no_swarm {
+        return ctx.client.get("/nodes", &[]).await.map(Some).map_err(|error| advice(error.into()));
+    }
+    match Store::of_user().saved_names().await.as_slice() {
+        [] => Ok(None),
+        names => Err(advice(CliError::text(format!("you already have these contexts: {}", names.join(", "))))),
+    }
+}
+
+fn plan<'a>(
+    args: &AddArgs,
+    machines: &'a [Machine],
+    facts: &'a [Facts],
+    target: &Target,
+    software: &'a [Software],
+) -> Result<Vec<Job<'a>>, CliError> {
+    let (mut jobs, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for (index, (machine, facts)) in machines.iter().zip(facts).enumerate() {
+        if let Some(other) = seen.insert(&facts.boot_id, &machine.destination) {
+            errors.push(machine.error(format!("it is the same machine as {other}: name it only once")).to_string());
+        }
+        let creates_swarm = index == 0 && matches!(target, Target::New);
+        let is_manager = facts.membership().map_or(args.manager || creates_swarm, |swarm| swarm.control_available);
+        match Setup::plan(facts, target, software, !args.package.package.is_empty()) {
+            Ok(setup) => jobs.push(Job { machine, facts, setup, address: None, creates_swarm, is_manager }),
+            Err(problems) => errors.extend(problems.iter().map(|problem| machine.error(problem).to_string())),
+        }
+    }
+    if errors.is_empty() { Ok(jobs) } else { Err(CliError::text(errors.join("\n"))) }
+}
+
+/// Chooses the address of each new node, and checks that it can reach the swarm. By default, a joining node advertises
+/// the address from which it reaches a manager.
+async fn choose_addresses(args: &AddArgs, jobs: &mut [Job<'_>], target: &Target) -> Result<(), CliError> {
+    for job in jobs.iter_mut().filter(|job| job.facts.membership().is_none()) {
+        let address = match &args.advertise_addr {
+            Some(value) => address::requested(job.facts, value),
+            None if job.creates_swarm && !job.facts.has("advertise-addr") => address::of_first_node(job.facts),
+            None => continue,
+        };
+        job.address = Some(address.map_err(|problem| job.machine.error(problem))?);
+    }
+    let running = target.manager_address();
+    let planned = jobs.iter().find(|job| job.creates_swarm).and_then(|job| job.address);
+    let Some(manager) = running.or(planned.map(|address| SocketAddr::new(address, CONTROL_PORT))) else {
+        return Ok(());
+    };
+    let checks = jobs.iter_mut().filter(|job| job.joins()).map(|job| async move {
+        let source = job.machine.source_address(manager, running.is_some()).await?;
+        job.address = job.address.or((!job.facts.has("advertise-addr")).then_some(source));
+        Ok(())
+    });
+    run_all(MAX_PARALLEL, checks).await.map(drop)
+}
+
+/// Returns the managers of a context, or `None` if the context cannot be read.
+async fn managers_of(name: &str) -> Option<Vec<Destination>> {
+    let endpoint = Store::of_user().endpoint(name).await.ok()?;
+    Some(endpoint.host.parse().into_iter().chain(endpoint.fallbacks).collect())
+}
+
+/// Fails if a context with this name already exists, unless one of the machines in `jobs` is a swarm member that the
+/// context lists as a manager. Saving the context would otherwise overwrite an unrelated context.
+async fn check_context_is_free(name: &str, jobs: &[Job<'_>]) -> Result<(), CliError> {
+    let Some(managers) = managers_of(name).await else { return Ok(()) };
+    if jobs.iter().any(|job| job.facts.membership().is_some() && managers.contains(&job.machine.destination)) {
+        return Ok(());
+    }
+    Err(CliError::text(format!(
+        "context {name:?} already exists: choose another name with --new-swarm, or run `docker context rm {name}`"
+    )))
+}
+
+fn print_plan(ctx: &Context, jobs: &[Job<'_>]) -> Result<(), CliError> {
+    let mut has_changes = false;
+    for job in jobs {
+        let at = job.address.map(|address| format!(" at {address}")).unwrap_or_default();
+        let steps = [
+            job.setup.prerequisites.then(|| "set up Docker Engine and nftables".to_owned()),
+            job.setup.software.map(|_| "install Swarmlite".to_owned()),
+            job.setup.user.as_ref().map(|user| format!("add {user} to the group swarmlite")),
+            job.creates_swarm.then(|| format!("create a new swarm{at}")),
+            job.joins().then(|| format!("join the swarm as a {}{at}", job.role())),
+        ];
+        if job.facts.membership().is_some() {
+            job.machine.report(ctx, format!("already a {}", job.role()))?;
+        }
+        for step in steps.iter().flatten() {
+            has_changes = true;
+            job.machine.report(ctx, format!("would {step}"))?;
+        }
+    }
+    if has_changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
+}
+
+async fn apply(ctx: &Context, jobs: &[Job<'_>], target: &Target, name: &str, tasks: &Tasks) -> Result<(), CliError> {
+    run_all(MAX_PARALLEL, jobs.iter().map(|job| job.set_up(ctx))).await?;
+    let mut client = ctx.client.clone();
+    if let Some(first) = target.first_manager().and_then(|index| jobs.get(index)) {
+        if first.creates_swarm {
+            first.machine.report(ctx, "creating a new swarm")?;
+            first.machine.swarmlite("create the swarm", &["init", first.address_flag().as_str()], "").await?;
+        }
+        let destination = &first.machine.destination;
+        add_to_context(name, destination).await?;
+        ctx.line(format!("Saved the swarm as context {name}."))?;
+        // This logs in again, because the user's new group applies only to new logins.
+        client = Client::new(Host::Ssh(Box::new(destination.clone())), None, seams::real::env().net, tasks.clone());
+    }
+    let (clock, disk) = (ctx.clock.clone(), ctx.disk.clone());
+    let ctx = &Context { client, clock, disk, registry_timeouts: parking_lot::Mutex::default() };
+    let mut names = Vec::new();
+    if let Host::Ssh(current) = ctx.client.host() {
+        for name in Store::of_user().saved_names().await {
+            names.extend(managers_of(&name).await.is_some_and(|managers| managers.contains(&current)).then_some(name));
+        }
+    }
+    // Each new manager changes the quorum, so the next one waits until it is reachable.
+    for job in jobs.iter().filter(|job| job.is_manager) {
+        job.enter_swarm(ctx).await?;
+        for name in &names {
+            add_to_context(name, &job.machine.destination).await?;
+        }
+    }
+    run_all(MAX_PARALLEL, jobs.iter().filter(|job| !job.is_manager).map(|job| job.enter_swarm(ctx))).await?;
+    ctx.line("")?;
+    check::run(ctx, check::CheckArgs::default()).await
+}
+
+async fn add_to_context(name: &str, manager: &Destination) -> Result<(), CliError> {
+    let mut managers = managers_of(name).await.unwrap_or_default();
+    if managers.contains(manager) {
+        return Ok(());
+    }
+    managers.push(manager.clone());
+    contexts::save(name, &managers).await
+}
+
+// === impl Job ===
+
+impl Job<'_> {
+    fn joins(&self) -> bool {
+        !self.creates_swarm && self.facts.membership().is_none()
+    }
+
+    fn role(&self) -> &'static str {
+        if self.is_manager { "manager" } else { "worker" }
+    }
+
+    /// Returns the flag for `init` and `join`. An empty value leaves the choice to the daemon.
+    fn address_flag(&self) -> String {
+        format!("--advertise-addr={}", self.address.map(|address| address.to_string()).unwrap_or_default())
+    }
+
+    async fn set_up(&self, ctx: &Context) -> Result<(), CliError> {
+        let machine = self.machine;
+        if self.setup.prerequisites {
+            machine.report(ctx, "setting up Docker Engine and nftables")?;
+            machine.install_prerequisites().await?;
+        }
+        if let Some(software) = self.setup.software {
+            machine.report(ctx, "installing Swarmlite")?;
+            machine.install(software).await?;
+        }
+        if let Some(user) = &self.setup.user {
+            machine.report(ctx, format!("adding {user} to the group swarmlite"))?;
+            machine.grant_access(user).await?;
+        }
+        Ok(())
+    }
+
+    /// Joins the swarm if necessary, waits until the node is healthy, and records its SSH destination.
+    async fn enter_swarm(&self, ctx: &Context) -> Result<(), CliError> {
+        let machine = self.machine;
+        if self.joins() {
+            machine.report(ctx, "joining the swarm")?;
+            self.join(ctx).await?;
+        }
+        let id = machine.swarmlite("read the node ID", &["info", "--format", "{{.Swarm.NodeID}}"], "").await?;
+        let deadline = tokio::time::Instant::now() + HEALTH_TIMEOUT;
+        while let Err(error) = self.register(ctx, id.trim()).await {
+            if tokio::time::Instant::now() >= deadline {
+                return Err(machine.error(format!(
+                    "the node is not ready after {HEALTH_TIMEOUT:?} ({error}): see `journalctl -u swarmlite` on it"
+                )));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let state = if self.facts.membership().is_some() { "already" } else { "ready as" };
+        machine.report(ctx, format!("{state} a {}", self.role()))
+    }
+
+    async fn join(&self, ctx: &Context) -> Result<(), CliError> {
+        let manager = Target::Selected(ctx.client.get("/nodes", &[]).await?).manager_address();
+        let manager = manager.ok_or_else(|| self.machine.error("no manager is reachable: see `swarmlite node ls`"))?;
+        let request = TokenCreateRequest { role: self.role().into(), ttl: TOKEN_TTL, uses: 1, labels: BTreeMap::new() };
+        let response = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
+        let token: TokenCreateResponse = decode("POST /swarmlite/tokens", &response)?;
+        let (address, manager) = (self.address_flag(), manager.to_string());
+        let arguments = ["join", "--token-stdin", address.as_str(), manager.as_str()];
+        let joined = self.machine.swarmlite("join the swarm", &arguments, &token.token.0).await;
+        if joined.is_err() {
+            // If this fails too, the token expires.
+            let _ = ctx.client.delete(&format!("/swarmlite/tokens/{}", escape(&token.id)), &[]).await;
+        }
+        joined.map(drop)
+    }
+
+    /// Stores the SSH destination in the node's label. Fails if the node is not healthy yet, or has changed meanwhile.
+    async fn register(&self, ctx: &Context, id: &str) -> Result<(), CliError> {
+        let path = format!("/nodes/{}", escape(id));
+        let mut node: Node = ctx.client.get(&path, &[]).await?;
+        if let Some(problem) = upgrade::health_problem(&node) {
+            return Err(CliError::text(problem));
+        }
+        let destination = self.machine.destination.to_string();
+        if node.spec.labels.insert(SSH_LABEL.into(), destination.clone()) != Some(destination) {
+            let version = [("version", node.version.index.to_string())];
+            ctx.client.post(&format!("{path}/update"), &version, &node.spec).await?;
+        }
+        Ok(())
+    }
+}

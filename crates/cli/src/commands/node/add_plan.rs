@@ -1,0 +1,166 @@
+//! Decides which swarm `node add` uses, and what it does on each machine.
+
+use super::facts::Facts;
+use super::software::Software;
+use docker_api::{Node, SwarmInfo};
+use std::net::SocketAddr;
+
+/// The swarm that the machines join.
+#[derive(Debug)]
+pub(super) enum Target {
+    /// The swarm that the CLI is connected to, with its nodes.
+    Selected(Vec<Node>),
+    /// The swarm of which the machine with this index is a manager. An interrupted command may have created it.
+    Found(usize, Box<SwarmInfo>),
+    /// A swarm that the first machine creates.
+    New,
+}
+
+/// The changes to one machine, apart from joining the swarm.
+#[derive(Debug)]
+pub(super) struct Setup<'a> {
+    /// Whether to install Docker Engine and nftables.
+    pub(super) prerequisites: bool,
+    /// The file to install.
+    pub(super) software: Option<&'a Software>,
+    /// The user to add to the group of the API socket.
+    pub(super) user: Option<String>,
+}
+
+// === impl Target ===
+
+impl Target {
+    /// Chooses the swarm if the CLI is not connected to one.
+    pub(super) fn among(machines: &[Facts]) -> Target {
+        let mut members = machines.iter().enumerate().filter_map(|(index, facts)| Some((index, facts.membership()?)));
+        match members.find(|(_, swarm)| swarm.control_available) {
+            Some((index, swarm)) => Target::Found(index, Box::new(swarm.clone())),
+            None => Target::New,
+        }
+    }
+
+    /// Returns the index of the machine through which the swarm is managed, unless the CLI is connected to it already.
+    pub(super) fn first_manager(&self) -> Option<usize> {
+        match self {
+            Target::Selected(_) => None,
+            Target::Found(index, _) => Some(*index),
+            Target::New => Some(0),
+        }
+    }
+
+    /// Returns the address of a running manager.
+    pub(super) fn manager_address(&self) -> Option<SocketAddr> {
+        match self {
+            Target::Selected(nodes) => manager_addresses(nodes).first().copied(),
+            Target::Found(_, swarm) => {
+                swarm.remote_managers.iter().flatten().find(|peer| peer.node_id == swarm.node_id)?.addr.parse().ok()
+            }
+            Target::New => None,
+        }
+    }
+
+    fn includes(&self, member: &SwarmInfo) -> bool {
+        match self {
+            Target::Selected(nodes) => nodes.iter().any(|node| node.id == member.node_id),
+            // A worker does not report the ID of its swarm, so compare the managers.
+            Target::Found(_, swarm) => {
+                member.remote_managers.iter().flatten().any(|peer| peer.node_id == swarm.node_id)
+            }
+            Target::New => false,
+        }
+    }
+}
+
+// === impl Setup ===
+
+impl<'a> Setup<'a> {
+    /// Checks a machine and plans its setup. `is_explicit` is whether the user chose the software with `--package`.
+    pub(super) fn plan(
+        facts: &Facts,
+        target: &Target,
+        software: &'a [Software],
+        is_explicit: bool,
+    ) -> Result<Setup<'a>, Vec<String>> {
+        let mut problems = facts.problems();
+        let member = facts.membership();
+        if member.is_some_and(|member| !target.includes(member)) {
+            problems.push(
+                "it is a member of another swarm: select that one with --context or -H, or run `swarmlite leave` on it"
+                    .into(),
+            );
+        }
+        let has_usable_package = facts.has("package") && facts.has("token-stdin") && facts.swarm.is_some();
+        // Only `node upgrade` replaces the software of a member, because the order of the nodes matters.
+        let keeps_software = member.is_some() || facts.runs(software) || (has_usable_package && !is_explicit);
+        let chosen = if keeps_software { Ok(None) } else { facts.choose(software).map(Some) };
+        let software = chosen.unwrap_or_else(|problem| {
+            problems.push(problem);
+            None
+        });
+        let prerequisites = member.is_none() && !facts.has_prerequisites();
+        let setup = Setup { prerequisites, software, user: facts.user_without_access.clone() };
+        if problems.is_empty() { Ok(setup) } else { Err(problems) }
+    }
+}
+
+/// Returns the addresses of the reachable managers, beginning with the leader.
+pub(super) fn manager_addresses(nodes: &[Node]) -> Vec<SocketAddr> {
+    let managers = nodes.iter().filter_map(|node| node.manager_status.as_ref());
+    let mut reachable: Vec<_> = managers.filter(|manager| manager.reachability == "reachable").collect();
+    reachable.sort_by_key(|manager| !manager.leader);
+    reachable.iter().filter_map(|manager| manager.addr.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// Returns the facts of node `id`, whose only manager is node `manager`.
+    fn member(id: &str, manager: &str) -> Facts {
+        let swarm = json!({
+            "NodeID": id, "LocalNodeState": "active", "ControlAvailable": id == manager,
+            "RemoteManagers": [{"NodeID": manager, "Addr": "10.0.0.1:2377"}],
+        });
+        Facts::sample(&format!("has=swarmlite\nhas=state\nswarm={swarm}"))
+    }
+
+    fn binary() -> [Software; 1] {
+        [Software { architecture: "x86_64", checksum: "abc".into(), ..Software::default() }]
+    }
+
+    #[test]
+    fn existing_manager_is_preferred_to_a_new_swarm() {
+        let target = Target::among(&[Facts::sample(""), member("w", "m"), member("m", "m")]);
+        assert_eq!((target.first_manager(), target.manager_address()), (Some(2), "10.0.0.1:2377".parse().ok()));
+        let software = binary();
+        let setup = Setup::plan(&member("w", "m"), &target, &software, true).unwrap();
+        assert!(!setup.prerequisites && setup.software.is_none());
+        assert!(matches!(Target::among(&[Facts::sample("")]), Target::New));
+    }
+
+    #[test]
+    fn member_of_another_swarm_is_refused() {
+        let stranger = [member("w", "other")];
+        for target in [Target::among(&stranger), Target::among(&[member("m", "m")]), Target::Selected(Vec::new())] {
+            let problems = Setup::plan(&stranger[0], &target, &binary(), false).unwrap_err();
+            assert!(problems[0].contains("another swarm"), "{problems:?}");
+        }
+    }
+
+    #[test]
+    fn completed_steps_are_skipped() {
+        let software = binary();
+        let steps = |lines: &str| {
+            let setup = Setup::plan(&Facts::sample(lines), &Target::New, &software, false);
+            setup.ok().map(|setup| (setup.prerequisites, setup.software.is_some()))
+        };
+        let engine = "has=nft\nengine=28.2.2 inactive";
+        let package = format!("{engine}\nhas=swarmlite\nhas=package\nswarm={{\"LocalNodeState\":\"inactive\"}}");
+        assert_eq!(steps(""), Some((true, true)));
+        assert_eq!(steps(&format!("{engine}\nhas=swarmlite")), Some((false, true)));
+        assert_eq!(steps(&format!("{engine}\nhas=swarmlite\nrunning=abc")), Some((false, false)));
+        assert_eq!(steps(&format!("{package}\nhas=token-stdin")), Some((false, false)));
+        assert_eq!(steps(&package), None, "a binary must not replace the package of an earlier release");
+    }
+}

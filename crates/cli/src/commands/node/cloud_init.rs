@@ -1,0 +1,94 @@
+//! `node add --print-cloud-init`, which prints a script with which new machines join the swarm as workers.
+
+use super::add_plan::manager_addresses;
+use super::machine::{COMMON, INSTALL, PREREQUISITES, ROUTE};
+use super::software::Software;
+use crate::client::decode;
+use crate::commands::join_token;
+use crate::context::Context;
+use crate::error::CliError;
+use clap::Args;
+use docker_api::{GoDuration, Node, TokenCreateRequest, TokenCreateResponse};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// How long the token is valid by default: 30 days.
+const DEFAULT_TTL: GoDuration = GoDuration(30 * 24 * 3_600_000_000_000);
+
+/// The flags of `node add` for cloud-init.
+#[derive(Args, Debug)]
+pub(super) struct CloudInitFlags {
+    /// Print user data with which new machines install Swarmlite and join as workers
+    #[arg(long, conflicts_with_all = ["machines", "manager", "new_swarm", "advertise_addr", "plan"])]
+    pub(super) print_cloud_init: bool,
+    /// With --print-cloud-init, the URL at which you serve this binary or the --package file
+    #[arg(long, value_name = "URL", conflicts_with = "machines")]
+    package_url: Option<String>,
+    /// With --print-cloud-init, how long machines can join (ns|us|ms|s|m|h) (default 720h)
+    #[arg(long, value_name = "duration", value_parser = join_token::ttl, conflicts_with = "machines")]
+    token_ttl: Option<GoDuration>,
+}
+
+/// Creates a join token, and prints the script that contains it.
+pub(super) async fn print(ctx: &Context, flags: &CloudInitFlags, software: &[Software]) -> Result<(), CliError> {
+    let url = flags.package_url.as_deref().filter(|url| url.starts_with("https://") || url.starts_with("http://"));
+    let url = url.ok_or_else(|| {
+        CliError::text("--print-cloud-init needs --package-url, the HTTP(S) URL from which machines download Swarmlite")
+    })?;
+    let [software] = software else { return Err(CliError::text("--print-cloud-init takes only one --package")) };
+    let managers = manager_addresses(&ctx.client.get::<Vec<Node>>("/nodes", &[]).await?);
+    if managers.is_empty() {
+        return Err(CliError::text("no manager is reachable: see `swarmlite node ls`"));
+    }
+    let ttl = flags.token_ttl.unwrap_or(DEFAULT_TTL);
+    let request = TokenCreateRequest { role: "worker".into(), ttl, uses: 0, labels: BTreeMap::new() };
+    let response = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
+    let token: TokenCreateResponse = decode("POST /swarmlite/tokens", &response)?;
+    ctx.out(&user_data(software, url, &managers, &token.token.0))?;
+    ctx.note(format!(
+        "The script contains a join token. To revoke it, run `swarmlite swarm join-token revoke {}`.",
+        token.id
+    ));
+    Ok(())
+}
+
+fn user_data(software: &Software, url: &str, managers: &[SocketAddr], token: &str) -> String {
+    let managers = managers.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    let variables = [
+        ("url", url),
+        ("managers", managers.as_str()),
+        ("token", token),
+        ("common", COMMON),
+        ("prerequisites", PREREQUISITES),
+        ("install", INSTALL),
+        ("route", ROUTE),
+    ];
+    let variables = variables.map(|(name, value)| format!("{name}={}\n", quote(value))).concat();
+    let arguments = software.install_arguments().into_iter().map(quote).collect::<Vec<_>>().join(" ");
+    // `set -f` is needed because the brackets of an IPv6 address are also a file name pattern.
+    format!("#!/bin/sh\nset -euf\n{variables}set -- {arguments}\n{}", include_str!("scripts/cloud-init.sh"))
+}
+
+/// Quotes a word for a POSIX shell.
+fn quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_data_quotes_values_and_fits_the_limit_of_ec2() {
+        let managers = ["10.0.0.1:2377".parse().unwrap(), "[fd00::1]:2377".parse().unwrap()];
+        let script = user_data(&Software::default(), "https://example.org/a'b?c&d", &managers, "SWMTKN-1-a-b");
+        let want = r"#!/bin/sh
+set -euf
+url='https://example.org/a'\''b?c&d'
+managers='10.0.0.1:2377 [fd00::1]:2377'
+token='SWMTKN-1-a-b'
+";
+        assert!(script.starts_with(want), "{script}");
+        assert!(script.len() < 15 << 10, "{} bytes leave too little of the 16 KiB", script.len());
+    }
+}

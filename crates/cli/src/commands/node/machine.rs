@@ -1,0 +1,136 @@
+//! Runs the setup scripts on a machine over SSH, as root.
+
+use super::facts::Facts;
+use super::software::Software;
+use crate::context::Context;
+use crate::error::CliError;
+use crate::ssh::{Destination, Session};
+use futures::StreamExt as _;
+use std::io::IsTerminal as _;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// The node label that stores the node's SSH destination for `node upgrade`.
+pub(super) const SSH_LABEL: &str = "swarmlite.ssh";
+/// The number of machines that are worked on at the same time.
+pub(super) const MAX_PARALLEL: usize = 16;
+/// How long a node may take to become healthy after it has joined or restarted.
+pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
+/// The interval at which a node's health is checked.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout for one script, including an upload and the wait for locks.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// The beginning of every script.
+pub(super) const COMMON: &str = include_str!("scripts/common.sh");
+/// Installs Docker Engine and nftables.
+pub(super) const PREREQUISITES: &str = include_str!("scripts/prerequisites.sh");
+/// Installs Swarmlite.
+pub(super) const INSTALL: &str = include_str!("scripts/install.sh");
+/// Finds the local address that leads to a manager.
+pub(super) const ROUTE: &str = include_str!("scripts/route.sh");
+const INSPECT: &str = include_str!("scripts/inspect.sh");
+const GRANT: &str = include_str!("scripts/grant.sh");
+/// Runs its arguments as root, or exits with [`EXIT_NO_SUDO`].
+const AS_ROOT: &str = r#"[ "$(id -u)" != 0 ] || exec "$@"; sudo -n true || exit 77; exec sudo -n -- "$@""#;
+const EXIT_NO_SUDO: i32 = 77;
+
+/// An open SSH connection to a machine.
+pub(super) struct Machine {
+    /// The machine's address, which also names it in messages.
+    pub(super) destination: Destination,
+    session: Session,
+}
+
+impl Machine {
+    /// Logs in to the machine.
+    pub(super) async fn connect(destination: &Destination) -> Result<Machine, CliError> {
+        let session = Session::connect(destination).await.map_err(|error| CliError::text(error.to_string()))?;
+        Ok(Machine { destination: destination.clone(), session })
+    }
+
+    /// Returns an error that names the machine.
+    pub(super) fn error(&self, reason: impl std::fmt::Display) -> CliError {
+        CliError::text(format!("{}: {reason}", self.destination))
+    }
+
+    /// Prints a line of progress.
+    pub(super) fn report(&self, ctx: &Context, text: impl std::fmt::Display) -> Result<(), CliError> {
+        ctx.line(format!("{}: {text}", self.destination))
+    }
+
+    /// Collects the machine's facts.
+    pub(super) async fn inspect(&self, ctx: &Context) -> Result<Facts, CliError> {
+        let output = self.run("inspect the machine", INSPECT, &[], b"").await?;
+        Ok(Facts::parse(&output, ctx.now()))
+    }
+
+    /// Returns the address from which the machine reaches a manager. If the manager `is_running`, this also tests the
+    /// connection.
+    pub(super) async fn source_address(&self, manager: SocketAddr, is_running: bool) -> Result<IpAddr, CliError> {
+        let (address, port) = (manager.ip().to_string(), manager.port().to_string());
+        let arguments = if is_running { vec![address.as_str(), port.as_str()] } else { vec![address.as_str()] };
+        let output = self.run("reach the swarm", ROUTE, &arguments, b"").await?;
+        output.trim().parse().map_err(|_| self.error("cannot determine its address: specify --advertise-addr"))
+    }
+
+    /// Installs Docker Engine and nftables if they are missing, and starts the engine.
+    pub(super) async fn install_prerequisites(&self) -> Result<(), CliError> {
+        self.run("install Docker Engine and nftables", PREREQUISITES, &[], b"").await.map(drop)
+    }
+
+    /// Uploads and installs Swarmlite, and restarts the daemon.
+    pub(super) async fn install(&self, software: &Software) -> Result<(), CliError> {
+        self.run("install Swarmlite", INSTALL, &software.install_arguments(), &software.content).await.map(drop)
+    }
+
+    /// Adds a user to the group of the API socket.
+    pub(super) async fn grant_access(&self, user: &str) -> Result<(), CliError> {
+        self.run("add the user to the group swarmlite", GRANT, &[user], b"").await.map(drop)
+    }
+
+    /// Runs the machine's own `swarmlite` command. `purpose` completes the phrase "failed to".
+    pub(super) async fn swarmlite(&self, purpose: &str, arguments: &[&str], input: &str) -> Result<String, CliError> {
+        self.run(purpose, "swarmlite \"$@\"", arguments, input.as_bytes()).await
+    }
+
+    async fn run(&self, purpose: &str, script: &str, arguments: &[&str], input: &[u8]) -> Result<String, CliError> {
+        let script = format!("{COMMON}{script}");
+        let words = [&["sh", "-c", AS_ROOT, "sh", "sh", "-c", script.as_str(), "sh"][..], arguments].concat();
+        let output = self.session.run(&words, input, SCRIPT_TIMEOUT).await;
+        let output = output.map_err(|error| CliError::text(error.to_string()))?;
+        let reason: String = output.stderr.trim().chars().filter(|c| *c == '\n' || !c.is_control()).collect();
+        match output.code {
+            0 => Ok(output.stdout),
+            EXIT_NO_SUDO => Err(self.error(format!(
+                "the user is not root and cannot use sudo without a password ({reason}): log in as root, or give the \
+                 user a NOPASSWD rule in /etc/sudoers.d"
+            ))),
+            code if reason.is_empty() => Err(self.error(format!("failed to {purpose}: exit code {code}"))),
+            _ => Err(self.error(format!("failed to {purpose}: {reason}"))),
+        }
+    }
+}
+
+/// Returns how many logins may be in progress at once. On a terminal it is one, because `ssh` may prompt the user.
+pub(super) fn parallel_logins() -> usize {
+    if std::io::stdin().is_terminal() { 1 } else { MAX_PARALLEL }
+}
+
+/// Runs all `jobs` to their end, at most `limit` at a time. Returns their results in order, or all errors.
+pub(super) async fn run_all<T>(
+    limit: usize,
+    jobs: impl Iterator<Item = impl Future<Output = Result<T, CliError>>>,
+) -> Result<Vec<T>, CliError> {
+    let results: Vec<_> = futures::stream::iter(jobs).buffered(limit).collect().await;
+    let errors: Vec<String> = results.iter().filter_map(|result| Some(result.as_ref().err()?.to_string())).collect();
+    if errors.is_empty() { results.into_iter().collect() } else { Err(CliError::text(errors.join("\n"))) }
+}
+
+/// Adds a final line to an error.
+pub(super) fn with_advice(advice: &'static str) -> impl Fn(CliError) -> CliError {
+    move |error| match error {
+        CliError::Silent(_) => error,
+        _ => CliError::text(format!("{error}\n{advice}")),
+    }
+}

@@ -1,0 +1,130 @@
+//! The `volume backups` and `volume restore` commands.
+
+use super::operation::{self, WaitFlags};
+use super::path;
+use crate::commands::ShowArgs;
+use crate::context::Context;
+use crate::error::CliError;
+use crate::format::duration::{ago, whole_seconds};
+use crate::format::view::{Row, TableView, row};
+use crate::format::{short_id, size};
+use crate::opts;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use docker_api::{GoDuration, GoTime, VolumeBackup, VolumeRestoreRequest};
+use std::time::Duration;
+
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
+/// Arguments of `volume backups`.
+#[derive(Args, Debug)]
+#[command(mut_arg("quiet", |arg| arg.help("Only display the times, which `volume restore --at` accepts")))]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    flags: ShowArgs,
+    /// Volume name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    volume: String,
+}
+
+/// Arguments of `volume restore`.
+#[derive(Args, Debug)]
+pub(crate) struct RestoreArgs {
+    /// Restore the newest backup taken at or before this time: a time from `volume backups`, a local time such as
+    /// "2026-01-02 15:04", a date (its start), or a relative time such as 2h (default: the newest backup)
+    #[arg(long, value_name = "time", value_parser = NonEmptyStringValueParser::new())]
+    at: Option<String>,
+    /// Node to restore the volume on; by default, the swarm selects one
+    #[arg(long, value_name = "node", value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+    #[command(flatten)]
+    wait: WaitFlags,
+    /// Volume name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    volume: String,
+}
+
+const VIEW: TableView = TableView {
+    table: "{{.ID}}\t{{.Time}}\t{{.Created}}\t{{.Size}}\t{{.Swarm}}",
+    quiet: "{{.Time}}",
+    headers: &[("ID", "ID"), ("Time", "TIME"), ("Created", "CREATED"), ("Size", "SIZE"), ("Swarm", "SWARM")],
+};
+
+/// Lists the backups of a volume, oldest first.
+pub(super) async fn list(ctx: &Context, args: &ListArgs) -> Result<(), CliError> {
+    let backups: Vec<VolumeBackup> = ctx.client.get(&format!("{}/backups", path(&args.volume)), &[]).await?;
+    let rows = backups.iter().enumerate().map(|(index, backup)| {
+        row! {
+            "ID": short_id(&backup.id),
+            "Time": selecting_time(backup.time, backups.get(index + 1).map(|next| next.time)),
+            "Created": ago(backup.time, ctx.now()),
+            "Size": backup.size.map_or("N/A".to_owned(), size::unsigned),
+            "Swarm": short_id(&backup.swarm_id),
+        }
+    });
+    ctx.out(&VIEW.render(&rows.collect::<Vec<Row>>(), args.flags.format.as_deref(), args.flags.quiet)?)?;
+    if backups.is_empty() {
+        ctx.note(format_args!(
+            "The repository has no backups of volume {0}. Check the name with `swarmlite volume ls`, or run `swarmlite volume backup {0}`.",
+            args.volume
+        ));
+    }
+    Ok(())
+}
+
+/// Restores a volume.
+pub(super) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliError> {
+    let at = args.at.map(|text| parse_time(&text, ctx.now())).transpose().map_err(CliError::Text)?;
+    let request = VolumeRestoreRequest { at, node: args.node.unwrap_or_default() };
+    operation::start(ctx, &format!("{}/restore", path(&args.volume)), &request, args.wait).await
+}
+
+/// Formats a backup's time so that `--at` selects this backup and not the `next` one.
+fn selecting_time(time: GoTime, next: Option<GoTime>) -> String {
+    let is_ambiguous = next.is_some_and(|next| whole_seconds(next) == whole_seconds(time));
+    if is_ambiguous { format!("{:.9}", time.timestamp()) } else { whole_seconds(time) }
+}
+
+/// Parses the value of `--at`. A time without a fraction includes its whole second, because `volume backups` usually
+/// omits the fraction.
+fn parse_time(text: &str, now: Duration) -> Result<GoTime, String> {
+    let seconds = opts::timestamp("at", text, now)?;
+    let since_epoch = format!("{seconds}s").parse::<GoDuration>().ok().and_then(|time| u64::try_from(time.0).ok());
+    let nanos = since_epoch
+        .ok_or_else(|| format!("invalid value for --at: {text:?} is not between the years 1970 and 2261"))?;
+    let is_whole_second = nanos % NANOS_PER_SECOND == 0 && !text.contains('.');
+    Ok(GoTime::from_unix_ns(if is_whole_second { nanos + NANOS_PER_SECOND - 1 } else { nanos }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::new(1_767_323_045, 5);
+
+    #[test]
+    fn each_listed_time_selects_its_backup() {
+        let times = ["05", "05.25", "05.999", "06.5", "08"]
+            .map(|second| format!("2026-01-02T03:04:{second}Z").parse::<GoTime>().unwrap());
+        for (index, time) in times.iter().enumerate() {
+            let listed = selecting_time(*time, times.get(index + 1).copied());
+            let at = parse_time(&listed, NOW).unwrap();
+            assert_eq!(times.iter().rfind(|time| **time <= at), Some(time), "{listed}");
+        }
+        assert_eq!(selecting_time(times[3], Some(times[4])), "2026-01-02T03:04:06Z");
+    }
+
+    #[test]
+    fn time_can_be_a_date_or_relative() {
+        for (text, want) in [
+            ("2h", "2026-01-02T01:04:05.000000005Z"),
+            ("2026-01-02Z", "2026-01-02T00:00:00.999999999Z"),
+            ("2026-01-02 03:04+01:00", "2026-01-02T02:04:00.999999999Z"),
+        ] {
+            assert_eq!(parse_time(text, NOW).unwrap().to_string(), want);
+        }
+        for bad in ["yesterday", "1969-01-01", "9999-01-01", "99999999999999999999999"] {
+            assert!(parse_time(bad, NOW).unwrap_err().starts_with("invalid value for --at"), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The wording for volume operations, their phases and their outcomes.
+
+use crate::format::duration::{ago, lowercase_first, whole_seconds};
+use crate::format::{capitalized, size};
+use docker_api::{GoDuration, SwarmVolume, VolumeNode, VolumeOperation};
+use std::time::Duration;
+
+/// Names an operation, such as `move of volume rows`.
+pub(super) fn operation_name(operation: &VolumeOperation) -> String {
+    let kind = match operation.kind.as_str() {
+        "remove" => "removal",
+        "state-backup" => "backup",
+        kind => kind,
+    };
+    format!("{kind} of {}", subject(operation))
+}
+
+/// Names the data that an operation works on.
+fn subject(operation: &VolumeOperation) -> String {
+    let names: Vec<&str> = operation.volumes.iter().map(|volume| volume.name.as_str()).collect();
+    match names[..] {
+        [] => "the swarm's state".to_owned(),
+        [name] => format!("volume {name}"),
+        _ => format!("volumes {}", names.join(", ")),
+    }
+}
+
+/// Returns a node's hostname, with its state if it is not ready.
+pub(super) fn node_with_state(node: &VolumeNode) -> String {
+    if node.state == "ready" { node.hostname.clone() } else { format!("{} ({})", node.hostname, node.state) }
+}
+
+fn hostname(node: Option<&VolumeNode>) -> &str {
+    node.map_or("unknown", |node| &node.hostname)
+}
+
+/// Describes what an operation is doing now.
+pub(super) fn phase(operation: &VolumeOperation) -> String {
+    let target = hostname(operation.target.as_ref());
+    match (operation.phase.as_str(), operation.kind.as_str()) {
+        ("queued", _) => "Waiting for other volume operations to finish".to_owned(),
+        ("preparing", "move") => format!("Preparing node {target}"),
+        ("preparing", "restore") => format!("Selecting the backup and preparing node {target}"),
+        ("preparing", _) if operation.method == "command" => "Running the backup command".to_owned(),
+        ("copying", "move") => {
+            format!("Copying the data to node {target} (pass {})", operation.live_passes.saturating_add(1))
+        }
+        ("copying", "restore") => format!("Downloading the backup to node {target}"),
+        ("copying", _) => "Uploading the data".to_owned(),
+        ("stopping", _) => "Stopping the tasks".to_owned(),
+        ("finalizing", "move") => "Copying and verifying the last changes".to_owned(),
+        ("finalizing", _) => "Uploading the last changes".to_owned(),
+        ("activating", _) => format!("Activating the copy on node {target}"),
+        ("removing", _) => "Deleting the data".to_owned(),
+        (phase, _) => capitalized(&phase.replace('-', " ")),
+    }
+}
+
+/// Describes a successful operation. `volumes` has the current records of its volumes.
+pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now: Duration) -> Vec<String> {
+    let size = operation.total_bytes.map(|bytes| format!(" ({})", size::unsigned(bytes))).unwrap_or_default();
+    let subject = format!("{}{size}", subject(operation));
+    let (source, target) = (hostname(operation.source.as_ref()), hostname(operation.target.as_ref()));
+    let mut lines = match operation.kind.as_str() {
+        "move" => vec![format!("Moved {subject} from node {source} to node {target}.")],
+        "restore" => {
+            let backup = operation.backup_time.map(|time| {
+                format!(" from the backup of {}, taken {}", whole_seconds(time), lowercase_first(&ago(time, now)))
+            });
+            vec![format!("Restored {subject} on node {target}{}.", backup.unwrap_or_default())]
+        }
+        "remove" => operation
+            .removes
+            .iter()
+            .map(|copy| format!("Deleted volume {} on node {}.", copy.name, copy.node.hostname))
+            .collect(),
+        _ => {
+            let time = operation.backup_time.map(|time| format!(" at {}", whole_seconds(time)));
+            vec![format!("Backed up {subject}{}.", time.unwrap_or_default())]
+        }
+    };
+    if let Some(held) = operation.hold_duration.filter(|_| volumes.iter().any(|volume| !volume.services.is_empty())) {
+        lines.push(format!("The tasks were stopped for {}.", GoDuration(held.0 - held.0 % 1_000_000)));
+    }
+    // Only a move or a restore has a target, and only these leave stale copies.
+    if operation.target.is_some() {
+        lines.extend(volumes.iter().filter_map(stale_copies));
+    }
+    lines
+}
+
+/// Says where a volume's stale copies are and how to delete them. Returns `None` if there are none.
+fn stale_copies(volume: &SwarmVolume) -> Option<String> {
+    let places = volume.stale_copies.iter().map(|copy| {
+        let name = if copy.name == volume.name { String::new() } else { format!(" as {}", copy.name) };
+        format!("node {}{name}", node_with_state(&copy.node))
+    });
+    let places: Vec<String> = places.collect();
+    let (copies, pronoun) = match places.len() {
+        0 => return None,
+        1 => ("A stale copy", "it"),
+        _ => ("Stale copies", "them"),
+    };
+    let verb = if places.len() == 1 { "stays" } else { "stay" };
+    let has_down_node = volume.stale_copies.iter().any(|copy| !matches!(copy.node.state.as_str(), "ready" | "removed"));
+    let condition = if has_down_node { "first bring back or remove the node that is down, and then " } else { "" };
+    Some(format!(
+        "{copies} of volume {0} {verb} on {1}. To delete {pronoun}, {condition}run `swarmlite volume rm --stale {0}`.",
+        volume.name,
+        places.join(" and on ")
+    ))
+}

@@ -1,0 +1,80 @@
+//! The `volume ls` command.
+
+use super::describe::node_with_state;
+use crate::commands::ShowArgs;
+use crate::context::Context;
+use crate::error::CliError;
+use crate::format::duration::ago;
+use crate::format::view::{Row, TableView, row};
+use crate::format::{natural_cmp, size};
+use docker_api::{BackupSummary, SwarmVolume, VolumeCopy, VolumeOperation};
+use std::time::Duration;
+
+const VIEW: TableView = TableView {
+    table: "{{.Name}}\t{{.Node}}\t{{.Size}}\t{{.Services}}\t{{.LastBackup}}\t{{.StaleCopies}}\t{{.Operation}}",
+    quiet: "{{.Name}}",
+    headers: &[
+        ("Name", "NAME"),
+        ("Node", "NODE"),
+        ("Size", "SIZE"),
+        ("Services", "SERVICES"),
+        ("LastBackup", "LAST BACKUP"),
+        ("BackupHealth", "BACKUP HEALTH"),
+        ("StaleCopies", "STALE COPIES"),
+        ("Operation", "OPERATION"),
+    ],
+};
+
+/// Lists the volumes.
+pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
+    // The nodes take a while to measure their volumes, so ask only if the output can contain a size.
+    let shows_size = match args.format.as_deref().map(str::trim) {
+        None | Some("" | "table") => !args.quiet,
+        Some(format) => format.contains("Size") || format.contains("json"),
+    };
+    let query = if shows_size { vec![("size", "1".to_owned())] } else { vec![] };
+    let mut volumes: Vec<SwarmVolume> = ctx.client.get("/swarmlite/volumes", &query).await?;
+    volumes.sort_by(|a, b| natural_cmp(&a.name, &b.name));
+    let rows: Vec<Row> = volumes.iter().map(|volume| to_row(volume, ctx.now())).collect();
+    ctx.out(&VIEW.render(&rows, args.format.as_deref(), args.quiet)?)?;
+    // Printed to stderr, so that scripts that parse stdout are not affected.
+    if !args.quiet && args.format.is_none() {
+        for volume in volumes.iter().filter(|volume| volume.backup.health == "failed") {
+            ctx.note(format_args!("The last backup of volume {} failed: {}", volume.name, volume.backup.error));
+        }
+    }
+    Ok(())
+}
+
+fn to_row(volume: &SwarmVolume, now: Duration) -> Row {
+    let nodes = |copies: &[VolumeCopy]| copies.iter().map(|copy| node_with_state(&copy.node)).collect::<Vec<_>>();
+    let sizes = volume.copies.iter().map(|copy| copy.size.map_or("N/A".to_owned(), size::unsigned));
+    row! {
+        "Name": volume.name.as_str(),
+        "Node": nodes(&volume.copies).join(", "),
+        "Size": sizes.collect::<Vec<_>>().join(", "),
+        "Services": volume.services.join(", "),
+        "LastBackup": last_backup(&volume.backup, now),
+        "BackupHealth": volume.backup.health.as_str(),
+        "StaleCopies": nodes(&volume.stale_copies).join(", "),
+        "Operation": volume.operation.as_ref().map(operation_summary).unwrap_or_default(),
+    }
+}
+
+fn last_backup(backup: &BackupSummary, now: Duration) -> String {
+    let last = backup.last.as_ref().map(|last| ago(last.time, now));
+    match (backup.health.as_str(), last) {
+        (health @ ("failed" | "overdue"), Some(last)) => format!("{health} (last success: {})", last.to_lowercase()),
+        (health @ ("failed" | "overdue" | "pending"), None) => health.to_owned(),
+        (_, last) => last.unwrap_or_else(|| "never".to_owned()),
+    }
+}
+
+/// Summarizes an operation, such as `move to h2: copying 40%`.
+fn operation_summary(operation: &VolumeOperation) -> String {
+    let target = operation.target.as_ref().map(|node| format!(" to {}", node.hostname)).unwrap_or_default();
+    let bytes = operation.done_bytes.zip(operation.total_bytes);
+    let percent = bytes.and_then(|(done, total)| done.saturating_mul(100).checked_div(total));
+    let percent = percent.map(|percent| format!(" {}%", percent.min(100))).unwrap_or_default();
+    format!("{}{target}: {}{percent}", operation.kind, operation.phase)
+}

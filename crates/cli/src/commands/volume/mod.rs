@@ -1,0 +1,130 @@
+//! The `swarmlite volume` commands, for the named local volumes of the whole swarm.
+
+mod backups;
+mod describe;
+mod list;
+mod operation;
+mod progress;
+mod remove;
+
+pub(crate) use operation::WaitFlags;
+
+use super::plan::{self, PlanFlag};
+use super::{ShowArgs, inspect};
+use crate::client::escape;
+use crate::context::Context;
+use crate::error::CliError;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use docker_api::VolumeMoveRequest;
+use serde_json::json;
+
+/// Subcommands of `volume`.
+#[derive(Subcommand, Debug)]
+#[command(subcommand_required = true, arg_required_else_help = true)]
+pub(crate) enum VolumeCommand {
+    /// Back up a volume to the backup repository now
+    Backup(BackupArgs),
+    /// List the backups of a volume
+    Backups(backups::ListArgs),
+    /// Cancel the move, backup or restore of a volume
+    Cancel(CancelArgs),
+    /// Display detailed information on one or more volumes
+    Inspect(InspectArgs),
+    /// List the volumes of all nodes that services have used
+    #[command(visible_alias = "list")]
+    #[command(mut_arg("quiet", |arg| arg.help("Only display volume names")))]
+    Ls(ShowArgs),
+    /// Move a volume and its tasks to another node; the tasks stop only while the last changes are copied
+    Move(MoveArgs),
+    /// Restore a volume from a backup; the previous data stays as a stale copy
+    Restore(backups::RestoreArgs),
+    /// Delete the data of one or more volumes, or only their stale copies
+    #[command(visible_alias = "remove")]
+    Rm(remove::RmArgs),
+}
+
+/// Arguments of `volume backup`.
+#[derive(Args, Debug)]
+pub(crate) struct BackupArgs {
+    #[command(flatten)]
+    wait: WaitFlags,
+    /// Volume name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    volume: String,
+}
+
+/// Arguments of `volume cancel`.
+#[derive(Args, Debug)]
+pub(crate) struct CancelArgs {
+    /// Volume name, or the ID of an operation
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    volume: String,
+}
+
+/// Arguments of `volume inspect`.
+#[derive(Args, Debug)]
+pub(crate) struct InspectArgs {
+    /// Format output using a custom template: 'json' or a Go template
+    #[arg(short, long, value_name = "string")]
+    format: Option<String>,
+    /// Volume names
+    #[arg(required = true, value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
+    volumes: Vec<String>,
+}
+
+/// Arguments of `volume move`.
+#[derive(Args, Debug)]
+pub(crate) struct MoveArgs {
+    /// Node whose copy to move, if the volume has current copies on several nodes
+    #[arg(long, value_name = "node", value_parser = NonEmptyStringValueParser::new())]
+    from: Option<String>,
+    #[command(flatten)]
+    plan: PlanFlag,
+    #[command(flatten)]
+    wait: WaitFlags,
+    /// Volume name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    volume: String,
+    /// Hostname or ID of the node that receives the volume; by default, the swarm selects one
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+}
+
+/// Runs a subcommand.
+pub(crate) async fn run(ctx: &Context, command: VolumeCommand) -> Result<(), CliError> {
+    match command {
+        VolumeCommand::Backup(args) => {
+            operation::start(ctx, &format!("{}/backup", path(&args.volume)), &json!({}), args.wait).await
+        }
+        VolumeCommand::Backups(args) => backups::list(ctx, &args).await,
+        VolumeCommand::Cancel(args) => operation::cancel(ctx, &args.volume).await,
+        VolumeCommand::Inspect(args) => {
+            let paths: Vec<_> = args.volumes.iter().map(|name| (name.clone(), path(name) + "?size=1")).collect();
+            inspect::show(ctx, "volume", &paths, args.format.as_deref(), None).await
+        }
+        VolumeCommand::Ls(args) => list::ls(ctx, &args).await,
+        VolumeCommand::Move(args) => move_volume(ctx, args).await,
+        VolumeCommand::Restore(args) => backups::restore(ctx, args).await,
+        VolumeCommand::Rm(args) => remove::rm(ctx, &args).await,
+    }
+}
+
+/// Runs `backup upload`, which backs up the swarm's state with the same kind of operation as a volume.
+pub(crate) async fn upload_state(ctx: &Context, flags: WaitFlags) -> Result<(), CliError> {
+    operation::start(ctx, "/swarmlite/backup/upload", &json!({}), flags).await
+}
+
+async fn move_volume(ctx: &Context, args: MoveArgs) -> Result<(), CliError> {
+    let path = format!("{}/move", path(&args.volume));
+    let request = VolumeMoveRequest { node: args.node.unwrap_or_default(), from: args.from.unwrap_or_default() };
+    if args.plan.plan {
+        return plan::post(ctx, &path, &[], &request, &[]).await;
+    }
+    operation::start(ctx, &path, &request, args.wait).await
+}
+
+/// Returns the API path of a volume.
+fn path(name: &str) -> String {
+    format!("/swarmlite/volumes/{}", escape(name))
+}

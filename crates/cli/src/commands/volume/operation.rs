@@ -1,0 +1,211 @@
+//! Starts, follows and cancels volume operations. The leader runs them, so they continue if the command ends.
+
+use super::progress::Progress;
+use super::{describe, path};
+use crate::client::{ClientError, Query, decode};
+use crate::commands::why;
+use crate::context::Context;
+use crate::error::{CliError, EXIT_INTERRUPTED};
+use crate::format::duration::{human, lowercase_first};
+use crate::{opts, terminal};
+use clap::Args;
+use docker_api::{Service, SwarmVolume, Task, VolumeNode, VolumeOperation};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const OPERATIONS_PATH: &str = "/swarmlite/volume-operations";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a request is repeated while the daemon is unreachable or the swarm has no leader.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long to wait for the cleanup once the outcome is known. The volume accepts no other operation until it ends.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Every operation is queued for a moment. Only a longer wait than this is shown.
+const QUEUE_NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// How long to wait for a service's task to run after an operation has stopped it.
+const TASK_START_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// How often to ask the daemon why a task is not running yet.
+const EXPLAIN_INTERVAL: Duration = Duration::from_secs(5);
+/// The width that is assumed for a terminal that reports none.
+const DEFAULT_COLUMNS: usize = 80;
+
+/// The flags of commands that wait for an operation.
+#[derive(Args, Debug, Clone, Copy)]
+pub(crate) struct WaitFlags {
+    /// Print the operation's ID and exit, instead of waiting for the result
+    #[arg(short, long)]
+    pub(super) detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    pub(super) quiet: bool,
+}
+
+/// Starts an operation with a `POST` request, and waits for it as the flags specify.
+pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flags: WaitFlags) -> Result<(), CliError> {
+    let response = ctx.client.post(path, &[], body).await?;
+    wait(ctx, decode(&format!("POST {path}"), &response)?, flags).await
+}
+
+/// Waits for an operation and prints its outcome. If it stopped tasks, also waits until they run again.
+pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFlags) -> Result<(), CliError> {
+    if flags.detach {
+        return ctx.line(&started.id);
+    }
+    let columns = || terminal::size().map_or(DEFAULT_COLUMNS, |[_, columns]| usize::from(columns));
+    let mut progress = (!flags.quiet).then(|| Progress::new(ctx.is_terminal().then(columns)));
+    let mut operation = started;
+    let followed = until_interrupted(follow(ctx, &mut operation, progress.as_mut())).await;
+    ctx.out(&progress.as_mut().map(Progress::erase_bar).unwrap_or_default())?;
+    let name = describe::operation_name(&operation);
+    match operation.outcome.as_str() {
+        "" => {
+            let id = operation.volumes.first().map_or(&operation.id, |volume| &volume.name);
+            ctx.note(format_args!(
+                "The {name} continues in the background. To cancel it, run `swarmlite volume cancel {id}`."
+            ));
+            followed
+        }
+        "succeeded" => until_interrupted(report_success(ctx, &operation, flags.quiet)).await.and(followed),
+        "canceled" => Err(CliError::text(format!("the {name} was canceled"))),
+        _ => Err(CliError::text(format!("the {name} failed: {}", operation.error))),
+    }
+}
+
+/// Cancels the unfinished operation that has this ID, or that works on the volume with this name.
+pub(super) async fn cancel(ctx: &Context, name: &str) -> Result<(), CliError> {
+    let operations: Vec<VolumeOperation> = ctx.client.get(OPERATIONS_PATH, &[]).await?;
+    let matches = |operation: &&VolumeOperation| {
+        operation.id == name || operation.volumes.iter().any(|volume| volume.name == name)
+    };
+    let Some(found) = operations.iter().filter(matches).find(|operation| operation.outcome.is_empty()) else {
+        return Err(CliError::text(format!(
+            "nothing to cancel: no operation is in progress for {name}; `swarmlite volume ls` shows the operations"
+        )));
+    };
+    let path = format!("{OPERATIONS_PATH}/{}/cancel", found.id);
+    let response = ctx.client.post(&path, &[], &serde_json::json!({})).await?;
+    let mut operation: VolumeOperation = decode(&format!("POST {path}"), &response)?;
+    ctx.line(format_args!("Canceled the {}.", describe::operation_name(&operation)))?;
+    // A restore that is canceled while it replaces data counts as failed, and its error says what to do next.
+    if !operation.error.is_empty() {
+        ctx.line(format_args!("Warning: {}", operation.error))?;
+    }
+    follow(ctx, &mut operation, None).await
+}
+
+/// Runs `work` until it ends or the user presses Ctrl-C.
+async fn until_interrupted(work: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+    tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Err(CliError::Silent(EXIT_INTERRUPTED)),
+        result = work => result,
+    }
+}
+
+/// Keeps `operation` up to date until it has finished, or until only a slow cleanup remains.
+async fn follow(
+    ctx: &Context,
+    operation: &mut VolumeOperation,
+    mut progress: Option<&mut Progress>,
+) -> Result<(), CliError> {
+    let (started, mut decided_at) = (Instant::now(), None);
+    loop {
+        let is_shown = operation.phase != "queued" || started.elapsed() >= QUEUE_NOTICE_DELAY;
+        if let Some(progress) = progress.as_mut().filter(|_| is_shown) {
+            ctx.out(&progress.update(operation))?;
+        }
+        if operation.phase == "finished" {
+            return Ok(());
+        }
+        if !operation.outcome.is_empty() && decided_at.get_or_insert_with(Instant::now).elapsed() > CLEANUP_TIMEOUT {
+            ctx.note("The cleanup continues in the background.");
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        *operation = get_with_retries(ctx, &format!("{OPERATIONS_PATH}/{}", operation.id), &[]).await?;
+    }
+}
+
+/// Sends a `GET` request, and repeats it during a leader election or a restart of the daemon.
+async fn get_with_retries<T: DeserializeOwned>(ctx: &Context, path: &str, query: Query<'_>) -> Result<T, ClientError> {
+    let started = Instant::now();
+    loop {
+        match ctx.client.get(path, query).await {
+            Err(
+                ClientError::NoDaemon(_)
+                | ClientError::Ssh(_)
+                | ClientError::Timeout { .. }
+                | ClientError::Connection { .. }
+                | ClientError::Daemon { status: 500.., .. },
+            ) if started.elapsed() < OUTAGE_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+async fn report_success(ctx: &Context, operation: &VolumeOperation, quiet: bool) -> Result<(), CliError> {
+    let mut volumes: Vec<SwarmVolume> = Vec::new();
+    for volume in operation.volumes.iter().filter(|_| operation.kind != "remove") {
+        volumes.push(get_with_retries(ctx, &path(&volume.name), &[]).await?);
+    }
+    describe::success(operation, &volumes, ctx.now()).iter().try_for_each(|line| ctx.line(line))?;
+    let Some(node) = node_of_tasks(operation) else { return Ok(()) };
+    let copies = volumes.iter().flat_map(|volume| &volume.copies).filter(|copy| copy.node.id == node.id);
+    let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect();
+    for name in names {
+        wait_for_service(ctx, name, operation, quiet).await?;
+    }
+    Ok(())
+}
+
+/// Returns the node on which the tasks start after the operation, or `None` if the operation stops no tasks.
+fn node_of_tasks(operation: &VolumeOperation) -> Option<&VolumeNode> {
+    operation.target.as_ref().or(operation.source.as_ref().filter(|_| operation.method == "stop"))
+}
+
+/// Waits until a service runs again after `operation`. Returns at once for a job, and for a service that was removed or
+/// has no replicas.
+async fn wait_for_service(ctx: &Context, name: &str, operation: &VolumeOperation, quiet: bool) -> Result<(), CliError> {
+    let (started, mut explained_at, mut reason) = (Instant::now(), Instant::now(), None);
+    loop {
+        let by_name = opts::filters_query(&[("name".to_owned(), name.to_owned())]);
+        let services: Vec<Service> = get_with_retries(ctx, "/services", &by_name).await?;
+        let Some(service) = services.iter().find(|service| service.spec.name == name) else { return Ok(()) };
+        let replicas = service.spec.mode.replicated.as_ref().and_then(|mode| mode.replicas).unwrap_or(0);
+        if replicas == 0 {
+            return Ok(());
+        }
+        let of_service = opts::filters_query(&[("service".to_owned(), service.id.clone())]);
+        let tasks: Vec<Task> = get_with_retries(ctx, "/tasks", &of_service).await?;
+        if has_resumed(&tasks, replicas, operation) {
+            return ctx.line(format_args!("Service {name} is running."));
+        }
+        if explained_at.elapsed() >= EXPLAIN_INTERVAL {
+            let latest = why::request_summary(&ctx.client, &service.id).await;
+            if let Some(latest) = latest.filter(|latest| !quiet && reason.as_ref() != Some(latest)) {
+                ctx.line(format_args!("Waiting for service {name}: {latest}"))?;
+                reason = Some(latest);
+            }
+            explained_at = Instant::now();
+        }
+        if started.elapsed() > TASK_START_TIMEOUT {
+            return Err(CliError::text(format!(
+                "the {} succeeded, but service {name} is not running after {}; run `swarmlite service why {name}`",
+                describe::operation_name(operation),
+                lowercase_first(&human(TASK_START_TIMEOUT))
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns true if all replicas run, or if one has started on the node of the volumes. The second condition ignores the
+/// failures of replicas that have other volumes.
+fn has_resumed(tasks: &[Task], replicas: u64, operation: &VolumeOperation) -> bool {
+    let running = || tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running");
+    let is_on_node = |task: &Task| node_of_tasks(operation).is_some_and(|node| node.id == task.node_id);
+    running().count() as u64 >= replicas
+        || running().any(|task| is_on_node(task) && task.updated_at >= operation.created_at)
+}

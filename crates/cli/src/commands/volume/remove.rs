@@ -1,0 +1,116 @@
+//! The `volume rm` command.
+
+use super::describe::node_with_state;
+use super::operation::{self, WaitFlags};
+use super::path;
+use crate::client::{ClientError, decode, escape};
+use crate::context::Context;
+use crate::error::CliError;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use docker_api::{Node, SwarmVolume, VolumeCopy, VolumeNode, VolumeOperation};
+use std::collections::BTreeSet;
+
+/// Arguments of `volume rm`.
+#[derive(Args, Debug)]
+pub(crate) struct RmArgs {
+    /// Do not prompt before deleting current data, and drop the records of copies whose node is unreachable
+    #[arg(short, long)]
+    force: bool,
+    /// Delete only the copies on this node
+    #[arg(long, value_name = "node", value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+    /// Delete only the stale copies, which a move, a restore or a failover left behind
+    #[arg(long)]
+    stale: bool,
+    /// Volume names
+    #[arg(required = true, value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
+    volumes: Vec<String>,
+}
+
+/// Removes volumes. Continues after a failure, but not after Ctrl-C.
+pub(super) async fn rm(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
+    let mut result = Ok(());
+    for name in &args.volumes {
+        match remove(ctx, name, args).await {
+            Ok(()) => {}
+            Err(interrupted @ CliError::Silent(_)) => return Err(interrupted),
+            Err(error) => {
+                ctx.note(error);
+                result = Err(CliError::Silent(1));
+            }
+        }
+    }
+    result
+}
+
+async fn remove(ctx: &Context, name: &str, args: &RmArgs) -> Result<(), CliError> {
+    let path = path(name);
+    let before: SwarmVolume = ctx.client.get(&path, &[]).await?;
+    let includes_current =
+        !args.stale && (args.force || confirm_current_data(ctx, &before, args.node.as_deref()).await?);
+    let flags = [("stale", !includes_current), ("force", args.force)];
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| (flag, "1".to_owned()));
+    let query: Vec<_> = flags.chain(args.node.clone().map(|node| ("node", node))).collect();
+    let response = ctx.client.delete_raw(&path, &query).await?;
+    let removal: VolumeOperation = decode(&format!("DELETE {path}"), &response)?;
+    operation::wait(ctx, removal.clone(), WaitFlags { detach: false, quiet: true }).await?;
+    report_dropped_records(ctx, &before, &removal).await
+}
+
+/// Lists the copies that left the volume's record without being deleted, because their node is removed or unreachable.
+async fn report_dropped_records(
+    ctx: &Context,
+    before: &SwarmVolume,
+    removal: &VolumeOperation,
+) -> Result<(), CliError> {
+    let after: SwarmVolume = match ctx.client.get(&path(&before.name), &[]).await {
+        Err(ClientError::Daemon { status: 404, .. }) => SwarmVolume::default(),
+        result => result?,
+    };
+    let kept = after.copies.iter().chain(&after.stale_copies).map(|copy| (&copy.node.id, &copy.name));
+    let kept_or_deleted: BTreeSet<_> =
+        kept.chain(removal.removes.iter().map(|copy| (&copy.node.id, &copy.name))).collect();
+    for VolumeCopy { node, name, .. } in before.copies.iter().chain(&before.stale_copies) {
+        if !kept_or_deleted.contains(&(&node.id, name)) {
+            // Suggest no command that deletes the data: a new node with the same host name may have the current copy.
+            ctx.line(format_args!(
+                "Removed the record of volume {name} on node {}, which has the ID {}. No data was deleted there.",
+                node_with_state(node),
+                node.id
+            ))?;
+        }
+    }
+    if before.copies.is_empty() && before.stale_copies.is_empty() {
+        ctx.line(format_args!("Removed the record of volume {}, which had no copies.", before.name))?;
+    }
+    Ok(())
+}
+
+/// Asks the user before a current copy is deleted, and fails unless the answer is yes. Returns false, without asking,
+/// if `node` has no current copy.
+async fn confirm_current_data(ctx: &Context, volume: &SwarmVolume, node: Option<&str>) -> Result<bool, CliError> {
+    let name = &volume.name;
+    let mut holders: Vec<&VolumeNode> = volume.copies.iter().map(|copy| &copy.node).collect();
+    if let Some(node) = node {
+        // A removed node cannot be looked up, but the volume's record still has its ID and hostname.
+        let found = ctx.client.get::<Node>(&format!("/nodes/{}", escape(node)), &[]).await;
+        let id = found.as_ref().map_or(node, |found| &found.id);
+        holders.retain(|holder| holder.id.starts_with(id) || holder.hostname == node);
+        if holders.is_empty() {
+            return Ok(false);
+        }
+    }
+    let places: Vec<String> = holders.iter().map(|holder| format!(" on node {}", holder.hostname)).collect();
+    let question = format!(
+        "WARNING! This will permanently delete the data of volume {name}{}. Backups are kept.\n\
+         Are you sure you want to continue?",
+        places.join(" and")
+    );
+    if ctx.confirm(&question).await? {
+        return Ok(true);
+    }
+    Err(CliError::text(format!(
+        "volume {name} was not removed: answer y or use --force to delete its data, or use --stale to delete only its stale copies"
+    )))
+}

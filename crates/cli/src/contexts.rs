@@ -1,0 +1,181 @@
+//! Docker's context store, which gives names to the addresses of daemons.
+//!
+//! A context is the file `contexts/meta/HASH/meta.json` in Docker's configuration directory, where `HASH` is the
+//! SHA-256 of its name. Docker knows one address for each context, so the list of managers is an additional field of
+//! the metadata, which Docker preserves.
+
+use crate::client::DEFAULT_HOST;
+use crate::context::cannot_read;
+use crate::error::CliError;
+use crate::ssh::Destination;
+use seams::Disk;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The name that stands for the local socket. Docker reserves it too.
+const DEFAULT_CONTEXT: &str = "default";
+/// The field of the metadata that lists the `ssh://` URLs of the managers.
+const MANAGERS_FIELD: &str = "SwarmliteManagers";
+
+/// The daemon that a command talks to.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    /// The address, as for `--host`.
+    pub(crate) host: String,
+    /// The managers to try in order if `host` is unavailable.
+    pub(crate) fallbacks: Vec<Destination>,
+    /// The directory with the context's TLS files, if it has any.
+    pub(crate) tls_directory: Option<PathBuf>,
+}
+
+/// Docker's context store.
+pub(crate) struct Store {
+    /// Docker's configuration directory, or `None` if the environment names none.
+    root: Option<PathBuf>,
+    disk: Arc<dyn Disk>,
+}
+
+/// Creates a context for `managers`, or replaces the managers of a context that this function created.
+pub(crate) async fn save(name: &str, managers: &[Destination]) -> Result<(), CliError> {
+    Store::of_user().save(name, managers).await
+}
+
+// === impl Endpoint ===
+
+impl Endpoint {
+    /// Returns the endpoint for a single address.
+    pub(crate) fn at(host: &str) -> Endpoint {
+        Endpoint { host: host.to_owned(), ..Endpoint::default() }
+    }
+}
+
+// === impl Store ===
+
+impl Store {
+    /// Returns the store in `DOCKER_CONFIG` or `~/.docker`.
+    pub(crate) fn of_user() -> Store {
+        let path = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let root = path("DOCKER_CONFIG").or_else(|| Some(path("HOME")?.join(".docker")));
+        Store { root, disk: seams::real::env().disk }
+    }
+
+    /// Returns the endpoint of a context.
+    pub(crate) async fn endpoint(&self, name: &str) -> Result<Endpoint, CliError> {
+        if name == DEFAULT_CONTEXT {
+            return Ok(Endpoint::at(DEFAULT_HOST));
+        }
+        let path = self.directory("meta", name)?.join("meta.json");
+        let context = self.read(&path).await?.ok_or_else(|| {
+            CliError::text(format!("context {name:?} does not exist; run `docker context ls` to list the contexts"))
+        })?;
+        let host = context["Endpoints"]["docker"]["Host"].as_str();
+        let host = host.ok_or_else(|| cannot_read(&path, "the context has no Docker endpoint"))?;
+        let urls = context["Metadata"][MANAGERS_FIELD].as_array().into_iter().flatten();
+        let managers: Result<Vec<Destination>, _> = urls.map(|url| url.as_str().unwrap_or_default().parse()).collect();
+        let mut fallbacks = managers.map_err(|error| cannot_read(&path, error))?;
+        // After `docker context update` has set an unlisted address, the list may belong to a different swarm.
+        match fallbacks.iter().position(|manager| host.parse::<Destination>().as_ref() == Ok(manager)) {
+            Some(index) => drop(fallbacks.remove(index)),
+            None => fallbacks.clear(),
+        }
+        let tls = self.directory("tls", name)?.join("docker");
+        let has_tls = !self.disk.list(&tls).await.map_err(|error| cannot_read(&tls, error))?.is_empty();
+        Ok(Endpoint { host: host.to_owned(), fallbacks, tls_directory: has_tls.then_some(tls) })
+    }
+
+    /// Returns the sorted names of the contexts that [`save`] created. It skips those that cannot be read.
+    pub(crate) async fn saved_names(&self) -> Vec<String> {
+        let Some(root) = &self.root else { return Vec::new() };
+        let mut names = Vec::new();
+        for directory in self.disk.list(&root.join("contexts/meta")).await.unwrap_or_default() {
+            if let Ok(Some(context)) = self.read(&directory.join("meta.json")).await
+                && context["Metadata"][MANAGERS_FIELD].is_array()
+            {
+                names.extend(context["Name"].as_str().map(str::to_owned));
+            }
+        }
+        names.sort();
+        names
+    }
+
+    async fn save(&self, name: &str, managers: &[Destination]) -> Result<(), CliError> {
+        let failed = |reason: &str| CliError::text(format!("cannot save context {name:?}: {reason}"));
+        if !is_valid_name(name) {
+            return Err(failed(
+                "a name must have at least two letters, digits or _.+-, start with a letter or digit, and not be `default`",
+            ));
+        }
+        let urls: Vec<String> = managers.iter().map(Destination::url).collect();
+        let host = urls.first().ok_or_else(|| failed("it has no manager"))?;
+        let path = self.directory("meta", name)?.join("meta.json");
+        let mut metadata = match self.read(&path).await? {
+            None => json!({"Description": "Swarmlite"}),
+            Some(old) if old["Metadata"][MANAGERS_FIELD].is_array() => old["Metadata"].clone(),
+            Some(_) => return Err(failed("another program created a context with this name; choose a different name")),
+        };
+        metadata[MANAGERS_FIELD] = json!(urls);
+        let endpoints = json!({"docker": {"Host": host, "SkipTLSVerify": false}});
+        let context = json!({"Name": name, "Metadata": metadata, "Endpoints": endpoints});
+        let written = self.disk.write_atomic(&path, context.to_string().into(), 0o644).await;
+        written.map_err(|error| failed(&format!("{}: {error}", path.display())))
+    }
+
+    /// Returns the directory of a context. `kind` is `meta` or `tls`.
+    fn directory(&self, kind: &str, name: &str) -> Result<PathBuf, CliError> {
+        let root = self.root.as_ref().ok_or_else(|| {
+            CliError::text(format!(
+                "cannot locate context {name:?}: set HOME or DOCKER_CONFIG to find Docker's contexts"
+            ))
+        })?;
+        let hash: Vec<String> = Sha256::digest(name).iter().map(|byte| format!("{byte:02x}")).collect();
+        Ok(root.join("contexts").join(kind).join(hash.concat()))
+    }
+
+    async fn read(&self, path: &Path) -> Result<Option<Value>, CliError> {
+        let bytes = self.disk.read(path).await.map_err(|error| cannot_read(path, error))?;
+        bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(|error| cannot_read(path, error))).transpose()
+    }
+}
+
+/// Returns whether Docker accepts `name` for a new context.
+pub(crate) fn is_valid_name(name: &str) -> bool {
+    name != DEFAULT_CONTEXT
+        && name.len() >= 2
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.+-".contains(c))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn saved_context_lists_managers_and_spares_other_contexts() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store { root: Some(root.path().into()), disk: seams::real::env().disk };
+        let managers: [Destination; 2] = ["root@one".parse().unwrap(), "two:2222".parse().unwrap()];
+        store.save("prod", &managers[1..]).await.unwrap();
+        store.save("prod", &managers).await.unwrap();
+        let expected =
+            Endpoint { fallbacks: managers[1..].to_vec(), ..Endpoint::at("ssh://root@one/run/swarmlite.sock") };
+        assert_eq!(store.endpoint("prod").await.unwrap(), expected);
+
+        let write = async |name: &str, metadata: Value| {
+            let context = json!({"Name": name, "Metadata": metadata, "Endpoints": {"docker": {"Host": "ssh://three"}}});
+            let path = store.directory("meta", name).unwrap().join("meta.json");
+            store.disk.write_atomic(&path, context.to_string().into(), 0o644).await.unwrap();
+        };
+        write("other", json!({})).await;
+        for name in ["other", "default", "x", "../x"] {
+            assert!(store.save(name, &managers).await.is_err(), "{name}");
+        }
+        assert_eq!(store.endpoint("other").await.unwrap(), Endpoint::at("ssh://three"));
+        assert_eq!(store.saved_names().await, ["prod"]);
+        assert!(store.endpoint("absent").await.is_err());
+
+        write("prod", json!({MANAGERS_FIELD: ["ssh://root@one"]})).await;
+        assert_eq!(store.endpoint("prod").await.unwrap(), Endpoint::at("ssh://three"));
+    }
+}

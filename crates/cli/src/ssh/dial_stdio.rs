@@ -1,0 +1,109 @@
+//! The hidden `dial-stdio` command, which is the remote end of a tunnel.
+//!
+//! It runs as the user who logged in, so the socket's file mode decides about access, and the daemon learns the user
+//! from the kernel. CLIs of other releases call it, so its flags, exit codes and protocol must stay compatible.
+
+use super::channel::{MAX_STREAMS, Reader, STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES, Writer};
+use super::process::READY_LINE;
+use crate::client::{Client, ClientError};
+use crate::context::Context;
+use crate::error::CliError;
+use bytes::Bytes;
+use clap::Args;
+use seams::{BoxStream, Stream, Tasks};
+use std::future::poll_fn;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// The exit code if the user may not use the socket (`EX_NOPERM`).
+pub(super) const EXIT_DENIED: u8 = 77;
+/// The exit code if the daemon cannot serve requests (`EX_UNAVAILABLE`). The last line of the output says why.
+pub(super) const EXIT_UNAVAILABLE: u8 = 69;
+/// How long the daemon may take to confirm that it is a manager.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Arguments of `dial-stdio`.
+#[derive(Args, Debug)]
+pub(crate) struct DialStdioArgs {
+    /// Fail unless the daemon responds promptly and is a manager
+    #[arg(long)]
+    require_manager: bool,
+}
+
+/// Relays the connections that arrive on standard input to the daemon, until the input ends.
+pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliError> {
+    let fail = |code: u8, reason: &str| {
+        ctx.note(reason);
+        Err(CliError::Silent(code))
+    };
+    match ctx.client.connect().await {
+        Ok(_) => {}
+        Err(ClientError::Denied(_)) => return fail(EXIT_DENIED, "permission denied"),
+        Err(_) => return fail(EXIT_UNAVAILABLE, "its Swarmlite daemon is not running"),
+    }
+    // With socket activation, connecting succeeds even if the daemon fails to start.
+    if args.require_manager {
+        match tokio::time::timeout(PING_TIMEOUT, ctx.client.ping_header("swarm")).await {
+            Ok(Ok(status)) if status == "active/manager" => {}
+            Ok(Ok(_)) => return fail(EXIT_UNAVAILABLE, "it is not an active manager"),
+            _ => return fail(EXIT_UNAVAILABLE, "its Swarmlite daemon does not respond"),
+        }
+    }
+    ctx.out(READY_LINE)?;
+    let tasks = Tasks::new();
+    let result = serve(tokio::io::join(tokio::io::stdin(), tokio::io::stdout()), &ctx.client, &tasks).await;
+    tasks.stop();
+    result
+}
+
+/// Connects each stream of the tunnel to the daemon. If the daemon is gone, it ends the tunnel, so that the CLI turns to
+/// another manager for its next request.
+pub(super) async fn serve(tunnel: impl Stream, client: &Client, tasks: &Tasks) -> Result<(), CliError> {
+    let broken = |error: h2::Error| CliError::text(format!("the tunnel failed: {error}"));
+    let mut builder = h2::server::Builder::new();
+    // A browser that leaves a dashboard page cancels many requests at once, which must not end the tunnel.
+    builder.max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
+    builder.initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(TUNNEL_WINDOW_BYTES);
+    let mut connection = builder.handshake::<_, Bytes>(tunnel).await.map_err(broken)?;
+    while let Some(accepted) = connection.accept().await {
+        let (request, mut respond) = accepted.map_err(broken)?;
+        let daemon = client.connect().await?;
+        // This fails if the CLI has already canceled the stream.
+        let Ok(body) = respond.send_response(http::Response::new(()), false) else { continue };
+        tasks
+            .spawn("tunneled connection", relay(Reader::Open(request.into_body(), Bytes::new()), Writer(body), daemon));
+    }
+    Ok(())
+}
+
+/// Copies both directions independently, until both have ended or the CLI cancels the stream.
+async fn relay(mut from_cli: Reader, mut to_cli: Writer, daemon: BoxStream) {
+    let (mut from_daemon, mut to_daemon) = tokio::io::split(daemon);
+    let input = async {
+        if tokio::io::copy(&mut from_cli, &mut to_daemon).await.is_err() {
+            // The daemon may stop reading before it has sent all of its output, which must still arrive.
+            tokio::io::copy(&mut from_cli, &mut tokio::io::sink()).await?;
+        }
+        let _ = to_daemon.shutdown().await;
+        Ok::<(), io::Error>(())
+    };
+    let output = async {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        loop {
+            let count = tokio::select! {
+                biased;
+                _ = poll_fn(|cx| to_cli.0.poll_reset(cx)) => return Err(io::ErrorKind::ConnectionReset.into()),
+                // A socket that is closed with unread input reports an error after its last output.
+                read = from_daemon.read(&mut chunk) => read.unwrap_or(0),
+            };
+            if count == 0 {
+                return to_cli.shutdown().await;
+            }
+            to_cli.write_all(&chunk[..count]).await?;
+        }
+    };
+    // An error means that the CLI has closed the connection.
+    let _ = futures::future::try_join(input, output).await;
+}

@@ -1,0 +1,75 @@
+//! SSH errors, and their recognition in the output of `ssh`.
+
+use super::destination::Destination;
+
+/// The exit code with which `ssh` reports its own errors.
+pub(super) const EXIT_SSH: i32 = 255;
+
+/// The error of an SSH connection.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot reach {destination} over SSH: {reason}")]
+pub(crate) struct SshError {
+    destination: String,
+    reason: String,
+}
+
+// === impl SshError ===
+
+impl SshError {
+    /// Creates an error from its cause and advice.
+    pub(super) fn new(destination: &Destination, reason: impl Into<String>) -> SshError {
+        SshError { destination: destination.to_string(), reason: reason.into() }
+    }
+
+    /// Explains why `ssh` exited, given its exit code and standard error.
+    pub(super) fn from_exit(destination: &Destination, code: Option<i32>, stderr: &str) -> SshError {
+        let (login, detail) = (destination.login_command(), last_line(stderr));
+        let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| stderr.contains(phrase));
+        let reason = if code != Some(EXIT_SSH) {
+            format!("the session ended early ({detail}); check that `{login} true` succeeds")
+        } else if mentions(&["HOST IDENTIFICATION HAS CHANGED", "has changed and you have requested"]) {
+            format!(
+                "its host key has changed, so the connection may have been intercepted; if you reinstalled the machine, \
+                 run `{login}` to see how to remove the old key"
+            )
+        } else if mentions(&["Host key verification failed"]) {
+            format!("its host key is unknown; run `{login}` to verify and accept it, or add it to ~/.ssh/known_hosts")
+        } else if mentions(&["Permission denied (", "Too many authentication failures"]) {
+            format!(
+                "the login was refused ({detail}); check the user name, and add your public key to that user's \
+                 ~/.ssh/authorized_keys"
+            )
+        } else if mentions(&["Could not resolve", "connect to host", "timed out"]) {
+            format!("the host is unreachable ({detail}); check its address, its firewall, and that sshd is running")
+        } else {
+            format!("{detail}; check that `{login} true` succeeds")
+        };
+        SshError::new(destination, reason)
+    }
+}
+
+/// Returns the last line that is not empty, without control characters. Banners and login scripts print before it.
+pub(super) fn last_line(stderr: &str) -> String {
+    let line = stderr.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no error message");
+    line.trim_end_matches('.').chars().filter(|c| !c.is_control()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ssh_failures_are_explained() {
+        let destination = "ann@one:2222".parse().unwrap();
+        for (code, stderr, expected) in [
+            (255, "Welcome\nann@one: Permission denied (publickey).\r\n", "refused (ann@one: Permission denied"),
+            (255, "Host key verification failed.", "unknown; run `ssh -p 2222 ann@one`"),
+            (255, "REMOTE HOST IDENTIFICATION HAS CHANGED!\nHost key verification failed.", "key has changed"),
+            (255, "ssh: connect to host one port 2222: Connection refused", "unreachable"),
+            (1, "", "ended early (no error message)"),
+        ] {
+            let error = SshError::from_exit(&destination, Some(code), stderr).to_string();
+            assert!(error.starts_with("cannot reach ann@one:2222 over SSH: ") && error.contains(expected), "{error}");
+        }
+    }
+}

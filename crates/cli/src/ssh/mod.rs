@@ -1,0 +1,17 @@
+//! Remote access through the system's `ssh` program, and so with the user's keys, configuration and jump hosts.
+//!
+//! A [`Session`] runs commands on a machine, and a [`Tunnel`] carries connections to a daemon's socket. Each of them
+//! authenticates once.
+
+mod channel;
+mod destination;
+pub(crate) mod dial_stdio;
+mod error;
+mod process;
+mod session;
+mod tunnel;
+
+pub(crate) use destination::{Destination, InvalidDestination};
+pub(crate) use error::SshError;
+pub(crate) use session::Session;
+pub(crate) use tunnel::Tunnel;

@@ -1,0 +1,154 @@
+//! Starts `ssh` with a remote command, and waits until that command runs.
+
+use super::destination::Destination;
+use super::error::SshError;
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
+use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
+
+/// The line that a remote command prints first. It separates the command's output from that of login scripts.
+pub(super) const READY_LINE: &str = "swarmlite-ready-1\n";
+/// The timeout for reaching `sshd`.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for the whole login, in which the user may have to answer prompts.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long `ssh` may take to exit after it has closed its output.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit for the output of login scripts.
+const MAX_LOGIN_BYTES: u64 = 1 << 20;
+/// The amount of standard error that is kept.
+const STDERR_TAIL_BYTES: usize = 64 << 10;
+/// The options for every `ssh` process. They override the user's settings that suit only interactive logins, and enable
+/// keepalives to detect a lost host.
+const OPTIONS: [&str; 4] =
+    ["RemoteCommand=none", "ClearAllForwardings=yes", "ServerAliveInterval=10", "ServerAliveCountMax=3"];
+
+/// A running `ssh`. Dropping `child` kills it. If the CLI itself is killed, `stdin` closes, which ends the remote
+/// command and therefore `ssh`.
+pub(super) struct SshProcess {
+    /// The process.
+    pub(super) child: Child,
+    /// The input of the remote command.
+    pub(super) stdin: ChildStdin,
+    /// The output of the remote command.
+    pub(super) stdout: BufReader<ChildStdout>,
+    /// The errors of both `ssh` and the remote command.
+    pub(super) stderr: ChildStderr,
+}
+
+/// Why a remote command did not print [`READY_LINE`].
+pub(super) struct EarlyExit {
+    /// The exit code, or `None` if `ssh` was killed.
+    pub(super) code: Option<i32>,
+    /// The end of the standard error.
+    pub(super) stderr: String,
+}
+
+// === impl SshProcess ===
+
+impl SshProcess {
+    /// Starts `ssh` with `-o` options and a remote command. Prompts use the terminal directly, not the pipes.
+    pub(super) fn spawn(destination: &Destination, options: &[&str], words: &[&str]) -> Result<SshProcess, SshError> {
+        let mut command = Command::new("ssh");
+        command.arg("-T").args(options.iter().chain(&OPTIONS).flat_map(|option| ["-o", *option]));
+        command.args(destination.ssh_args()).arg(shell_command(words));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => {
+                SshError::new(destination, "the `ssh` program is not in PATH; install it (package openssh-client)")
+            }
+            _ => SshError::new(destination, format!("failed to start `ssh`: {error}")),
+        })?;
+        match (child.stdin.take(), child.stdout.take(), child.stderr.take()) {
+            (Some(stdin), Some(stdout), Some(stderr)) => {
+                Ok(SshProcess { child, stdin, stdout: BufReader::new(stdout), stderr })
+            }
+            _ => unreachable!("all three streams are piped"),
+        }
+    }
+
+    /// Reads the output up to and including [`READY_LINE`].
+    pub(super) async fn wait_ready(&mut self) -> Result<(), EarlyExit> {
+        let mut tail = Vec::new();
+        let (stdout, stderr) = (&mut self.stdout, &mut self.stderr);
+        let read_errors = async {
+            read_tail(stderr, &mut tail).await;
+            std::future::pending::<()>().await;
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = tokio::time::timeout(LOGIN_TIMEOUT, skip_login_output(stdout)) => outcome,
+            () = read_errors => unreachable!("the future never completes"),
+        };
+        let stderr = match outcome {
+            Ok(Ok(true)) => return Ok(()),
+            Ok(Ok(false)) => {
+                // A proxy command may keep standard error open, so reading it needs a timeout too.
+                let _ = tokio::time::timeout(EXIT_TIMEOUT, read_tail(&mut self.stderr, &mut tail)).await;
+                let status = tokio::time::timeout(EXIT_TIMEOUT, self.child.wait()).await;
+                let code = status.ok().and_then(Result::ok).and_then(|status| status.code());
+                return Err(EarlyExit { code, stderr: String::from_utf8_lossy(&tail).into_owned() });
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("the login took longer than {LOGIN_TIMEOUT:?}"),
+        };
+        Err(EarlyExit { code: None, stderr })
+    }
+}
+
+/// Reads up to and including [`READY_LINE`]. Returns `false` if the output ends first.
+async fn skip_login_output(output: impl AsyncBufRead + Unpin) -> io::Result<bool> {
+    let (mut output, mut line) = (output.take(MAX_LOGIN_BYTES), Vec::new());
+    while output.read_until(b'\n', &mut line).await? > 0 {
+        // The output of a login script may lack a final newline.
+        if line.ends_with(READY_LINE.as_bytes()) {
+            return Ok(true);
+        }
+        line.clear();
+    }
+    if output.limit() == 0 { Err(io::Error::other("the login scripts printed more than 1 MiB")) } else { Ok(false) }
+}
+
+/// Reads a stream to its end, and keeps the last [`STDERR_TAIL_BYTES`] or slightly more in `tail`.
+pub(super) async fn read_tail(mut stream: impl AsyncRead + Unpin, tail: &mut Vec<u8>) {
+    while stream.read_buf(tail).await.is_ok_and(|count| count > 0) {
+        if tail.len() > 2 * STDERR_TAIL_BYTES {
+            tail.drain(..tail.len() - STDERR_TAIL_BYTES);
+        }
+    }
+}
+
+/// Returns the command line from which the remote login shell obtains exactly `words`.
+fn shell_command(words: &[&str]) -> String {
+    // Backslashes go outside the quotes too, because fish interprets them within single quotes.
+    let quote = |word: &&str| {
+        let parts: Vec<String> = word.split('\'').map(|part| part.replace('\\', r"'\\'")).collect();
+        format!("'{}'", parts.join(r"'\''"))
+    };
+    words.iter().map(quote).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn shell_receives_words_unchanged() {
+        let words = ["", "a b", "it's", r"\'\\", "$HOME `id` ; * \"x\"", "two\nlines"];
+        let line = shell_command(&[&["printf", "%s|"][..], &words[..]].concat());
+        let output = Command::new("sh").args(["-c", &line]).output().await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), words.join("|") + "|");
+    }
+
+    #[tokio::test]
+    async fn login_output_is_skipped() {
+        let text = format!("Welcome\nno newline{READY_LINE}data");
+        let mut output = text.as_bytes();
+        assert!(skip_login_output(&mut output).await.unwrap());
+        assert_eq!(output, b"data");
+        assert!(!skip_login_output(&b"Welcome\n"[..]).await.unwrap());
+        assert!(skip_login_output(BufReader::new(tokio::io::repeat(b'x'))).await.is_err());
+    }
+}

@@ -1,0 +1,139 @@
+//! Runs commands on a machine over one SSH connection, with OpenSSH's connection sharing.
+
+// The control socket belongs to a real process, so the simulated disk does not apply.
+#![allow(clippy::disallowed_methods)]
+
+use super::destination::Destination;
+use super::error::{EXIT_SSH, SshError};
+use super::process::{CONNECT_TIMEOUT, READY_LINE, SshProcess, read_tail};
+use seams::RandExt as _;
+use std::fs;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// The limit for the standard output of a command.
+const MAX_OUTPUT_BYTES: u64 = 16 << 20;
+/// The length limit for the directory of control sockets. A socket's whole path must fit into 104 bytes.
+const MAX_DIRECTORY_BYTES: usize = 48;
+
+/// An authenticated connection to a machine. Dropping it closes the connection.
+pub(crate) struct Session {
+    destination: Destination,
+    control_socket: PathBuf,
+    _master: SshProcess,
+}
+
+/// The result of a remote command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Output {
+    /// The exit code.
+    pub(crate) code: i32,
+    /// The standard output, without that of login scripts.
+    pub(crate) stdout: String,
+    /// The end of the standard error, without that of login scripts.
+    pub(crate) stderr: String,
+}
+
+// === impl Session ===
+
+impl Session {
+    /// Logs in to the machine. `ssh` may prompt on the terminal.
+    pub(crate) async fn connect(destination: &Destination) -> Result<Session, SshError> {
+        let directory = control_directory().map_err(|reason| SshError::new(destination, reason))?;
+        let control_socket = directory.join(format!("ssh-{}", seams::real::OsRand.id25()));
+        let path = control_option(&control_socket);
+        let timeout = format!("ConnectTimeout={}", CONNECT_TIMEOUT.as_secs());
+        let options = ["ControlMaster=yes", "ControlPersist=no", &path, &timeout];
+        // `cat` keeps the connection open until its input closes, which also happens if the CLI is killed.
+        let script = format!("echo {}; exec cat", READY_LINE.trim_end());
+        let mut master = SshProcess::spawn(destination, &options, &["sh", "-c", &script])?;
+        master.wait_ready().await.map_err(|exit| SshError::from_exit(destination, exit.code, &exit.stderr))?;
+        Ok(Session { destination: destination.clone(), control_socket, _master: master })
+    }
+
+    /// Runs a program, which receives `words[1..]` unchanged as its arguments and `stdin` as its input. A nonzero exit
+    /// code is not an error, except for 255, with which `ssh` reports a lost connection.
+    pub(crate) async fn run(&self, words: &[&str], stdin: &[u8], timeout: Duration) -> Result<Output, SshError> {
+        tokio::time::timeout(timeout, self.run_to_end(words, stdin)).await.unwrap_or_else(|_| {
+            let reason = format!("a command did not finish within {timeout:?}, and may still be running there");
+            Err(SshError::new(&self.destination, reason))
+        })
+    }
+
+    async fn run_to_end(&self, words: &[&str], input: &[u8]) -> Result<Output, SshError> {
+        let destination = &self.destination;
+        let path = control_option(&self.control_socket);
+        // If the shared connection is gone, `ssh` would log in again. The failing proxy command prevents that.
+        let options = ["ControlMaster=no", "ProxyCommand=false", &path];
+        let script = format!("echo {0} >&2; echo {0}; exec \"$@\"", READY_LINE.trim_end());
+        let words = [&["sh", "-c", script.as_str(), "sh"][..], words].concat();
+        let SshProcess { mut child, mut stdin, stdout, stderr } = SshProcess::spawn(destination, &options, &words)?;
+        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        let write = async move {
+            // Ignore the error, because a command may exit without reading its input.
+            let _ = stdin.write_all(input).await;
+        };
+        let read = async {
+            let count = stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
+            if count as u64 == MAX_OUTPUT_BYTES {
+                return Err(std::io::Error::other("its output exceeds 16 MiB"));
+            }
+            child.wait().await
+        };
+        let others = async {
+            tokio::join!(write, read_tail(stderr, &mut errors));
+            Ok(())
+        };
+        let (status, ()) = futures::future::try_join(read, others)
+            .await
+            .map_err(|error| SshError::new(destination, format!("a command failed: {error}")))?;
+        let (output, errors) = (String::from_utf8_lossy(&output), String::from_utf8_lossy(&errors));
+        let stderr = errors.split_once(READY_LINE).map_or(&*errors, |(_, rest)| rest);
+        match (status.code(), output.split_once(READY_LINE)) {
+            (Some(code), Some((_, stdout))) if code != EXIT_SSH => {
+                Ok(Output { code, stdout: stdout.to_owned(), stderr: stderr.to_owned() })
+            }
+            (Some(EXIT_SSH), _) => Err(SshError::new(destination, "the connection was lost; run the command again")),
+            (code, _) => Err(SshError::from_exit(destination, code, stderr)),
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        // `ssh` is about to be killed, so it cannot remove its socket.
+        let _ = fs::remove_file(&self.control_socket);
+    }
+}
+
+fn control_option(socket: &Path) -> String {
+    format!("ControlPath={}", socket.display())
+}
+
+/// Returns a directory for control sockets that no other user can write to. All commands of a user share it, so that a
+/// killed command leaves no directory of its own behind.
+fn control_directory() -> Result<PathBuf, String> {
+    let uid = rustix::process::geteuid().as_raw();
+    let is_private = |path: &str| {
+        fs::symlink_metadata(path).is_ok_and(|meta| meta.is_dir() && meta.uid() == uid && meta.mode() & 0o022 == 0)
+    };
+    // `ssh` interprets spaces, quotes, `%` and `$` in the path.
+    let is_plain = |path: &str| path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    if let Ok(path) = std::env::var("XDG_RUNTIME_DIR")
+        && path.len() <= MAX_DIRECTORY_BYTES
+        && is_plain(&path)
+        && is_private(&path)
+    {
+        return Ok(path.into());
+    }
+    let path = format!("/tmp/swarmlite-ssh-{uid}");
+    // The directory usually exists already. The check below covers all other errors.
+    let _ = fs::DirBuilder::new().mode(0o700).create(&path);
+    if is_private(&path) {
+        Ok(path.into())
+    } else {
+        Err(format!("{path} is not a private directory of your user; set XDG_RUNTIME_DIR to one"))
+    }
+}

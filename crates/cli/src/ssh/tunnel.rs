@@ -1,0 +1,213 @@
+//! Carries all connections of a command to a daemon over one `ssh` process, which runs `swarmlite dial-stdio`.
+
+use super::channel::{Reader, STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES, Writer};
+use super::destination::Destination;
+use super::dial_stdio::{EXIT_DENIED, EXIT_UNAVAILABLE};
+use super::error::{SshError, last_line};
+use super::process::{CONNECT_TIMEOUT, EarlyExit, SshProcess, read_tail};
+use bytes::Bytes;
+use h2::client::{Connection, SendRequest};
+use seams::{BoxStream, Stream, Tasks};
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// The timeout for reaching `sshd` while another manager remains to be tried.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The shell's exit code for a program that does not exist.
+const EXIT_NOT_FOUND: i32 = 127;
+
+/// A tunnel to the first available daemon of a list. It opens on first use, and again after it has been lost.
+///
+/// It chooses the daemon before a request is sent and never repeats a request, so no write is applied twice.
+pub(crate) struct Tunnel {
+    first: Destination,
+    fallbacks: Vec<Destination>,
+    tasks: Tasks,
+    /// `None` before the first use. If the first login fails, its error is kept and returned for all later requests, so
+    /// that a refused login is not repeated.
+    state: Mutex<Option<Result<Link, SshError>>>,
+    /// The destination that was reached last.
+    current: parking_lot::Mutex<Destination>,
+}
+
+/// Opens streams on an HTTP/2 connection.
+type Link = SendRequest<Bytes>;
+
+// === impl Tunnel ===
+
+impl Tunnel {
+    /// Creates a tunnel that is not open yet. Stopping `tasks` closes it.
+    pub(crate) fn new(first: Destination, fallbacks: Vec<Destination>, tasks: Tasks) -> Tunnel {
+        Tunnel { current: first.clone().into(), first, fallbacks, tasks, state: Mutex::new(None) }
+    }
+
+    /// Returns the destination that was reached last, or the first one.
+    pub(crate) fn destination(&self) -> Destination {
+        self.current.lock().clone()
+    }
+
+    /// Logs in, unless the tunnel is open already.
+    pub(crate) async fn open(&self) -> Result<(), SshError> {
+        self.link().await.map(drop)
+    }
+
+    /// Opens a connection to the daemon.
+    pub(crate) async fn connect(&self) -> Result<BoxStream, SshError> {
+        open_stream(self.link().await?).map_err(|error| lost(&self.destination(), &error))
+    }
+
+    async fn link(&self) -> Result<Link, SshError> {
+        let mut state = self.state.lock().await;
+        if let Some(known) = state.clone()
+            && let Ok(link) = known?.ready().await
+        {
+            return Ok(link);
+        }
+        let result = self.dial_first_available().await;
+        if result.is_ok() || state.is_none() {
+            *state = Some(result.clone());
+        }
+        result
+    }
+
+    async fn dial_first_available(&self) -> Result<Link, SshError> {
+        let mut destination = &self.first;
+        for next in &self.fallbacks {
+            match self.dial(destination, true).await {
+                Ok(link) => return Ok(link),
+                Err(error) => eprintln!("WARNING: {error}. Trying {next}."),
+            }
+            destination = next;
+        }
+        self.dial(destination, false).await
+    }
+
+    async fn dial(&self, destination: &Destination, has_fallback: bool) -> Result<Link, SshError> {
+        let timeout = if has_fallback { FAILOVER_TIMEOUT } else { CONNECT_TIMEOUT };
+        let (timeout, host) =
+            (format!("ConnectTimeout={}", timeout.as_secs()), format!("unix://{}", destination.socket()));
+        let mut words = vec!["swarmlite", "-H", &host, "dial-stdio"];
+        words.extend(has_fallback.then_some("--require-manager"));
+        // This process is killed when the command ends, so other sessions must not share its connection.
+        let mut process = SshProcess::spawn(destination, &[&timeout, "ControlMaster=no"], &words)?;
+        let mut ready = process.wait_ready().await;
+        if ready.as_ref().is_err_and(|exit| exit.code == Some(EXIT_DENIED.into())) {
+            // `ssh` may have reused a login from before the user was added to the socket's group. Force a new login.
+            process = SshProcess::spawn(destination, &[&timeout, "ControlPath=none"], &words)?;
+            ready = process.wait_ready().await;
+        }
+        ready.map_err(|exit| explain(destination, &exit))?;
+        let SshProcess { child, stdin, stdout, stderr } = process;
+        let (link, connection) =
+            handshake(tokio::io::join(stdout, stdin)).await.map_err(|error| lost(destination, &error))?;
+        self.tasks.spawn("ssh errors", async move { read_tail(stderr, &mut Vec::new()).await });
+        self.tasks.spawn("ssh tunnel", async move {
+            // An error can be ignored here, because the pending requests also receive it.
+            let _ = connection.await;
+            drop(child);
+        });
+        *self.current.lock() = destination.clone();
+        Ok(link)
+    }
+}
+
+async fn handshake<T: Stream>(transport: T) -> Result<(Link, Connection<T, Bytes>), h2::Error> {
+    let mut builder = h2::client::Builder::new();
+    builder.initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(TUNNEL_WINDOW_BYTES);
+    builder.handshake(transport).await
+}
+
+fn open_stream(mut link: Link) -> Result<BoxStream, h2::Error> {
+    let mut request = http::Request::new(());
+    *request.method_mut() = http::Method::POST;
+    *request.uri_mut() = http::Uri::from_static("http://swarmlite/");
+    let (response, body) = link.send_request(request, false)?;
+    Ok(Box::new(tokio::io::join(Reader::Waiting(response), Writer(body))))
+}
+
+fn lost(destination: &Destination, error: &h2::Error) -> SshError {
+    SshError::new(destination, format!("the connection was lost ({error}); run the command again"))
+}
+
+/// Explains why `dial-stdio` did not start.
+fn explain(destination: &Destination, exit: &EarlyExit) -> SshError {
+    let (login, socket) = (destination.login_command(), destination.socket());
+    let reason = match exit.code {
+        Some(EXIT_NOT_FOUND) => {
+            format!("`swarmlite` is not in the PATH of that user; install it with `swarmlite node add {destination}`")
+        }
+        Some(code) if code == i32::from(EXIT_DENIED) => format!(
+            "the user has no permission to use {socket}; run `usermod -aG swarmlite USER` as root on that machine"
+        ),
+        Some(code) if code == i32::from(EXIT_UNAVAILABLE) => {
+            format!("{}; check `swarmlite info` and `journalctl -u swarmlite` there", last_line(&exit.stderr))
+        }
+        _ if exit.stderr.contains("unknown command") && exit.stderr.contains("dial-stdio") => format!(
+            "its Swarmlite release does not support ssh://; upgrade it, or run the command there with \
+             `{login} swarmlite COMMAND`"
+        ),
+        code => return SshError::from_exit(destination, code, &exit.stderr),
+    };
+    SshError::new(destination, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::{Client, Host};
+    use crate::ssh::dial_stdio::serve;
+    use std::sync::Arc;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::UnixListener;
+
+    #[tokio::test]
+    async fn streams_are_independent_and_support_half_close() {
+        let (directory, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());
+        let socket = directory.path().join("s");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let client = Client::new(Host::Unix(socket), None, Arc::new(seams::real::TokioNet), tasks.clone());
+        let ((near, far), relays) = (tokio::io::duplex(64 << 10), tasks.clone());
+        tasks.spawn("dial-stdio", async move { drop(serve(far, &client, &relays).await) });
+        let (link, connection) = handshake(near).await.unwrap();
+        tasks.spawn("tunnel", async move { drop(connection.await) });
+        let open = async || {
+            let stream = open_stream(link.clone().ready().await.unwrap()).unwrap();
+            (stream, listener.accept().await.unwrap().0)
+        };
+        let (idle, mut idle_daemon) = open().await;
+        let (mut stream, mut daemon) = open().await;
+
+        // The daemon responds only after the end of an input that exceeds the window.
+        let sent = vec![7; STREAM_WINDOW_BYTES as usize + 1];
+        let mut received = Vec::new();
+        let cli = async {
+            stream.write_all(&sent).await.unwrap();
+            stream.shutdown().await.unwrap();
+            stream.read_to_end(&mut received).await.unwrap();
+        };
+        let echo = async move {
+            let mut input = Vec::new();
+            daemon.read_to_end(&mut input).await.unwrap();
+            daemon.write_all(&input).await.unwrap();
+        };
+        tokio::join!(cli, echo);
+        assert!(received == sent, "received {} bytes", received.len());
+
+        drop(idle);
+        assert_eq!(idle_daemon.read(&mut [0]).await.unwrap(), 0);
+        tasks.stop();
+    }
+
+    #[test]
+    fn remote_failures_say_what_to_do() {
+        for (code, stderr, expected) in [
+            (127, "sh: swarmlite: not found", "node add ann@one"),
+            (77, "permission denied", "usermod -aG swarmlite"),
+            (69, "Welcome\nit is not an active manager\n", "SSH: it is not an active manager;"),
+            (1, "swarmlite: unknown command: swarmlite dial-stdio", "`ssh ann@one swarmlite COMMAND`"),
+        ] {
+            let error = explain(&"ann@one".parse().unwrap(), &EarlyExit { code: Some(code), stderr: stderr.into() });
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Chooses the daemon that a command talks to, from the flags, the environment and the saved contexts.
+
+use crate::client::DEFAULT_HOST;
+use crate::contexts::{Endpoint, Store};
+use crate::error::CliError;
+use clap::Args;
+use std::io::IsTerminal as _;
+use std::path::Path;
+
+/// The files that show that this machine has a daemon. The socket alone is not enough, because a daemon may remove it
+/// when it stops.
+const DAEMON_PATHS: [&str; 3] = ["/run/swarmlite.sock", "/var/lib/swarmlite", "/etc/swarmlite/daemon.toml"];
+
+/// The global flags that select a daemon.
+#[derive(Args, Debug, Default, Clone, PartialEq, Eq)]
+pub(crate) struct TargetArgs {
+    /// Daemon to connect to: `unix://PATH`, `ssh://USER@HOST` or `tcp://HOST:PORT` [default: `unix:///run/swarmlite.sock`]
+    /// [env: `SWARMLITE_HOST`]
+    #[arg(short = 'H', long, value_name = "HOST")]
+    host: Option<String>,
+    /// Docker context to connect to, such as the one that `node add` creates [env: `SWARMLITE_CONTEXT`]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+// === impl TargetArgs ===
+
+impl TargetArgs {
+    /// Applies the environment, unless a flag is given. `SWARMLITE_HOST` takes precedence over `SWARMLITE_CONTEXT`.
+    pub(crate) fn or_env(self, env: impl Fn(&str) -> Option<String>) -> TargetArgs {
+        if self != TargetArgs::default() {
+            return self;
+        }
+        let host = env("SWARMLITE_HOST");
+        let context = env("SWARMLITE_CONTEXT").filter(|name| host.is_none() && !name.is_empty());
+        TargetArgs { host, context }
+    }
+
+    /// Fails if an SSH host or a context is selected for `command`, which acts on this machine.
+    pub(crate) fn require_local(&self, command: &str) -> Result<(), CliError> {
+        let is_remote = self.host.as_ref().is_some_and(|host| host.starts_with("ssh://"))
+            || self.context.as_ref().is_some_and(|name| name != "default");
+        if !is_remote {
+            return Ok(());
+        }
+        Err(CliError::text(format!(
+            "`swarmlite {command}` acts only on this machine, but a remote host or a context is selected; run it on \
+             that host, or use `--context default` to run it here"
+        )))
+    }
+
+    /// Returns the selected daemon. The default is the local socket. On a machine without a daemon, the default is the
+    /// context that `node add` created, if there is exactly one.
+    ///
+    /// `node_command` is the command's name if it acts on one node, such as `leave`. Such a command never defaults to a
+    /// context, and refuses a context with several managers.
+    pub(crate) async fn endpoint(&self, node_command: Option<&str>) -> Result<Endpoint, CliError> {
+        let store = Store::of_user();
+        let name = match (&self.host, &self.context) {
+            (Some(_), Some(_)) => {
+                return Err(CliError::text("conflicting options: cannot specify both --host and --context"));
+            }
+            (Some(host), None) => return Ok(Endpoint::at(host)),
+            (None, Some(name)) => name.clone(),
+            (None, None) if node_command.is_some() || has_local_daemon() => return Ok(Endpoint::at(DEFAULT_HOST)),
+            (None, None) => match store.saved_names().await.as_slice() {
+                [] => return Ok(Endpoint::at(DEFAULT_HOST)),
+                [name] => {
+                    if std::io::stderr().is_terminal() {
+                        eprintln!("Using context {name}.");
+                    }
+                    name.clone()
+                }
+                // This is not an error, because some commands need no daemon.
+                names => {
+                    eprintln!(
+                        "No context is selected. Set --context or SWARMLITE_CONTEXT to one of: {}",
+                        names.join(", ")
+                    );
+                    return Ok(Endpoint::at(DEFAULT_HOST));
+                }
+            },
+        };
+        let endpoint = store.endpoint(&name).await?;
+        match node_command {
+            Some(command) if !endpoint.fallbacks.is_empty() => Err(CliError::text(format!(
+                "`swarmlite {command}` acts on one node, but context {name:?} lists several; select the node with \
+                 `-H ssh://USER@HOST`"
+            ))),
+            _ => Ok(endpoint),
+        }
+    }
+}
+
+/// Returns whether this machine has a daemon, running or not. A path that cannot be checked counts as present.
+fn has_local_daemon() -> bool {
+    DAEMON_PATHS.iter().any(|path| Path::new(path).try_exists().unwrap_or(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_override_the_environment_and_host_overrides_context() {
+        let host = |host: &str| TargetArgs { host: Some(host.into()), context: None };
+        let context = |name: &str| TargetArgs { host: None, context: Some(name.into()) };
+        let both = |name: &str| Some(name.to_owned());
+        let only_context = |name: &str| (name == "SWARMLITE_CONTEXT").then(|| "prod".to_owned());
+        assert_eq!(context("prod").or_env(both), context("prod"));
+        assert_eq!(host("ssh://one").or_env(only_context), host("ssh://one"));
+        assert_eq!(TargetArgs::default().or_env(both), host("SWARMLITE_HOST"));
+        assert_eq!(TargetArgs::default().or_env(only_context), context("prod"));
+    }
+}

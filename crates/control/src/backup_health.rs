@@ -1,0 +1,90 @@
+//! Tells whether the backups of a volume, or of the swarm's state, are succeeding on schedule.
+
+use crate::backup_settings::{BackupSchedule, REPOSITORY_REMEDY, ServiceBackup, SwarmBackup};
+use model::{BackupStatus, Timestamp, Volume};
+use std::time::Duration;
+use store::Snapshot;
+
+/// How long after its scheduled time a backup may succeed before it is overdue. Backups run one at a time, so those
+/// with the same schedule wait for each other.
+pub const OVERDUE_AFTER: Duration = Duration::from_secs(3600);
+
+/// The state of the backups of a volume or of the swarm's state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupHealth {
+    /// There is no schedule, and no backup was taken.
+    NotConfigured,
+    /// There is a schedule, and its first backup is not overdue yet.
+    Pending,
+    /// The last backup succeeded, and none is overdue.
+    Ok,
+    /// A scheduled time passed at least [`OVERDUE_AFTER`] ago, and no backup has succeeded since that time.
+    Overdue {
+        /// The first scheduled time without a backup.
+        due: Timestamp,
+    },
+    /// The last backup failed, or the scheduled backups cannot run.
+    Failed {
+        /// The reason.
+        error: String,
+    },
+}
+
+impl BackupHealth {
+    /// The name that the API and the metrics use.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            BackupHealth::NotConfigured => "not-configured",
+            BackupHealth::Pending => "pending",
+            BackupHealth::Ok => "ok",
+            BackupHealth::Overdue { .. } => "overdue",
+            BackupHealth::Failed { .. } => "failed",
+        }
+    }
+}
+
+/// Returns the health of a volume's backups, given the schedules of the services that use it.
+pub fn of_volume(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> BackupHealth {
+    let names = volume.copies.iter().flat_map(|copy| &copy.services);
+    let services = names.filter_map(|name| snapshot.service_named(name)).filter(|service| {
+        let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
+        mounts.any(|mount| mount.per_slot || mount.name == volume.id)
+    });
+    let schedules: Vec<BackupSchedule> =
+        services.filter_map(|service| ServiceBackup::from_labels(&service.spec.labels).ok()?.schedule).collect();
+    evaluate(&volume.backup, &schedules, SwarmBackup::of(snapshot).as_ref(), now)
+}
+
+/// Returns the health of the backups of the swarm's state.
+pub fn of_state(snapshot: &Snapshot, now: Timestamp) -> BackupHealth {
+    match (snapshot.cluster(), SwarmBackup::of(snapshot)) {
+        (Some(cluster), Some(swarm)) => evaluate(&cluster.state_backup, swarm.schedule.as_slice(), Some(&swarm), now),
+        _ => BackupHealth::NotConfigured,
+    }
+}
+
+fn evaluate(
+    status: &BackupStatus,
+    schedules: &[BackupSchedule],
+    swarm: Option<&SwarmBackup>,
+    now: Timestamp,
+) -> BackupHealth {
+    let Some(swarm) = swarm else {
+        let error = format!("the swarm has no backup repository: {REPOSITORY_REMEDY}");
+        return if schedules.is_empty() { BackupHealth::NotConfigured } else { BackupHealth::Failed { error } };
+    };
+    if let Some((_, error)) = &status.last_failure {
+        return BackupHealth::Failed { error: error.clone() };
+    }
+    // A schedule that the leader has not recorded yet cannot be overdue.
+    let followed = schedules.iter().find(|schedule| schedule.key() == status.schedule);
+    let covered_until = status.last_success.as_ref().map(|last| last.time).unwrap_or_default();
+    let due = followed.and_then(|schedule| schedule.next_after(covered_until.max(status.scheduled_since)));
+    match due.filter(|due| now.since(*due) > OVERDUE_AFTER) {
+        Some(due) => BackupHealth::Overdue { due },
+        // A backup in a previous repository cannot be restored with the current settings.
+        None if status.last_success.is_some() && status.repository == swarm.location => BackupHealth::Ok,
+        None if schedules.is_empty() => BackupHealth::NotConfigured,
+        None => BackupHealth::Pending,
+    }
+}

@@ -1,0 +1,54 @@
+//! Parses the `KEY=VALUE` format of the backup secret. Errors name only line numbers, because any text may be a
+//! credential.
+
+/// One assignment.
+pub(super) struct Entry<'a> {
+    /// The number of the line on which it starts, counted from 1.
+    pub(super) line: usize,
+    pub(super) key: &'a str,
+    pub(super) value: String,
+}
+
+/// Returns the assignments in order.
+///
+/// A value in single or double quotes can span lines and can be followed by a comment. An unquoted value extends to the
+/// end of its line, including any `#`. Nothing is unescaped or expanded, so that a password means exactly what it says.
+pub(super) fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
+    let mut lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+    let mut entries = Vec::new();
+    while let Some((line, content)) = lines.next() {
+        if is_blank(content) {
+            continue;
+        }
+        let (key, value) = content.split_once('=').ok_or_else(|| {
+            format!("line {line} is not of the form KEY=VALUE; put a value that has several lines in quotes")
+        })?;
+        let key = key.trim().strip_prefix("export ").unwrap_or(key).trim();
+        let value = value.trim_start();
+        let value = match value.chars().next() {
+            Some(quote @ ('"' | '\'')) => quoted(quote, &value[1..], lines.by_ref().map(|(_, content)| content))
+                .map_err(|problem| format!("the value on line {line} {problem}"))?,
+            _ => value.trim_end().to_owned(),
+        };
+        entries.push(Entry { line, key, value });
+    }
+    Ok(entries)
+}
+
+/// Reads a value up to its closing quote. `first` is the text after the opening quote, and `more` the following lines.
+fn quoted<'a>(quote: char, first: &'a str, more: impl Iterator<Item = &'a str>) -> Result<String, &'static str> {
+    let mut value = String::new();
+    for content in std::iter::once(first).chain(more) {
+        match content.split_once(quote) {
+            Some((last, after)) if is_blank(after) => return Ok(value + last),
+            Some(_) => return Err("has text after its closing quote; use the other kind of quotes, or none"),
+            None => value.extend([content, "\n"]),
+        }
+    }
+    Err("has no closing quote")
+}
+
+/// Returns true if the text is empty or a comment.
+fn is_blank(text: &str) -> bool {
+    text.trim_start().chars().next().is_none_or(|first| first == '#')
+}

@@ -1,0 +1,283 @@
+//! Parses the backup labels of services and of the swarm.
+
+use super::location::check_location;
+use model::{BackupRetention, DependencyName, Schedule, TimeZoneName, Timestamp};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use store::Snapshot;
+
+/// The service label with the cron schedule of the backups.
+pub const SCHEDULE_LABEL: &str = "swarmlite.backup.schedule";
+/// The service label with the time zone of the schedule.
+pub const TIMEZONE_LABEL: &str = "swarmlite.backup.timezone";
+/// The service label with the retention policy.
+pub const KEEP_LABEL: &str = "swarmlite.backup.keep";
+/// The service label with the consistency method.
+pub const METHOD_LABEL: &str = "swarmlite.backup.method";
+/// The service label with the command that runs before each backup.
+pub const COMMAND_LABEL: &str = "swarmlite.backup.command";
+/// The service label with the time for which a node must be lost before its volumes are restored elsewhere.
+pub const RESTORE_AFTER_LABEL: &str = "swarmlite.volume.restore-after";
+/// The labels that [`ServiceBackup::from_labels`] reads.
+pub const SERVICE_LABELS: [&str; 6] =
+    [SCHEDULE_LABEL, TIMEZONE_LABEL, KEEP_LABEL, METHOD_LABEL, COMMAND_LABEL, RESTORE_AFTER_LABEL];
+
+/// The swarm label with the location of the repository.
+pub const REPOSITORY_LABEL: &str = "swarmlite.policy.backup-repository";
+/// The swarm label with the name of the secret that holds the repository's credentials.
+pub const SECRET_LABEL: &str = "swarmlite.policy.backup-secret";
+/// The swarm label with the cron schedule, in UTC, of the backups of the swarm's state.
+pub const STATE_SCHEDULE_LABEL: &str = "swarmlite.policy.backup-schedule";
+/// The swarm label with the retention policy for the backups of the swarm's state.
+pub const STATE_KEEP_LABEL: &str = "swarmlite.policy.backup-keep";
+/// The labels that [`SwarmBackup::from_labels`] reads.
+pub const SWARM_LABELS: [&str; 4] = [REPOSITORY_LABEL, SECRET_LABEL, STATE_SCHEDULE_LABEL, STATE_KEEP_LABEL];
+
+/// The retention policy that applies if no label sets one.
+pub const DEFAULT_RETENTION: BackupRetention =
+    BackupRetention { last: 3, hourly: 0, daily: 7, weekly: 4, monthly: 6, yearly: 0 };
+/// The default of [`RESTORE_AFTER_LABEL`].
+pub const RESTORE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
+
+/// The prefix of the service labels that configure backups.
+pub(crate) const SERVICE_PREFIX: &str = "swarmlite.backup.";
+/// The command that configures a repository, for messages.
+pub(crate) const REPOSITORY_REMEDY: &str =
+    "run `swarmlite swarm update --policy backup-repository=LOCATION --policy backup-secret=SECRET`";
+
+/// The maximum length of a backup command. Each backup operation stores a copy of it.
+const COMMAND_BYTES_MAX: usize = 4096;
+/// The maximum number of characters of an invalid label that an error repeats.
+const SHOWN_CHARS_MAX: usize = 64;
+
+type Labels = BTreeMap<String, String>;
+
+/// The times at which backups start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupSchedule {
+    /// The cron expression.
+    pub schedule: Schedule,
+    /// The time zone in which the expression is evaluated.
+    pub timezone: TimeZoneName,
+}
+
+/// The backup settings of a service. They apply to all its pinned volumes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceBackup {
+    /// The schedule, or `None` if backups are taken only on request.
+    pub schedule: Option<BackupSchedule>,
+    /// The backups to keep.
+    pub retention: BackupRetention,
+    /// The command to run in the task's container before the volume is copied. The task keeps running.
+    pub command: Option<String>,
+    /// Whether to copy the volume while the task runs, without a command.
+    pub live: bool,
+    /// How long a node must be lost before the policy [`model::OnNodeLoss::Restore`] restores the volumes elsewhere.
+    pub restore_after: Duration,
+}
+
+/// The backup settings of the swarm.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SwarmBackup {
+    /// The location of the repository, in restic's syntax.
+    pub location: String,
+    /// The name of the secret with the credentials.
+    pub secret: String,
+    /// The schedule of the backups of the swarm's state.
+    pub schedule: Option<BackupSchedule>,
+    /// The backups of the swarm's state to keep.
+    pub retention: BackupRetention,
+}
+
+// === impl BackupSchedule ===
+
+impl BackupSchedule {
+    /// Returns the first scheduled time after `after`, or `None` if there is none.
+    pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
+        self.schedule.next_after(after, &self.timezone)
+    }
+
+    /// Returns the text that identifies this schedule in [`model::BackupStatus::schedule`].
+    pub fn key(&self) -> String {
+        format!("{} {}", self.schedule, self.timezone)
+    }
+}
+
+// === impl ServiceBackup ===
+
+impl ServiceBackup {
+    /// Reads the settings from a service's labels.
+    ///
+    /// # Errors
+    /// Fails with a message for the user if a backup label is unknown, invalid, or contradicts another one.
+    pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<ServiceBackup, String> {
+        check_known(labels)?;
+        let schedule = get(labels, SCHEDULE_LABEL);
+        if schedule.is_none() && labels.contains_key(TIMEZONE_LABEL) {
+            return Err(format!(
+                "the service label {TIMEZONE_LABEL} requires a schedule: also set {SCHEDULE_LABEL}, or remove the label"
+            ));
+        }
+        let timezone = get(labels, TIMEZONE_LABEL).unwrap_or("UTC");
+        let schedule = schedule.map(|text| parse_schedule("service", SCHEDULE_LABEL, text, timezone)).transpose()?;
+        let (command, live) = parse_method(labels)?;
+        let restore_after = get(labels, RESTORE_AFTER_LABEL).map_or(Ok(RESTORE_AFTER_DEFAULT), |text| {
+            parse_duration(text)
+                .ok_or_else(|| invalid("service", RESTORE_AFTER_LABEL, text, "a duration such as 90s or 1h30m"))
+        })?;
+        Ok(ServiceBackup {
+            schedule,
+            retention: retention("service", KEEP_LABEL, labels)?,
+            command,
+            live,
+            restore_after,
+        })
+    }
+}
+
+/// Rejects the first label that starts with [`SERVICE_PREFIX`] but is not a setting.
+fn check_known(labels: &Labels) -> Result<(), String> {
+    let names = labels.range(SERVICE_PREFIX.to_owned()..).map_while(|(label, _)| label.strip_prefix(SERVICE_PREFIX));
+    let known = || SERVICE_LABELS.iter().filter_map(|label| label.strip_prefix(SERVICE_PREFIX));
+    let Some(unknown) = names.into_iter().find(|name| !known().any(|known| known == *name)) else { return Ok(()) };
+    let unknown: String = unknown.chars().take(SHOWN_CHARS_MAX).collect();
+    let intended = match unknown.as_str() {
+        "cron" => Some("schedule"),
+        "retention" => Some("keep"),
+        "mode" => Some("method"),
+        other => known().find(|known| known.get(..2) == other.get(..2)),
+    };
+    let suggestion = intended.map(|name| format!(" (did you mean {SERVICE_PREFIX}{name}?)")).unwrap_or_default();
+    Err(format!(
+        "unknown service label {SERVICE_PREFIX}{unknown}{suggestion}: the supported names after {SERVICE_PREFIX} are {}",
+        known().collect::<Vec<_>>().join(", ")
+    ))
+}
+
+/// Returns the command, and whether the method is `live`.
+fn parse_method(labels: &Labels) -> Result<(Option<String>, bool), String> {
+    let command = get(labels, COMMAND_LABEL);
+    if command.is_some_and(|text| text.is_empty() || text.len() > COMMAND_BYTES_MAX || text.contains('\0')) {
+        return Err(format!(
+            "invalid service label {COMMAND_LABEL}: expected a shell command of 1 to {COMMAND_BYTES_MAX} bytes"
+        ));
+    }
+    match (get(labels, METHOD_LABEL), command) {
+        (None | Some("stop"), None) => Ok((None, false)),
+        (Some("live"), None) => Ok((None, true)),
+        (None | Some("command"), Some(command)) => Ok((Some(command.to_owned()), false)),
+        (Some("command"), None) => {
+            Err(format!("the backup method `command` requires a command: also set the service label {COMMAND_LABEL}"))
+        }
+        (Some(method @ ("stop" | "live")), Some(_)) => Err(format!(
+            "the backup method {method} runs no command: remove the service label {METHOD_LABEL} or {COMMAND_LABEL}"
+        )),
+        (Some(other), _) => Err(invalid("service", METHOD_LABEL, other, "stop, command or live")),
+    }
+}
+
+// === impl SwarmBackup ===
+
+impl SwarmBackup {
+    /// Reads the settings from the swarm's labels. Returns `None` if the swarm has no repository.
+    ///
+    /// # Errors
+    /// Fails with a message for the user if a label is invalid, or requires another one that is missing.
+    pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<Option<SwarmBackup>, String> {
+        let Some(location) = get(labels, REPOSITORY_LABEL) else {
+            return match SWARM_LABELS.into_iter().find(|label| labels.contains_key(*label)) {
+                None => Ok(None),
+                Some(label) => Err(format!(
+                    "the swarm label {label} requires a repository: also set {REPOSITORY_LABEL}, or remove the label"
+                )),
+            };
+        };
+        check_location(location).map_err(|reason| format!("invalid swarm label {REPOSITORY_LABEL}: {reason}"))?;
+        let secret = get(labels, SECRET_LABEL).ok_or_else(|| {
+            format!(
+                "the backup repository requires credentials: create a secret with a line RESTIC_PASSWORD=…, and name it \
+                 in the same command with `--policy backup-secret=SECRET` (the swarm label {SECRET_LABEL})"
+            )
+        })?;
+        if secret.parse::<DependencyName>().is_err() {
+            // The value is not repeated, because it may be the credentials themselves.
+            return Err(format!("invalid swarm label {SECRET_LABEL}: expected the name of a secret"));
+        }
+        let schedule = get(labels, STATE_SCHEDULE_LABEL);
+        Ok(Some(SwarmBackup {
+            location: location.to_owned(),
+            secret: secret.to_owned(),
+            schedule: schedule.map(|text| parse_schedule("swarm", STATE_SCHEDULE_LABEL, text, "UTC")).transpose()?,
+            retention: retention("swarm", STATE_KEEP_LABEL, labels)?,
+        }))
+    }
+
+    /// Returns the settings in effect, or `None` if the swarm has no valid repository setting.
+    pub fn of(snapshot: &Snapshot) -> Option<SwarmBackup> {
+        SwarmBackup::from_labels(&snapshot.cluster()?.spec.labels).ok().flatten()
+    }
+}
+
+// === Values ===
+
+fn get<'a>(labels: &'a Labels, label: &str) -> Option<&'a str> {
+    labels.get(label).map(|text| text.trim())
+}
+
+/// Returns the error for a label of a `kind` of object whose value is not as `expected`.
+fn invalid(kind: &str, label: &str, text: &str, expected: &str) -> String {
+    let shown: String = text.chars().take(SHOWN_CHARS_MAX).collect();
+    format!("invalid value {shown:?} for the {kind} label {label}: expected {expected}")
+}
+
+fn parse_schedule(kind: &str, label: &str, text: &str, timezone: &str) -> Result<BackupSchedule, String> {
+    Ok(BackupSchedule {
+        schedule: text.parse().map_err(|error| format!("invalid {kind} label {label}: {error}"))?,
+        timezone: timezone.parse().map_err(|error| format!("invalid {kind} label {TIMEZONE_LABEL}: {error}"))?,
+    })
+}
+
+fn retention(kind: &str, label: &str, labels: &Labels) -> Result<BackupRetention, String> {
+    let expected = "all, or a list such as last=3,daily=7 that keeps at least one backup; the periods are last, hourly, \
+                    daily, weekly, monthly and yearly";
+    get(labels, label)
+        .map_or(Ok(DEFAULT_RETENTION), |text| parse_retention(text).ok_or_else(|| invalid(kind, label, text, expected)))
+}
+
+fn parse_retention(text: &str) -> Option<BackupRetention> {
+    let mut retention = BackupRetention::default();
+    if text == "all" {
+        return Some(retention);
+    }
+    for item in text.split(',') {
+        let (period, count) = item.split_once('=')?;
+        let field = match period.trim() {
+            "last" => &mut retention.last,
+            "hourly" => &mut retention.hourly,
+            "daily" => &mut retention.daily,
+            "weekly" => &mut retention.weekly,
+            "monthly" => &mut retention.monthly,
+            "yearly" => &mut retention.yearly,
+            _ => return None,
+        };
+        if std::mem::replace(field, count.trim().parse().ok()?) != 0 {
+            return None;
+        }
+    }
+    // A policy of only zeros keeps every backup, which is the opposite of what `last=0` says.
+    (retention != BackupRetention::default()).then_some(retention)
+}
+
+/// Parses a positive duration in Go's format, such as `90s`, `1.5h` or `1h30m`.
+fn parse_duration(text: &str) -> Option<Duration> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let (mut rest, mut total) = (text, Duration::ZERO);
+    while !rest.is_empty() {
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let (_, seconds) = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0)].into_iter().find(|u| u.0 == unit)?;
+        total = total.checked_add(Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?)?;
+        rest = tail;
+    }
+    (!total.is_zero()).then_some(total)
+}

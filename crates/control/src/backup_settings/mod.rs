@@ -1,0 +1,18 @@
+//! The backup settings of services and of the swarm, and the credentials for the backup repository.
+//!
+//! The settings are stored only in labels, because an older manager that rewrites an object keeps its labels but drops
+//! unknown fields. The API validates them with the same functions that the leader uses to read them.
+
+mod credentials;
+mod env_file;
+mod labels;
+mod location;
+
+pub use credentials::{Credentials, credentials};
+pub use labels::{
+    BackupSchedule, COMMAND_LABEL, DEFAULT_RETENTION, KEEP_LABEL, METHOD_LABEL, REPOSITORY_LABEL,
+    RESTORE_AFTER_DEFAULT, RESTORE_AFTER_LABEL, SCHEDULE_LABEL, SECRET_LABEL, SERVICE_LABELS, STATE_KEEP_LABEL,
+    STATE_SCHEDULE_LABEL, SWARM_LABELS, ServiceBackup, SwarmBackup, TIMEZONE_LABEL,
+};
+
+pub(crate) use labels::{REPOSITORY_REMEDY, SERVICE_PREFIX};

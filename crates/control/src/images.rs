@@ -1,0 +1,64 @@
+//! Determines which images a node must keep.
+
+use model::{NodeId, image_key};
+use std::collections::BTreeSet;
+use store::Snapshot;
+
+/// The name prefix of the configs in which `stack deploy` records the last two deployments of a stack.
+const STACK_RECORD_PREFIX: &str = "swarmlite.stack.";
+
+/// Returns the keys ([`image_key`]) of the images that are named by the node's tasks and their history, by any service,
+/// or by the rollback of a service or stack.
+pub fn needed_images(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<String> {
+    let of_services = snapshot.services().flat_map(|service| service.specs()).map(|spec| &spec.task);
+    let specs = of_services.chain(snapshot.tasks_on_node(node).map(|task| &task.spec));
+    let mut keys: BTreeSet<String> = specs.filter_map(|spec| spec.container()).map(|c| image_key(&c.image)).collect();
+    for config in snapshot.configs().filter(|config| config.spec.name.as_str().starts_with(STACK_RECORD_PREFIX)) {
+        if let Some(payload) = snapshot.payload(&config.payload_id()) {
+            keys.extend(recorded_images(&String::from_utf8_lossy(payload.data.expose())).map(image_key));
+        }
+    }
+    keys
+}
+
+/// Returns the value of every `Image` field in a stack's record, which is compact JSON. An image reference contains no
+/// character that JSON escapes. A label that is named `Image` also matches, which at worst keeps an image.
+fn recorded_images(record: &str) -> impl Iterator<Item = &str> {
+    record.split(r#""Image":""#).skip(1).filter_map(|rest| rest.split('"').next())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::{Service, Task, TaskSpec, TaskState, Timestamp, testing};
+    use std::sync::Arc;
+    use store::{Change, Store, Transaction};
+
+    fn spec(image: &str) -> Arc<TaskSpec> {
+        let mut spec = TaskSpec::default();
+        spec.container_mut().unwrap().image = image.into();
+        Arc::new(spec)
+    }
+
+    #[test]
+    fn specs_history_and_rollbacks_need_their_images() {
+        let mut service: Service = testing::service("web");
+        service.spec.task = spec("web:3");
+        service.previous_spec = Some(service.spec.clone());
+        service.spec.task = spec("web:4@sha256:44");
+        let ended = Task { spec: spec("web:2"), desired: TaskState::Shutdown, ..testing::task() };
+        let node = ended.node_id.clone().unwrap();
+        let elsewhere =
+            Task { id: testing::id(2), spec: spec("web:1"), node_id: Some(testing::id(9)), ..ended.clone() };
+        let config = testing::config("swarmlite.stack.shop");
+        let record = br#"{"now":{"Image":"db:2"},"before":{"Image":"docker.io/library/db"}}"#;
+        let payload = testing::payload(config.payload_id(), record.to_vec());
+        let objects = [service.into(), ended.into(), elsewhere.into(), config.into(), payload.into()];
+        let store = Store::new();
+        store
+            .apply(1, &Transaction { changes: objects.map(Change::Put).into(), ..Transaction::new(Timestamp(1)) })
+            .unwrap();
+        let needed = Vec::from_iter(needed_images(&store.snapshot(), &node));
+        assert_eq!(needed, ["db:2", "db:latest", "sha256:44", "web:2", "web:3"]);
+    }
+}

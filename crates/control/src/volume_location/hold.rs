@@ -1,0 +1,54 @@
+//! Finds the volume operation that keeps a task from running. Such an operation *holds* the task's volumes.
+
+use model::{NodeId, OperationKind, Task, VolumeName, VolumeOperation};
+use store::Snapshot;
+
+/// Returns the volume's operation whose outcome is not decided yet.
+pub(crate) fn operation_in_progress<'a>(snapshot: &'a Snapshot, volume: &VolumeName) -> Option<&'a VolumeOperation> {
+    snapshot.operations_of(volume).map(AsRef::as_ref).find(|operation| operation.is_in_progress())
+}
+
+/// Returns one of the task's volumes that is held, with the operation that holds it.
+///
+/// A task on a node that the operation does not involve uses another copy, so it is not affected. A task without a node
+/// is always affected, because it could be placed on any node.
+pub(crate) fn hold_on<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<(VolumeName, &'a VolumeOperation)> {
+    if snapshot.volume_operations().len() == 0 {
+        return None;
+    }
+    let node = task.node_id.as_ref().or(task.for_node.as_ref());
+    task.local_mounts().find_map(|mount| {
+        let operation = operation_in_progress(snapshot, &mount.name).filter(|operation| operation.holds_tasks())?;
+        node.is_none_or(|node| involves(operation, node)).then_some((mount.name, operation))
+    })
+}
+
+/// Returns the status of a task that cannot be placed because one of its volumes is held.
+pub(crate) fn hold_reason(snapshot: &Snapshot, task: &Task) -> Option<String> {
+    let (volume, operation) = hold_on(snapshot, task)?;
+    Some(format!("{}; the task starts afterward", describe_operation(snapshot, &volume, operation)))
+}
+
+fn involves(operation: &VolumeOperation, node: &NodeId) -> bool {
+    match &operation.kind {
+        OperationKind::Remove { copies, .. } => copies.iter().any(|(on, _)| on == node),
+        _ => operation.source.as_ref() == Some(node) || operation.target.as_ref() == Some(node),
+    }
+}
+
+/// Describes what the operation does with the volume, such as `volume rows is being moved to node b`.
+pub(crate) fn describe_operation(snapshot: &Snapshot, volume: &VolumeName, operation: &VolumeOperation) -> String {
+    let target = operation.target.as_ref().map_or("", |node| node_name(snapshot, node));
+    match operation.kind {
+        OperationKind::Move => format!("volume {volume} is being moved to node {target}"),
+        OperationKind::Restore { .. } => format!("volume {volume} is being restored on node {target}"),
+        OperationKind::Backup(_) | OperationKind::StateBackup => format!("volume {volume} is being backed up"),
+        OperationKind::Remove { .. } => format!("copies of volume {volume} are being removed"),
+    }
+}
+
+/// Returns the node's host name, or else its ID.
+pub(crate) fn node_name<'a>(snapshot: &'a Snapshot, id: &'a NodeId) -> &'a str {
+    let description = snapshot.node(id).and_then(|node| node.description.as_ref());
+    description.map(|d| d.hostname.as_str()).filter(|name| !name.is_empty()).unwrap_or(id.as_str())
+}

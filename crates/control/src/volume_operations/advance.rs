@@ -1,0 +1,487 @@
+//! Takes an operation from one phase to the next, retries it, or ends it.
+
+use super::error::OperationError;
+use super::group::{Group, current_copies, locate, unfinished_tasks};
+use super::target::Targets;
+use super::{records, remove};
+use crate::orchestrator::eligibility::is_down;
+use crate::volume_location::{host, node_name};
+use model::OperationPhase::{
+    Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Removing, Stopping,
+};
+use model::{
+    Availability, BackupInfo, BackupMethod, NodeId, NodeState, OperationKind, OperationOutcome, OperationPhase,
+    OperationTrigger, OperationVolume, Task, Timestamp, VolumeFailure, VolumeName, VolumeOperation, VolumeOperationId,
+    limits,
+};
+use seams::Backoff;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+use store::{Snapshot, Transaction};
+
+const HOUR: Duration = Duration::from_secs(3600);
+/// The maximum number of attempts at one phase.
+const ATTEMPTS_MAX: u32 = 8;
+/// The delay between attempts while tasks run.
+const BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(30) };
+/// The delay between attempts while tasks are stopped. All attempts together take about 20 seconds, which is enough
+/// for the nodes to connect to a new leader.
+const HELD_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(500), max: Duration::from_secs(4) };
+/// While tasks are stopped, a failed attempt is repeated only within this time after the start of the phase.
+const HELD_RETRY_PERIOD: Duration = Duration::from_secs(30);
+/// The repository counts as unreachable if a repeated attempt to use it fails within this range of time after the start
+/// of the phase. A failure after this range is assumed to have interrupted a long transfer, so the phase gets all
+/// [`ATTEMPTS_MAX`] attempts.
+const UNREACHABLE_PERIOD: Range<Duration> = Duration::from_secs(30)..Duration::from_secs(120);
+/// The time limit of the final pass for an empty volume.
+const FINAL_PASS_TIMEOUT_MIN: Duration = Duration::from_secs(120);
+/// The time limit of the final pass grows by one second for this many bytes in the volumes.
+const FINAL_PASS_BYTES_PER_SECOND: u64 = 20 << 20;
+/// The maximum number of copy passes while tasks run.
+const LIVE_PASSES_MAX: u32 = 4;
+/// After a live pass that transfers at most this many bytes, another one would not shorten the downtime.
+const SMALL_PASS_BYTES: u64 = 16 << 20;
+/// The longest wait for a running job before the tasks are stopped.
+const JOB_TIMEOUT: Duration = HOUR;
+/// The maximum length of a stored error, in characters.
+const ERROR_CHARS_MAX: usize = 2000;
+/// The text that is appended to the error message of a restore that keeps failing to replace the current copies.
+const CANCEL_HINT: &str = "; `swarmlite volume cancel` stops the attempts and lets the tasks start, even if only some \
+                           volumes are restored";
+
+/// The next thing to do for an operation.
+pub(super) enum Step {
+    /// Commit this transaction.
+    Commit(Transaction),
+    /// Wait until the state changes, or at most until this time.
+    Wait(Timestamp),
+    /// Send the requests of the current phase.
+    Run,
+}
+
+/// The result of the requests of one phase.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PhaseResult {
+    /// The new value of [`VolumeOperation::volumes`].
+    pub(super) volumes: BTreeMap<VolumeName, OperationVolume>,
+    /// The volumes that have the staged data on the target.
+    pub(super) activated: BTreeSet<VolumeName>,
+    /// The volumes whose staging volume remains on the target.
+    pub(super) replaced: BTreeSet<VolumeName>,
+    /// The location of the repository that received a backup.
+    pub(super) repository: String,
+    /// The backup of the swarm's state.
+    pub(super) state_backup: Option<BackupInfo>,
+}
+
+/// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
+///
+/// A restore that is replacing the current copies can be canceled only after repeated failures. It then counts as
+/// failed, because some of its volumes may already have the restored data.
+///
+/// # Errors
+/// Fails if the operation does not exist, has ended, or has begun a step that cannot be undone.
+pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Result<Transaction, OperationError> {
+    let operation = snapshot
+        .volume_operation(id)
+        .ok_or_else(|| OperationError::NotFound(format!("volume operation {id} not found")))?;
+    let reason = if !operation.is_in_progress() {
+        "it has already ended"
+    } else if is_replacing_in_place(operation) {
+        if let Some((_, error)) = operation.last_failure.as_ref().filter(|_| operation.failures >= ATTEMPTS_MAX) {
+            let error = error.trim_end_matches(CANCEL_HINT);
+            let reason = format!(
+                "canceled while it was replacing the data, so some volumes may be restored and others not; run \
+                 `swarmlite volume restore` again to make them match. The last error was: {error}"
+            );
+            return Ok(abort(snapshot, operation, OperationOutcome::Failed(reason), now));
+        }
+        "it is already replacing the volume's data; wait until it has finished, or until it has failed repeatedly"
+    } else if operation.phase == Removing {
+        "it is already deleting data; wait until it has finished"
+    } else {
+        return Ok(abort(snapshot, operation, OperationOutcome::Canceled, now));
+    };
+    Err(OperationError::Conflict(format!("cannot cancel volume operation {id}: {reason}")))
+}
+
+/// Decides what an unfinished operation does next.
+pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestamp) -> Step {
+    let deadline = operation.phase_since.plus(timeout(operation));
+    if operation.phase == CleaningUp {
+        let node = operation.target.as_ref().or(operation.source.as_ref());
+        // A backup's cleanup blocks other backups, so it does not wait for its node.
+        let is_lost =
+            |id: &NodeId| snapshot.node(id).is_none() || operation.target.is_none() && is_down(snapshot.node(id));
+        if now >= deadline || node.is_some_and(is_lost) {
+            return Step::Commit(abandon_cleanup(snapshot, operation, "the node did not complete it", now));
+        }
+    } else if let Some(outcome) = reason_to_abort(snapshot, operation, now >= deadline) {
+        return Step::Commit(abort(snapshot, operation, outcome, now));
+    }
+    let is_ready = |id: &NodeId| snapshot.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
+    let waits_for_target = operation.phase == CleaningUp || is_replacing_in_place(operation);
+    match operation.phase {
+        Queued | Finished => Step::Wait(deadline),
+        Stopping if blocking_task(snapshot, operation).is_some() => Step::Wait(deadline),
+        Stopping => {
+            let phase = if matches!(operation.kind, OperationKind::Restore { .. }) { Activating } else { Finalizing };
+            Step::Commit(proceed(snapshot, operation.clone(), phase, now))
+        }
+        _ if waits_for_target && !operation.target.iter().all(is_ready) => Step::Wait(now.plus(BACKOFF.max)),
+        _ => {
+            let backoff = if operation.holds_tasks() { HELD_BACKOFF } else { BACKOFF };
+            // A failure in the future means that the clock went back.
+            let failed_at = operation.last_failure.as_ref().map(|(at, _)| *at).filter(|at| *at <= now);
+            let retry_at = failed_at.map(|at| at.plus(backoff.delay(operation.failures)));
+            retry_at.filter(|at| *at > now).map_or(Step::Run, Step::Wait)
+        }
+    }
+}
+
+/// Returns the time limit of the current phase.
+fn timeout(operation: &VolumeOperation) -> Duration {
+    match operation.phase {
+        Queued | Copying | Finished => 24 * HOUR,
+        Preparing | Removing | CleaningUp => 2 * HOUR,
+        Finalizing => {
+            let bytes = operation.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
+            // The size says nothing about slow disks or many small files, but the duration of the earlier phases does.
+            let earlier_phases = operation.stopped_at.unwrap_or_default().since(operation.meta.created_at);
+            let for_size = Duration::from_secs(bytes / FINAL_PASS_BYTES_PER_SECOND);
+            (FINAL_PASS_TIMEOUT_MIN + for_size + earlier_phases).min(2 * HOUR)
+        }
+        Stopping => HOUR / 4,
+        Activating => HOUR / 12,
+    }
+}
+
+/// Returns true while a restore exchanges the data of the current copy. Aborting could leave some volumes restored and
+/// others not.
+fn is_replacing_in_place(operation: &VolumeOperation) -> bool {
+    operation.phase == Activating && operation.source == operation.target
+}
+
+fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: bool) -> Option<OperationOutcome> {
+    let failed = |reason: String| Some(OperationOutcome::Failed(reason));
+    let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
+    for id in operation.source.iter().filter(|_| !is_restore).chain(&operation.target) {
+        if snapshot.node(id).is_none() {
+            return failed(format!("node {id} was removed from the swarm"));
+        }
+        if is_down(snapshot.node(id)) && !is_replacing_in_place(operation) {
+            return failed(format!("node {} went down; try again when it is back", node_name(snapshot, id)));
+        }
+    }
+    let source = operation.source.as_ref().and_then(|id| snapshot.node(id));
+    let cause_is_gone = match operation.trigger {
+        OperationTrigger::Drain => {
+            !operation.holds_tasks() && source.is_some_and(|node| node.spec.availability != Availability::Drain)
+        }
+        OperationTrigger::NodeLoss => {
+            operation.phase < Activating && source.is_some_and(|node| node.status.state == NodeState::Ready)
+        }
+        OperationTrigger::User | OperationTrigger::Schedule => false,
+    };
+    if cause_is_gone {
+        return Some(OperationOutcome::Canceled);
+    }
+    if !timed_out || is_replacing_in_place(operation) {
+        return None;
+    }
+    let minutes = timeout(operation).as_secs() / 60;
+    failed(match blocking_task(snapshot, operation).filter(|_| operation.phase == Stopping) {
+        Some(task) => format!("task {} did not stop within {minutes} minutes; check its node", task.name()),
+        None => format!("the phase \"{}\" did not end within {minutes} minutes", operation.phase.as_str()),
+    })
+}
+
+/// Returns a task that may still use the volumes. A restore presumes that a task has ended if its node is down and it
+/// has been told to stop.
+fn blocking_task<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Option<&'a Task> {
+    let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
+    let is_presumed = |task: &Task| is_restore && !task.should_run() && is_on_lost_node(snapshot, task);
+    unfinished_tasks(snapshot, operation).map(AsRef::as_ref).find(|task| !is_presumed(task))
+}
+
+fn is_on_lost_node(snapshot: &Snapshot, task: &Task) -> bool {
+    is_down(task.node_id.as_ref().and_then(|id| snapshot.node(id)))
+}
+
+/// Records the result of the current phase, whose requests ended at `ended_at`. Returns `None` while the next phase has
+/// to wait for a job.
+pub(super) fn complete(
+    snapshot: &Snapshot,
+    before: &VolumeOperation,
+    result: &PhaseResult,
+    ended_at: Timestamp,
+    now: Timestamp,
+) -> Option<Transaction> {
+    let mut operation = VolumeOperation { volumes: result.volumes.clone(), ..before.clone() };
+    let phase = match (&before.kind, before.phase) {
+        (_, CleaningUp) => return Some(finish_cleanup(snapshot, enter(operation, Finished, now), result, now)),
+        // A backup needs this phase even if no task runs. Otherwise, a new task would wait for the whole upload.
+        (_, Preparing) => Copying,
+        (OperationKind::Move, Copying) => {
+            operation.live_passes += 1;
+            if needs_another_pass(before, &operation) { Copying } else { Stopping }
+        }
+        (OperationKind::Backup(BackupMethod::Stop) | OperationKind::Restore { .. }, Copying) => Stopping,
+        (OperationKind::Move, Finalizing) => Activating,
+        _ => return Some(succeed(snapshot, operation, result, now)),
+    };
+    let is_running_job = |task: &Task| task.job_iteration.is_some() && !is_on_lost_node(snapshot, task);
+    if let Some(job) = unfinished_tasks(snapshot, before).find(|task| phase == Stopping && is_running_job(task)) {
+        let minutes = JOB_TIMEOUT.as_secs() / 60;
+        let reason = format!(
+            "job task {} was still using the volume after {minutes} minutes; try again when it has finished",
+            job.name()
+        );
+        return (now.since(ended_at) >= JOB_TIMEOUT)
+            .then(|| abort(snapshot, &operation, OperationOutcome::Failed(reason), now));
+    }
+    Some(proceed(snapshot, operation, phase, now))
+}
+
+/// Returns true if the last live pass was large, but clearly smaller than the average of the earlier ones.
+fn needs_another_pass(before: &VolumeOperation, after: &VolumeOperation) -> bool {
+    let total = |o: &VolumeOperation| o.volumes.values().map(|v| v.transferred_bytes).fold(0, u64::saturating_add);
+    let last = total(after).saturating_sub(total(before));
+    let shrinks = total(before).checked_div(before.live_passes.into()).is_none_or(|average| last < average / 2);
+    after.live_passes < LIVE_PASSES_MAX && last > SMALL_PASS_BYTES && shrinks
+}
+
+/// Enters the next phase, or fails the operation if its assumptions no longer hold.
+fn proceed(snapshot: &Snapshot, operation: VolumeOperation, phase: OperationPhase, now: Timestamp) -> Transaction {
+    let mut transaction = Transaction::new(now);
+    let group = match verify(snapshot, &operation) {
+        Ok(group) => group,
+        Err(reason) => return abort(snapshot, &operation, OperationOutcome::Failed(reason), now),
+    };
+    if phase == Stopping {
+        // The control loops assign no task while they see the hold. These writes invalidate the plans that they made
+        // earlier, so the tasks that exist after this commit are the only ones to wait for.
+        records::fence_nodes(snapshot, &mut transaction, operation.source.iter().chain(&operation.target));
+        if operation.target.is_some() {
+            // A failover plan could assign a task to a node other than the source or the target. Such a plan also
+            // checks the service's version, so rewriting the services invalidates it.
+            let services: BTreeMap<_, _> = group.services.iter().map(|service| (&service.id, service)).collect();
+            services.values().for_each(|service| _ = transaction.update(model::Service::clone(service)));
+        }
+    } else if phase == Activating {
+        require_same_context(snapshot, &mut transaction, &operation, &group);
+    }
+    transaction.update(enter(operation, phase, now));
+    transaction
+}
+
+/// Makes the transaction fail if the operation's nodes or services change after the snapshot.
+fn require_same_context(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    operation: &VolumeOperation,
+    group: &Group<'_>,
+) {
+    let nodes = operation.source.iter().chain(&operation.target).map(Into::into);
+    let ids = nodes.chain(group.services.iter().map(|service| (&service.id).into()));
+    ids.for_each(|id| records::require_unchanged(snapshot, transaction, id));
+}
+
+/// Checks that the source still has the current copies, that stopped tasks are still stopped, and that the target can
+/// still run the services. Returns the present group.
+fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Group<'a>, String> {
+    let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
+    if is_replacing_in_place(operation) || operation.source.is_none() && !is_restore {
+        return Ok(Group::default());
+    }
+    for name in operation.volumes.keys() {
+        let volume = locate(snapshot, name);
+        let at_source = current_copies(&volume).any(|copy| Some(&copy.node) == operation.source.as_ref());
+        let mut others = current_copies(&volume).filter(|copy| Some(&copy.node) != operation.source.as_ref());
+        let moved_to = if at_source {
+            others.find(|copy| copy.since > operation.meta.created_at)
+        } else {
+            others.find(|copy| operation.source.is_some() || Some(&copy.node) != operation.target.as_ref())
+        };
+        if let Some(copy) = moved_to {
+            return Err(format!(
+                "a service began to use volume {name} on node {} during the operation; check which copy you need, and \
+                 try again",
+                host(copy)
+            ));
+        }
+        if !at_source && !is_restore {
+            return Err(format!("volume {name} no longer has a current copy"));
+        }
+    }
+    if let Some(task) = blocking_task(snapshot, operation).filter(|_| operation.phase > Stopping && !is_restore) {
+        return Err(format!("task {} was started while its volume was being copied; try again", task.name()));
+    }
+    let group = Group::of_operation(snapshot, operation).map_err(|error| error.to_string())?;
+    if let Some(target) = operation.target.as_ref().filter(|_| operation.target != operation.source) {
+        if let Some(added) = group.volumes.iter().find(|name| !operation.volumes.contains_key(*name)) {
+            return Err(format!(
+                "a service began to mount volume {added} during the operation; try again to include it"
+            ));
+        }
+        let targets = Targets::new(snapshot, &group, operation.source.as_ref(), VolumeOperation::holds_tasks);
+        group.require_pinned().and_then(|()| targets.validate(target)).map_err(|error| error.to_string())?;
+    }
+    Ok(group)
+}
+
+/// Records the operation's effect, sets its outcome and releases its tasks, all in one transaction.
+fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult, now: Timestamp) -> Transaction {
+    let group = match verify(snapshot, &operation) {
+        Ok(group) => group,
+        Err(reason) => return abort(snapshot, &operation, OperationOutcome::Failed(reason), now),
+    };
+    let mut transaction = Transaction::new(now);
+    let mut phase = CleaningUp;
+    if let Some(target) = &operation.target {
+        require_same_context(snapshot, &mut transaction, &operation, &group);
+        for name in operation.volumes.keys() {
+            let (source, since) = (operation.source.as_ref(), operation.meta.created_at);
+            let mut volume = records::relocated(snapshot, name, source, target, since);
+            if result.replaced.contains(name) {
+                records::add_replaced(snapshot, &mut volume, target, &staging_name(&operation, name), now);
+            }
+            records::write(snapshot, &mut transaction, volume);
+        }
+    } else if let OperationKind::Remove { copies, .. } = &operation.kind {
+        operation.volumes.keys().for_each(|name| remove::commit(snapshot, &mut transaction, name, copies));
+        phase = Finished;
+    }
+    records::change_backup_status(snapshot, &mut transaction, &operation, |name, status| {
+        let of_volume = name.and_then(|name| operation.volumes.get(name)?.backup.clone());
+        status.last_success = of_volume.or_else(|| result.state_backup.clone());
+        status.repository.clone_from(&result.repository);
+        status.last_failure = None;
+    });
+    transaction.update(VolumeOperation { outcome: Some(OperationOutcome::Succeeded), ..enter(operation, phase, now) });
+    transaction
+}
+
+/// Records a failed attempt at the current phase. Ends the operation if another attempt would not help.
+pub(super) fn fail(
+    snapshot: &Snapshot,
+    operation: &VolumeOperation,
+    failure: &VolumeFailure,
+    now: Timestamp,
+) -> Transaction {
+    let mut message: String = failure.message.chars().take(ERROR_CHARS_MAX).collect();
+    let failures = operation.failures.saturating_add(1);
+    if failure.retryable && is_replacing_in_place(operation) && failures >= ATTEMPTS_MAX {
+        message = format!("{message}{CANCEL_HINT}");
+    }
+    if failure.retryable && may_repeat(operation, failures, now) {
+        let mut transaction = Transaction::new(now);
+        transaction.update(VolumeOperation { failures, last_failure: Some((now, message)), ..operation.clone() });
+        transaction
+    } else if operation.phase == CleaningUp {
+        abandon_cleanup(snapshot, operation, &message, now)
+    } else {
+        abort(snapshot, operation, OperationOutcome::Failed(message), now)
+    }
+}
+
+/// Returns true if the current phase gets another attempt after this number of failed ones.
+fn may_repeat(operation: &VolumeOperation, failures: u32, now: Timestamp) -> bool {
+    let elapsed = now.since(operation.phase_since);
+    let uses_repository = match operation.kind {
+        OperationKind::Backup(_) | OperationKind::StateBackup => operation.phase != Preparing,
+        OperationKind::Restore { .. } => operation.phase < Stopping,
+        OperationKind::Move | OperationKind::Remove { .. } => false,
+    };
+    let is_unreachable = uses_repository && failures >= 2 && UNREACHABLE_PERIOD.contains(&elapsed);
+    let is_held_too_long = matches!(operation.phase, Finalizing | Activating) && elapsed >= HELD_RETRY_PERIOD;
+    is_replacing_in_place(operation) || failures < ATTEMPTS_MAX && !is_unreachable && !is_held_too_long
+}
+
+/// Ends the operation without changing the current copies, and releases its tasks.
+fn abort(snapshot: &Snapshot, operation: &VolumeOperation, outcome: OperationOutcome, now: Timestamp) -> Transaction {
+    let mut transaction = Transaction::new(now);
+    if let OperationOutcome::Failed(reason) = &outcome {
+        records::change_backup_status(snapshot, &mut transaction, operation, |_, status| {
+            status.last_failure = Some((now, reason.clone()));
+        });
+    }
+    if let Some(target) = operation.target.as_ref().filter(|_| operation.phase == Activating) {
+        // The exchange may have happened, and the target may never be able to say so.
+        for name in operation.volumes.keys() {
+            let mut volume = records::read(snapshot, name);
+            records::add_stale(snapshot, &mut volume, target, operation.meta.created_at);
+            records::write(snapshot, &mut transaction, volume);
+        }
+    }
+    let phase = if operation.target.is_some() && operation.phase != Queued { CleaningUp } else { Finished };
+    if operation.target.is_some() && phase == Finished {
+        for name in operation.volumes.keys() {
+            records::remove_if_empty(snapshot, &mut transaction, name, operation);
+        }
+    }
+    transaction.update(VolumeOperation { outcome: Some(outcome), ..enter(operation.clone(), phase, now) });
+    transaction
+}
+
+/// Finishes an operation whose cleanup failed. The outcome stays, and `last_failure` reports the error. Staging volumes
+/// are recorded as replaced copies, so that the user can find and remove them.
+fn abandon_cleanup(snapshot: &Snapshot, operation: &VolumeOperation, reason: &str, now: Timestamp) -> Transaction {
+    let staged = operation.volumes.iter().filter(|(_, volume)| volume.staging.is_some());
+    let result = PhaseResult { replaced: staged.map(|(name, _)| name.clone()).collect(), ..PhaseResult::default() };
+    let last_failure = Some((now, format!("the cleanup failed: {reason}")));
+    let finished = VolumeOperation { last_failure, ..enter(operation.clone(), Finished, now) };
+    finish_cleanup(snapshot, finished, &result, now)
+}
+
+/// Stores the finished operation, and records the data that an unsuccessful one left on its target.
+fn finish_cleanup(snapshot: &Snapshot, finished: VolumeOperation, result: &PhaseResult, now: Timestamp) -> Transaction {
+    let mut transaction = Transaction::new(now);
+    if let Some(target) = finished.target.as_ref().filter(|_| finished.outcome != Some(OperationOutcome::Succeeded)) {
+        for name in result.activated.union(&result.replaced) {
+            let mut volume = records::read(snapshot, name);
+            if result.activated.contains(name) {
+                records::add_stale(snapshot, &mut volume, target, finished.meta.created_at);
+            }
+            if result.replaced.contains(name) {
+                records::add_replaced(snapshot, &mut volume, target, &staging_name(&finished, name), now);
+            }
+            records::write(snapshot, &mut transaction, volume);
+        }
+        let left_no_data = |name: &&VolumeName| !result.activated.contains(*name) && !result.replaced.contains(*name);
+        for name in finished.volumes.keys().filter(left_no_data) {
+            records::remove_if_empty(snapshot, &mut transaction, name, &finished);
+        }
+    }
+    transaction.update(finished);
+    transaction
+}
+
+fn enter(mut operation: VolumeOperation, phase: OperationPhase, now: Timestamp) -> VolumeOperation {
+    if phase != operation.phase {
+        (operation.phase, operation.phase_since) = (phase, now);
+    }
+    (operation.failures, operation.last_failure) = (0, None);
+    if phase == Stopping {
+        operation.stopped_at = Some(now);
+    } else if phase >= CleaningUp && operation.stopped_at.is_some() {
+        operation.released_at.get_or_insert(now);
+    }
+    operation
+}
+
+/// Returns the name of the operation's staging volume for a volume: `NAME.SUFFIX`, with the start of the operation's
+/// ID. A name that is too long is shortened, and gets its position in the operation to keep it unique.
+pub(super) fn staging_name(operation: &VolumeOperation, volume: &VolumeName) -> VolumeName {
+    let suffix: String = operation.id.as_str().chars().take(8).collect();
+    format!("{volume}.{suffix}").parse().unwrap_or_else(|_| {
+        let position = operation.volumes.keys().take_while(|name| *name != volume).count();
+        let suffix = format!("-{position}.{suffix}");
+        let mut name = volume.as_str().to_owned();
+        while name.len() + suffix.len() > limits::FILE_NAME_BYTES_MAX {
+            name.pop();
+        }
+        (name + &suffix).parse().expect("the name was shortened to fit")
+    })
+}

@@ -1,0 +1,341 @@
+//! Starts the operations that no user requests: moves off drained nodes, restores after the loss of a node, and
+//! scheduled backups.
+
+use super::group::{Group, current_copies, locate, used_copies, users};
+use super::start::{create, new_operation, plan_backup, plan_state_backup, require_idle, require_upgraded_managers};
+use super::target::Targets;
+use super::{records, settings};
+use crate::backup_settings::BackupSchedule;
+use crate::orchestrator::eligibility::{down_since, is_down};
+use crate::volume_location::{node_name, on_node_loss};
+use model::{
+    Availability, BackupMethod, BackupStatus, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome,
+    OperationPhase, OperationTrigger, Timestamp, Volume, VolumeName, VolumeOperation, VolumeOperationId,
+};
+use seams::Backoff;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Snapshot, Transaction};
+
+/// The delay after an unsuccessful automatic move or restore.
+const RELOCATION_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), max: Duration::from_secs(900) };
+/// The delay after drain moves that stopped tasks and then failed. Each of them was an outage, so it counts as two
+/// failures: the delays are 1, 4, 16 and 64 minutes, and then 4 hours.
+const OUTAGE_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), max: Duration::from_hours(4) };
+/// The delay after a failed scheduled backup.
+const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(120), max: Duration::from_secs(900) };
+/// The maximum number of attempts for one scheduled time.
+const BACKUP_ATTEMPTS_MAX: usize = 4;
+
+/// The move that a drain would start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MovePlan {
+    /// The volumes that move together.
+    pub(crate) volumes: BTreeSet<VolumeName>,
+    /// The node that receives them.
+    pub(crate) target: NodeId,
+}
+
+/// One pass over the volumes and the swarm's own backup schedule.
+pub(super) struct Scan<'a> {
+    pub(super) now: Timestamp,
+    /// The earliest time at which something is due even if the state does not change.
+    pub(super) wake_at: Option<Timestamp>,
+    /// When this leader first saw each removed node that has a current copy. The store does not keep the time of a
+    /// removal.
+    pub(super) removed_since: &'a mut BTreeMap<NodeId, Timestamp>,
+    pub(super) new_id: &'a (dyn Fn() -> VolumeOperationId + Sync),
+}
+
+/// What a backup schedule requires now.
+enum Due {
+    /// The schedule has changed, and this status records that.
+    Reset(BackupStatus),
+    /// A scheduled time has passed, or the last backup of the swarm's state has an outdated volume location.
+    Backup,
+    /// The backup for the last scheduled time failed.
+    Retry,
+}
+
+/// Returns the move that a drain of the node would cause for the volume, or the reason why a drain cannot move it.
+/// The move may be in progress, or may have to wait for another operation or for a retry delay.
+pub(crate) fn drain_plan(
+    snapshot: &Snapshot,
+    node: &NodeId,
+    name: &VolumeName,
+    _now: Timestamp,
+) -> Result<MovePlan, String> {
+    let is_moving = |o: &&Arc<VolumeOperation>| {
+        o.kind == OperationKind::Move && o.is_in_progress() && o.source.as_ref() == Some(node)
+    };
+    if let Some(operation) = snapshot.operations_of(name).find(is_moving)
+        && let Some(target) = operation.target.clone()
+    {
+        return Ok(MovePlan { volumes: operation.volumes.keys().cloned().collect(), target });
+    }
+    let hostname = node_name(snapshot, node);
+    if is_down(snapshot.node(node)) {
+        return Err(format!("node {hostname} is down"));
+    }
+    if snapshot.node(node).is_some_and(|node| !node.supports_volumes()) {
+        return Err(format!("node {hostname} runs an earlier release"));
+    }
+    require_upgraded_managers(snapshot).map_err(|error| error.to_string())?;
+    if current_copies(&locate(snapshot, name)).all(|copy| copy.node != *node) {
+        return Err(format!("node {hostname} has no current copy of volume {name}"));
+    }
+    let group = Group::of(snapshot, name, Some(node)).map_err(|error| error.to_string())?;
+    if group.services.iter().all(|service| on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty) {
+        return Err(format!("no service that uses volume {name} has the volume policy wait or restore"));
+    }
+    let target =
+        choose_target(snapshot, &group, node, &failed_attempts(snapshot, name, node, OperationTrigger::Drain))?;
+    Ok(MovePlan { volumes: group.volumes, target })
+}
+
+/// Returns the records as they are after the move from `source` has succeeded.
+pub(crate) fn apply_move(snapshot: &Snapshot, plan: &MovePlan, source: &NodeId, now: Timestamp) -> Vec<Volume> {
+    plan.volumes.iter().map(|name| records::relocated(snapshot, name, Some(source), &plan.target, now)).collect()
+}
+
+/// Chooses a target on which no recent attempt failed. If every suitable node had a failure, it avoids only the target
+/// of the last attempt.
+fn choose_target(
+    snapshot: &Snapshot,
+    group: &Group<'_>,
+    source: &NodeId,
+    failed_attempts: &[&Arc<VolumeOperation>],
+) -> Result<NodeId, String> {
+    group.require_pinned().map_err(|error| error.to_string())?;
+    let choose = |count: usize| {
+        let avoid: BTreeSet<NodeId> = failed_attempts.iter().take(count).filter_map(|o| o.target.clone()).collect();
+        let target = Targets::new(snapshot, group, Some(source), |_| true).choose(&avoid).map_err(|e| e.to_string())?;
+        Ok::<_, String>((avoid.contains(&target), target))
+    };
+    match choose(failed_attempts.len())? {
+        (true, _) => choose(1).map(|(_, target)| target),
+        (false, target) => Ok(target),
+    }
+}
+
+/// Returns the unsuccessful attempts to take the volume off the node since it was last available, newest first.
+fn failed_attempts<'a>(
+    snapshot: &'a Snapshot,
+    name: &VolumeName,
+    source: &NodeId,
+    trigger: OperationTrigger,
+) -> Vec<&'a Arc<VolumeOperation>> {
+    let since = snapshot.node(source).map(|node| node.status.takes_tasks_since).unwrap_or_default();
+    let is_attempt = |o: &&Arc<VolumeOperation>| {
+        o.trigger == trigger && o.source.as_ref() == Some(source) && o.meta.created_at >= since && !o.is_in_progress()
+    };
+    let mut attempts: Vec<_> = snapshot.operations_of(name).filter(is_attempt).collect();
+    attempts.sort_by_key(|operation| Reverse(operation.meta.created_at));
+    attempts.into_iter().take_while(|operation| operation.outcome != Some(OperationOutcome::Succeeded)).collect()
+}
+
+/// Returns true if a move or a restore put a volume on another node after `since`, and no later than `now`.
+fn has_relocation(snapshot: &Snapshot, since: Timestamp, now: Timestamp) -> bool {
+    snapshot.volume_operations().any(|operation| {
+        operation.outcome == Some(OperationOutcome::Succeeded)
+            && operation.target.is_some()
+            && operation.target != operation.source
+            && operation.released_at.is_some_and(|at| since < at && at <= now)
+    })
+}
+
+impl Scan<'_> {
+    /// Returns the next transaction that the volume needs, if any.
+    pub(super) fn volume(&mut self, snapshot: &Snapshot, name: &VolumeName) -> Option<Transaction> {
+        let stored = snapshot.volume(name)?;
+        let is_idle = snapshot.operations_of(name).all(|operation| !operation.is_in_progress());
+        let is_usable = |id: &NodeId| {
+            snapshot
+                .node(id)
+                .is_some_and(|n| n.status.state != NodeState::Down && n.spec.availability != Availability::Drain)
+        };
+        if is_idle && current_copies(stored).any(|copy| !is_usable(&copy.node)) {
+            let volume = locate(snapshot, name);
+            let copies = used_copies(snapshot, &volume);
+            for node in copies.iter().map(|copy| &copy.node).filter(|node| !is_usable(node)) {
+                let operation = if is_down(snapshot.node(node)) {
+                    // With several copies in use, it is unknown which of them a backup belongs to.
+                    (copies.len() == 1).then(|| self.restore(snapshot, name, node)).flatten()
+                } else {
+                    self.drain(snapshot, name, node)
+                };
+                if let Some(mut started) = operation.and_then(|operation| create(snapshot, operation, self.now).ok()) {
+                    records::require_unchanged(snapshot, &mut started.transaction, node.into());
+                    return Some(started.transaction);
+                }
+            }
+        }
+        self.backup(snapshot, stored)
+    }
+
+    fn drain(&mut self, snapshot: &Snapshot, name: &VolumeName, node: &NodeId) -> Option<VolumeOperation> {
+        let trigger = OperationTrigger::Drain;
+        let is_ready = snapshot.node(node)?.status.state == NodeState::Ready;
+        let attempts = failed_attempts(snapshot, name, node, trigger);
+        let outages: Vec<_> = attempts.iter().filter(|attempt| attempt.stopped_at.is_some()).collect();
+        let outage_delay = OUTAGE_BACKOFF.delay(u32::try_from(2 * outages.len()).unwrap_or(u32::MAX));
+        if !is_ready
+            || !self.may_retry(&attempts, RELOCATION_BACKOFF)
+            || outages.first().is_some_and(|last| !self.has_waited(last, outage_delay))
+        {
+            return None;
+        }
+        let MovePlan { volumes, target } = drain_plan(snapshot, node, name, self.now).ok()?;
+        require_idle(snapshot, &volumes).ok()?;
+        let operation = new_operation((self.new_id)(), OperationKind::Move, &volumes, self.now);
+        Some(VolumeOperation { trigger, source: Some(node.clone()), target: Some(target), ..operation })
+    }
+
+    fn restore(&mut self, snapshot: &Snapshot, name: &VolumeName, node: &NodeId) -> Option<VolumeOperation> {
+        let trigger = OperationTrigger::NodeLoss;
+        let group = Group::of(snapshot, name, Some(node)).ok()?;
+        let mut delay = None;
+        for service in &group.services {
+            if on_node_loss(snapshot, service) != OnNodeLoss::Restore {
+                return None;
+            }
+            delay = delay.max(Some(settings::of_service(service).ok()?.restore_after));
+        }
+        let lost_at = match snapshot.node(node) {
+            Some(node) => down_since(node),
+            None => *self.removed_since.entry(node.clone()).or_insert(self.now),
+        };
+        let failed_attempts = failed_attempts(snapshot, name, node, trigger);
+        if !self.is_due(lost_at.plus(delay?)) || !self.may_retry(&failed_attempts, RELOCATION_BACKOFF) {
+            return None;
+        }
+        require_idle(snapshot, &group.volumes).ok()?;
+        let target = choose_target(snapshot, &group, node, &failed_attempts).ok()?;
+        let operation = new_operation((self.new_id)(), OperationKind::Restore { at: None }, &group.volumes, self.now);
+        Some(VolumeOperation { trigger, source: Some(node.clone()), target: Some(target), ..operation })
+    }
+
+    fn backup(&mut self, snapshot: &Snapshot, stored: &Volume) -> Option<Transaction> {
+        let name = &stored.id;
+        let (node, schedule) = current_copies(stored)
+            .find_map(|copy| {
+                let users = users(snapshot, stored, Some(&copy.node));
+                Some((&copy.node, users.iter().find_map(|user| settings::of_service(user.service).ok()?.schedule)?))
+            })
+            .unzip();
+        let due = self.due(schedule.as_ref(), &stored.backup, snapshot.operations_of(name))?;
+        if let Due::Reset(backup) = due {
+            let mut transaction = Transaction::new(self.now);
+            records::write(snapshot, &mut transaction, Volume { backup, ..records::read(snapshot, name) });
+            return Some(transaction);
+        }
+        // A backup that is due waits for other operations instead of failing.
+        let volumes = Group::of(snapshot, name, node).map_or_else(|_| [name.clone()].into(), |group| group.volumes);
+        require_idle(snapshot, &volumes).ok()?;
+        let id = (self.new_id)();
+        let operation = plan_backup(snapshot, name, id.clone(), self.now).unwrap_or_else(|error| {
+            let operation = new_operation(id, OperationKind::Backup(BackupMethod::Stop), &volumes, self.now);
+            failed(VolumeOperation { source: node.cloned(), ..operation }, error.to_string())
+        });
+        self.start_scheduled(snapshot, operation, &due)
+    }
+
+    /// Returns the next transaction that the schedule for backups of the swarm's state needs, if any.
+    pub(super) fn state(&mut self, snapshot: &Snapshot) -> Option<Transaction> {
+        let cluster = snapshot.cluster()?;
+        let schedule = settings::of_swarm(snapshot).ok()?.and_then(|settings| settings.schedule);
+        let history = || snapshot.volume_operations().filter(|operation| operation.kind == OperationKind::StateBackup);
+        // A swarm that is restored from an earlier backup would start tasks with the stale copy on the old node.
+        let is_outdated =
+            schedule.is_some() && has_relocation(snapshot, cluster.state_backup.scheduled_until, self.now);
+        let due = match self.due(schedule.as_ref(), &cluster.state_backup, history()) {
+            None | Some(Due::Retry) if is_outdated => Due::Backup,
+            due => due?,
+        };
+        if let Due::Reset(backup) = due {
+            require_upgraded_managers(snapshot).ok()?;
+            let mut transaction = Transaction::new(self.now);
+            transaction.update(model::Cluster { state_backup: backup, ..cluster.as_ref().clone() });
+            return Some(transaction);
+        }
+        if history().any(|operation| operation.is_in_progress()) {
+            return None;
+        }
+        let id = (self.new_id)();
+        let operation = plan_state_backup(snapshot, id.clone(), self.now).unwrap_or_else(|error| {
+            failed(new_operation(id, OperationKind::StateBackup, &BTreeSet::new(), self.now), error.to_string())
+        });
+        self.start_scheduled(snapshot, operation, &due)
+    }
+
+    fn due<'s>(
+        &mut self,
+        schedule: Option<&BackupSchedule>,
+        status: &BackupStatus,
+        history: impl Iterator<Item = &'s Arc<VolumeOperation>>,
+    ) -> Option<Due> {
+        let key = schedule.map(BackupSchedule::key).unwrap_or_default();
+        // After the clock went back by a lot, the schedule would otherwise pause until the clock has caught up.
+        if key != status.schedule || status.scheduled_until.since(self.now) > BACKUP_BACKOFF.max {
+            let since = if schedule.is_some() { self.now } else { Timestamp::default() };
+            let reset =
+                BackupStatus { schedule: key, scheduled_since: since, scheduled_until: since, ..status.clone() };
+            return Some(Due::Reset(reset));
+        }
+        if schedule?.next_after(status.scheduled_until).is_some_and(|at| self.is_due(at)) {
+            return Some(Due::Backup);
+        }
+        status.last_failure.as_ref()?;
+        let mut attempts: Vec<_> = history
+            .filter(|o| o.trigger == OperationTrigger::Schedule && o.meta.created_at >= status.scheduled_until)
+            .collect();
+        attempts.sort_by_key(|operation| Reverse(operation.meta.created_at));
+        let has_failed = matches!(attempts.first()?.outcome, Some(OperationOutcome::Failed(_)));
+        (has_failed && attempts.len() < BACKUP_ATTEMPTS_MAX && self.may_retry(&attempts, BACKUP_BACKOFF))
+            .then_some(Due::Retry)
+    }
+
+    /// Stores a scheduled backup. It covers all scheduled times up to now, so missed times cause only one backup.
+    fn start_scheduled(&self, snapshot: &Snapshot, operation: VolumeOperation, due: &Due) -> Option<Transaction> {
+        require_upgraded_managers(snapshot).ok()?;
+        let mut transaction = Transaction::new(self.now);
+        records::change_backup_status(snapshot, &mut transaction, &operation, |_, status| {
+            if matches!(due, Due::Backup) && !status.schedule.is_empty() {
+                status.scheduled_until = self.now;
+            }
+            if let Some(OperationOutcome::Failed(reason)) = &operation.outcome {
+                status.last_failure = Some((self.now, reason.clone()));
+            }
+        });
+        transaction.create(VolumeOperation { trigger: OperationTrigger::Schedule, ..operation });
+        Some(transaction)
+    }
+
+    /// Returns true if the delay after these unsuccessful attempts, newest first, has passed.
+    fn may_retry(&mut self, attempts: &[&Arc<VolumeOperation>], backoff: Backoff) -> bool {
+        let delay = backoff.delay(u32::try_from(attempts.len()).unwrap_or(u32::MAX));
+        attempts.first().is_none_or(|last| self.has_waited(last, delay))
+    }
+
+    /// Returns true if the delay has passed since the attempt ended.
+    fn has_waited(&mut self, attempt: &VolumeOperation, delay: Duration) -> bool {
+        // An attempt in the future means that the clock went back.
+        attempt.phase_since > self.now || self.is_due(attempt.phase_since.plus(delay))
+    }
+
+    /// Returns true if the time has come, and otherwise requests a wake-up for it.
+    fn is_due(&mut self, at: Timestamp) -> bool {
+        if at > self.now {
+            self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
+        }
+        at <= self.now
+    }
+}
+
+/// Marks a backup operation as failed. This is used for a backup that could not start, so that it is listed and retried
+/// like any other failed backup.
+fn failed(operation: VolumeOperation, reason: String) -> VolumeOperation {
+    VolumeOperation { phase: OperationPhase::Finished, outcome: Some(OperationOutcome::Failed(reason)), ..operation }
+}

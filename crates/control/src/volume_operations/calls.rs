@@ -1,0 +1,412 @@
+//! Sends the requests of an operation's current phase to the nodes. Every request is safe to repeat.
+
+use super::advance::{PhaseResult, staging_name};
+use super::executor::VolumeExecutor;
+use super::group::{Group, unfinished_tasks};
+use super::settings;
+use super::start::state_key;
+use crate::backup_settings::credentials;
+use crate::injected_bugs::InjectedBugs;
+use crate::volume_location::node_name;
+use futures::future::{Either, select};
+use model::{
+    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, NodeId,
+    OperationFence, OperationKind, OperationPhase, OperationTrigger, ServiceName, StagingVolume, TaskState, Timestamp,
+    VolumeCall, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
+use store::Snapshot;
+use tokio::time::timeout;
+
+/// The longest wait for the target to pull images. The operation continues without them.
+const PULL_TIMEOUT: Duration = Duration::from_secs(300);
+/// After one end of a transfer has lost its connection, the longest wait for the other end to report the cause.
+const PEER_ERROR_TIMEOUT: Duration = Duration::from_secs(2);
+/// A backup that is this many times smaller than an earlier one suggests that the volume has lost its data.
+const SHRINK_FACTOR: u64 = 4;
+/// For this many days after a volume has shrunk, none of its backups are deleted.
+const SHRINK_GRACE_DAYS: u64 = 14;
+
+type Outcome<T = ()> = Result<T, VolumeFailure>;
+
+/// One attempt at an operation's current phase.
+pub(super) struct Attempt<'a> {
+    pub(super) executor: &'a dyn VolumeExecutor,
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) operation: &'a VolumeOperation,
+    pub(super) now: Timestamp,
+    pub(super) bugs: InjectedBugs,
+}
+
+impl Attempt<'_> {
+    /// Sends the requests, one volume after another.
+    pub(super) async fn run(&self) -> Outcome<PhaseResult> {
+        use OperationKind::{Backup, Move, Remove, Restore, StateBackup};
+        use OperationPhase::{Activating, CleaningUp, Copying, Preparing};
+        let mut result = PhaseResult { volumes: self.operation.volumes.clone(), ..PhaseResult::default() };
+        let out = &mut result;
+        match (&self.operation.kind, self.operation.phase) {
+            (Move | Restore { .. }, Activating | CleaningUp) => self.resolve_staging(out).await,
+            (Move, Preparing) => self.prepare_move(out).await,
+            (Move, Copying) => self.copy(CopyPass::Live, out).await,
+            (Move, _) if self.bugs.skip_final_pass.is_on() => Ok(()),
+            (Move, _) => self.copy(CopyPass::Final, out).await,
+            (Restore { at }, Preparing) => self.prepare_restore(*at, out).await,
+            (Restore { .. }, _) => self.restore(out).await,
+            (Backup(method), Preparing) => self.prepare_backup(method, out).await,
+            (Backup(_), CleaningUp) => self.expire().await,
+            (Backup(BackupMethod::Stop), Copying) => self.back_up(BackupPass::Preliminary, out).await,
+            (Backup(BackupMethod::Stop), _) => self.back_up(BackupPass::Stopped, out).await,
+            (Backup(_), _) => self.back_up(BackupPass::Live, out).await,
+            (StateBackup, CleaningUp) => self.expire_state().await,
+            (StateBackup, _) => self.back_up_state(out).await,
+            (Remove { copies, .. }, _) => self.remove(copies).await,
+        }?;
+        Ok(result)
+    }
+
+    // === Moves and restores ===
+
+    async fn prepare_move(&self, result: &mut PhaseResult) -> Outcome {
+        let usage = self.inspect_source(false, result).await?;
+        if let Some((name, reason)) = usage.iter().find_map(|(name, usage)| Some((name, usage.unsupported.as_ref()?))) {
+            return Err(VolumeFailure::permanent(format!("volume {name} cannot be moved: {reason}")));
+        }
+        self.stage(usage.into_iter().map(|(name, usage)| (name, usage.labels)).collect(), result).await
+    }
+
+    async fn prepare_restore(&self, at: Option<Timestamp>, result: &mut PhaseResult) -> Outcome {
+        let (repository, swarm) = (self.repository()?, self.swarm()?);
+        let is_own = |backup: &BackupInfo| backup.swarm == swarm.as_str();
+        let mut candidates = Vec::new();
+        for name in self.operation.volumes.keys() {
+            let request = VolumeRequest::ListBackups { volume: name.clone(), repository: repository.clone() };
+            let VolumeResponse::Backups(mut backups) = self.call(self.target()?, request).await? else {
+                return Err(unexpected_response());
+            };
+            backups.retain(|backup| at.is_none_or(|at| backup.time <= at));
+            // Another swarm can have an unrelated volume with the same name, so only a user may restore its backups.
+            if self.operation.trigger != OperationTrigger::User || backups.iter().any(is_own) {
+                backups.retain(is_own);
+            }
+            if backups.is_empty() {
+                let when = if at.is_some() { " from the requested time or earlier" } else { "" };
+                return Err(VolumeFailure::permanent(format!(
+                    "the repository has no backup of volume {name}{when} to restore; check the volume's name and the \
+                     swarm's backup-repository policy"
+                )));
+            }
+            candidates.push(backups);
+        }
+        for (volume, backup) in result.volumes.values_mut().zip(choose_backups(candidates)) {
+            volume.bytes = backup.as_ref().and_then(|backup| backup.bytes);
+            volume.backup = backup;
+        }
+        let group = self.group()?;
+        let mounts = group.services.iter().filter_map(|service| service.spec.task.container()).flat_map(|c| &c.mounts);
+        let labels = mounts.filter_map(|mount| Some((mount.source.parse().ok()?, mount.volume_labels.clone())));
+        let labels = labels.collect();
+        self.stage(labels, result).await
+    }
+
+    /// Creates the staging volumes and pulls the services' images.
+    async fn stage(
+        &self,
+        mut labels: BTreeMap<VolumeName, BTreeMap<String, String>>,
+        result: &mut PhaseResult,
+    ) -> Outcome {
+        let target = self.target()?;
+        // All staging volumes are still empty, so each request checks the space for all of them.
+        let required_bytes = result.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
+        for (name, volume) in &mut result.volumes {
+            let (staging, labels) = (staging_name(self.operation, name), labels.remove(name).unwrap_or_default());
+            let request = VolumeRequest::Stage { volume: name.clone(), staging, labels, required_bytes };
+            let VolumeResponse::Staged(staging) = self.call(target, request).await? else {
+                return Err(unexpected_response());
+            };
+            volume.staging = Some(staging);
+        }
+        let specs = self.group()?.services.into_iter().map(|service| &service.spec.task);
+        let images: BTreeMap<_, _> =
+            specs.map(|spec| (spec.image_reference().to_owned(), spec.registry_auth().cloned())).collect();
+        if !images.is_empty() && self.operation.source != self.operation.target {
+            let pull = self.call(target, VolumeRequest::Pull { images: images.into_iter().collect() });
+            if let Ok(Err(error)) = timeout(PULL_TIMEOUT, pull).await {
+                tracing::info!(operation = %self.operation.id, %error, "failed to pull images in advance; continuing");
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, pass: CopyPass, result: &mut PhaseResult) -> Outcome {
+        let (source, target) = (self.source()?, self.target()?);
+        for (name, volume) in &mut result.volumes {
+            let lease = self.executor.open_channel(source, target);
+            let send = VolumeRequest::Send { volume: name.clone(), pass, channel: lease.channel.clone() };
+            let receive = VolumeRequest::Receive { staging: self.staging(name)?, channel: lease.channel.clone() };
+            let response = both_ends(self.call(source, send), self.call(target, receive)).await?;
+            let VolumeResponse::Transferred { bytes } = response else { return Err(unexpected_response()) };
+            volume.transferred_bytes = volume.transferred_bytes.saturating_add(bytes);
+        }
+        Ok(())
+    }
+
+    async fn restore(&self, result: &mut PhaseResult) -> Outcome {
+        for (name, volume) in &mut result.volumes {
+            let backup = volume.backup.clone().ok_or_else(|| incomplete("backup"))?;
+            let request =
+                VolumeRequest::Restore { staging: self.staging(name)?, repository: self.repository()?, backup };
+            let VolumeResponse::Transferred { bytes } = self.call(self.target()?, request).await? else {
+                return Err(unexpected_response());
+            };
+            volume.transferred_bytes = bytes;
+        }
+        Ok(())
+    }
+
+    /// Activates the staging volumes, or discards them during the cleanup.
+    async fn resolve_staging(&self, result: &mut PhaseResult) -> Outcome {
+        let activates = self.operation.phase == OperationPhase::Activating;
+        for (name, progress) in &self.operation.volumes {
+            let volume = name.clone();
+            let request = if activates {
+                VolumeRequest::Activate { volume, staging: self.staging(name)? }
+            } else {
+                let directory_id = progress.staging.as_ref().map(|staging| staging.directory_id.clone());
+                VolumeRequest::Discard { volume, staging: staging_name(self.operation, name), directory_id }
+            };
+            // Once one current copy has been replaced, the others must follow, or the volumes would not match.
+            let must_continue =
+                activates && self.operation.source == self.operation.target && !result.activated.is_empty();
+            let response = self.call(self.target()?, request).await;
+            let response =
+                response.map_err(|error| if must_continue { partly_restored(name, result, &error) } else { error });
+            let VolumeResponse::Staging { activated, has_replaced_data } = response? else {
+                return Err(unexpected_response());
+            };
+            if activates && !activated {
+                return Err(unexpected_response());
+            }
+            result.activated.extend(activated.then(|| name.clone()));
+            result.replaced.extend(has_replaced_data.then(|| name.clone()));
+        }
+        Ok(())
+    }
+
+    // === Backups and removals ===
+
+    async fn prepare_backup(&self, method: &BackupMethod, result: &mut PhaseResult) -> Outcome {
+        if let BackupMethod::Command { service, command } = method {
+            self.run_command(service, command).await?;
+        }
+        self.inspect_source(true, result).await.map(drop)
+    }
+
+    async fn run_command(&self, service: &ServiceName, command: &str) -> Outcome {
+        let task = unfinished_tasks(self.snapshot, self.operation)
+            .find(|task| task.service_name == *service && task.should_run() && task.status.state == TaskState::Running);
+        if let Some(task) = task {
+            let request = VolumeRequest::RunCommand { task: task.id.clone(), command: command.to_owned() };
+            return self.call(self.source()?, request).await.map(drop);
+        }
+        // A service that is scaled to 0 does not write, so its files are consistent without the command.
+        if self.snapshot.service_named(service).is_none_or(|s| s.spec.mode == Mode::Replicated { replicas: 0 }) {
+            return Ok(());
+        }
+        Err(VolumeFailure::transient(format!(
+            "service {service} has no running task in which to run the backup command; `swarmlite service ps {service}` \
+             shows why"
+        )))
+    }
+
+    async fn back_up(&self, pass: BackupPass, result: &mut PhaseResult) -> Outcome {
+        let repository = self.repository()?;
+        let create_repository = settings::may_create_repository(self.snapshot, &repository.location);
+        for (name, volume) in &mut result.volumes {
+            let request = VolumeRequest::Backup {
+                volume: name.clone(),
+                repository: repository.clone(),
+                swarm: self.swarm()?,
+                pass,
+                time: self.now,
+                create_repository,
+            };
+            let VolumeResponse::BackedUp(backup) = self.call(self.source()?, request).await? else {
+                return Err(unexpected_response());
+            };
+            volume.bytes = backup.bytes.or(volume.bytes);
+            volume.backup = (pass != BackupPass::Preliminary).then_some(backup);
+        }
+        result.repository = repository.location;
+        Ok(())
+    }
+
+    /// Deletes the preliminary backups, and those that the retention policy does not keep.
+    async fn expire(&self) -> Outcome {
+        let retention = settings::retention(&self.group()?).map_err(VolumeFailure::permanent)?;
+        let keep_all = BackupRetention::default();
+        let shrunk = if retention == keep_all { None } else { self.shrunk_volume().await? };
+        // Linked volumes are restored together, so all of them keep their backups.
+        let retention = if shrunk.is_some() { keep_all } else { retention };
+        for volume in self.operation.volumes.keys().cloned() {
+            let (repository, swarm) = (self.repository()?, self.swarm()?);
+            self.call(self.source()?, VolumeRequest::ExpireBackups { volume, repository, swarm, retention }).await?;
+        }
+        shrunk.map_or(Ok(()), |name| {
+            Err(VolumeFailure::permanent(format!(
+                "volume {name} is much smaller than in an earlier backup, so old backups are kept for up to \
+                 {SHRINK_GRACE_DAYS} days; if it has lost its data, restore one of them"
+            )))
+        })
+    }
+
+    /// Returns a volume that may have lost its data recently, for example because a task started with an empty copy.
+    /// The retention policy would replace its last good backups with useless ones.
+    async fn shrunk_volume(&self) -> Outcome<Option<&VolumeName>> {
+        let swarm = self.swarm()?;
+        for name in self.operation.volumes.keys() {
+            let request = VolumeRequest::ListBackups { volume: name.clone(), repository: self.repository()? };
+            let VolumeResponse::Backups(mut backups) = self.call(self.source()?, request).await? else {
+                return Err(unexpected_response());
+            };
+            backups.retain(|backup| backup.swarm == swarm.as_str());
+            backups.sort_by_key(|backup| backup.time);
+            let Some(latest) = backups.last().and_then(|backup| backup.bytes) else { continue };
+            let is_large = |backup: &BackupInfo| backup.bytes.is_some_and(|bytes| bytes / SHRINK_FACTOR > latest);
+            let first_small = backups.iter().rposition(is_large).and_then(|position| backups.get(position + 1));
+            let grace = Duration::from_hours(24 * SHRINK_GRACE_DAYS);
+            if first_small.is_some_and(|backup| self.now.since(backup.time) < grace) {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn back_up_state(&self, result: &mut PhaseResult) -> Outcome {
+        let credentials = credentials(self.snapshot).map_err(VolumeFailure::permanent)?;
+        let key = state_key(credentials.state_key).map_err(VolumeFailure::permanent)?;
+        let repository = credentials.repository;
+        let create = settings::may_create_repository(self.snapshot, &repository.location);
+        result.state_backup = Some(self.executor.back_up_state(&repository, &key, self.now, create).await?);
+        result.repository = repository.location;
+        Ok(())
+    }
+
+    async fn expire_state(&self) -> Outcome {
+        let Some(settings) = settings::of_swarm(self.snapshot).map_err(VolumeFailure::permanent)? else {
+            return Ok(());
+        };
+        self.executor.expire_state_backups(&self.repository()?, settings.retention).await
+    }
+
+    async fn remove(&self, copies: &[(NodeId, VolumeName)]) -> Outcome {
+        for (node, volume) in copies {
+            self.call(node, VolumeRequest::Remove { volume: volume.clone() }).await?;
+        }
+        Ok(())
+    }
+
+    // === Helpers ===
+
+    /// Measures the volumes on the source. Fails if one does not exist.
+    async fn inspect_source(
+        &self,
+        allow_cached: bool,
+        result: &mut PhaseResult,
+    ) -> Outcome<BTreeMap<VolumeName, VolumeUsage>> {
+        let source = self.source()?;
+        let request = VolumeRequest::Inspect { volumes: result.volumes.keys().cloned().collect(), allow_cached };
+        let VolumeResponse::Usage { volumes, .. } = self.call(source, request).await? else {
+            return Err(unexpected_response());
+        };
+        for (name, volume) in &mut result.volumes {
+            let usage = volumes.get(name).ok_or_else(|| {
+                VolumeFailure::permanent(format!(
+                    "volume {name} does not exist on node {}; if it was deleted there, restore it from a backup",
+                    node_name(self.snapshot, source)
+                ))
+            })?;
+            volume.bytes = Some(usage.bytes);
+        }
+        Ok(volumes)
+    }
+
+    /// Sends a fenced request, and adds the node's name to an error.
+    async fn call(&self, node: &NodeId, request: VolumeRequest) -> Outcome<VolumeResponse> {
+        let fence = Some(OperationFence { operation: self.operation.id.clone(), version: self.operation.meta.version });
+        self.executor.call(node, VolumeCall { fence, request }).await.map_err(|error| VolumeFailure {
+            message: format!("node {}: {error}", node_name(self.snapshot, node)),
+            ..error
+        })
+    }
+
+    fn group(&self) -> Outcome<Group<'_>> {
+        Group::of_operation(self.snapshot, self.operation).map_err(|error| VolumeFailure::permanent(error.to_string()))
+    }
+
+    fn repository(&self) -> Outcome<BackupRepository> {
+        credentials(self.snapshot).map(|credentials| credentials.repository).map_err(VolumeFailure::permanent)
+    }
+
+    fn swarm(&self) -> Outcome<ClusterId> {
+        self.snapshot.cluster().map(|cluster| cluster.id.clone()).ok_or_else(|| incomplete("swarm"))
+    }
+
+    fn source(&self) -> Outcome<&NodeId> {
+        self.operation.source.as_ref().ok_or_else(|| incomplete("source node"))
+    }
+
+    fn target(&self) -> Outcome<&NodeId> {
+        self.operation.target.as_ref().ok_or_else(|| incomplete("target node"))
+    }
+
+    fn staging(&self, name: &VolumeName) -> Outcome<StagingVolume> {
+        self.operation.volumes.get(name).and_then(|v| v.staging.clone()).ok_or_else(|| incomplete("staging volume"))
+    }
+}
+
+/// Runs both ends of a transfer and returns the receiver's response. A failure at one end breaks the connection of the
+/// other, so a permanent error is preferred: it is the cause, and the retryable one is the effect.
+async fn both_ends(
+    send: impl Future<Output = Outcome<VolumeResponse>>,
+    receive: impl Future<Output = Outcome<VolumeResponse>>,
+) -> Outcome<VolumeResponse> {
+    let (error, other) = match select(pin!(send), pin!(receive)).await {
+        Either::Left((Ok(_), receive)) => return receive.await,
+        Either::Right((Ok(response), send)) => return send.await.map(|_| response),
+        Either::Left((Err(error), _)) | Either::Right((Err(error), _)) if !error.retryable => return Err(error),
+        Either::Left((Err(error), receive)) => (error, timeout(PEER_ERROR_TIMEOUT, receive).await),
+        Either::Right((Err(error), send)) => (error, timeout(PEER_ERROR_TIMEOUT, send).await),
+    };
+    Err(match other {
+        Ok(Err(other)) if other.retryable => VolumeFailure::transient(format!("{error}; {other}")),
+        Ok(Err(other)) => other,
+        _ => error,
+    })
+}
+
+/// Chooses one backup from each volume's list. If there are times at which every volume has a backup, this chooses the
+/// backups with the latest such time. Otherwise, it chooses the newest backup of each volume.
+fn choose_backups(candidates: Vec<Vec<BackupInfo>>) -> impl Iterator<Item = Option<BackupInfo>> {
+    let times = candidates.iter().map(|backups| backups.iter().map(|backup| backup.time).collect::<BTreeSet<_>>());
+    let common = times.reduce(|a, b| &a & &b).and_then(|times| times.last().copied());
+    candidates.into_iter().map(move |backups| {
+        backups.into_iter().filter(|backup| common.is_none_or(|time| backup.time == time)).max_by_key(|b| b.time)
+    })
+}
+
+/// Returns the retryable failure of a restore that has replaced the data of some volumes, but not that of `failed`.
+fn partly_restored(failed: &VolumeName, result: &PhaseResult, error: &VolumeFailure) -> VolumeFailure {
+    let restored = result.activated.iter().map(VolumeName::as_str).collect::<Vec<_>>().join(", ");
+    VolumeFailure::transient(format!("restored {restored}, but cannot replace the data of volume {failed}: {error}"))
+}
+
+fn unexpected_response() -> VolumeFailure {
+    VolumeFailure::permanent("a node sent an unexpected response; upgrade all nodes to the same release")
+}
+
+fn incomplete(missing: &str) -> VolumeFailure {
+    VolumeFailure::permanent(format!("the stored operation has no {missing}; start the operation again"))
+}

@@ -1,0 +1,309 @@
+//! Runs volume operations on the leader. All progress is in the store, so a new leader repeats at most the current
+//! phase of each operation.
+
+use super::advance::{self, Step};
+use super::automatic::Scan;
+use super::calls::Attempt;
+use super::executor::VolumeExecutor;
+use super::queue;
+use crate::injected_bugs::InjectedBugs;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use model::{OperationOutcome, OperationPhase, Timestamp, VolumeName, VolumeOperation, VolumeOperationId};
+use seams::{Backoff, Clock, Rand, RandExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Changes, Delta, Event, Object, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// The backoff after a failed proposal or read.
+const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(2) };
+/// The longest sleep. Deadlines are then checked again, in case the clock was changed.
+const MAX_SLEEP: Duration = Duration::from_secs(30);
+/// The shortest time between two passes over all volumes.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs volume operations until `stop` resolves, or until the node is no longer the leader or a manager. Start it when
+/// the node becomes the leader, with a client that accepts proposals only in that term. It is safe to stop at any point.
+pub async fn run(
+    client: Arc<dyn StoreClient>,
+    clock: Arc<dyn Clock>,
+    rand: Arc<dyn Rand>,
+    executor: Arc<dyn VolumeExecutor>,
+    stop: impl Future<Output = ()>,
+) {
+    run_with(client, clock, rand, executor, InjectedBugs::default(), stop).await;
+}
+
+/// Like [`run`], but with injected bugs.
+pub async fn run_with(
+    client: Arc<dyn StoreClient>,
+    clock: Arc<dyn Clock>,
+    rand: Arc<dyn Rand>,
+    executor: Arc<dyn VolumeExecutor>,
+    bugs: InjectedBugs,
+    stop: impl Future<Output = ()>,
+) {
+    let (objects_changed, progress_possible) = (watch::Sender::new(()), watch::Sender::new(()));
+    let driver = Driver { client, clock, rand, executor, bugs, objects_changed, progress_possible };
+    tokio::select! {
+        biased;
+        () = stop => {}
+        _ = driver.run() => {}
+    }
+}
+
+struct Driver {
+    client: Arc<dyn StoreClient>,
+    clock: Arc<dyn Clock>,
+    rand: Arc<dyn Rand>,
+    executor: Arc<dyn VolumeExecutor>,
+    bugs: InjectedBugs,
+    /// Signals a change to anything but a task.
+    objects_changed: watch::Sender<()>,
+    /// Signals a change to an operation, a node, or a task with local volumes.
+    progress_possible: watch::Sender<()>,
+}
+
+/// Signals that the driver must stop.
+struct Stopped;
+
+impl Driver {
+    async fn run(&self) -> Result<Infallible, Stopped> {
+        let changes = self.client.changes();
+        // Apply the previous leader's commits first, or this driver would send the requests of an outdated phase.
+        loop {
+            match self.client.current().await {
+                Ok(_) => break,
+                Err(ReadError::NotManager) => return Err(Stopped),
+                Err(ReadError::NoLeader { .. }) => sleep(BACKOFF.max).await,
+            }
+        }
+        tokio::select! {
+            biased;
+            stopped = self.follow(changes) => stopped,
+            stopped = self.run_operations() => stopped,
+            stopped = self.manage_queue() => stopped,
+            stopped = self.start_automatic() => stopped,
+        }
+    }
+
+    /// Wakes the other loops for the changes that concern them, and logs the start and the outcome of each operation.
+    async fn follow(&self, mut changes: Changes) -> Result<Infallible, Stopped> {
+        loop {
+            let (mut objects, mut progress) = (false, false);
+            match changes.next().await {
+                Event::Closed => return Err(Stopped),
+                Event::Resync => (objects, progress) = (true, true),
+                Event::Commit(commit) => {
+                    for delta in &commit.deltas {
+                        match delta.after.as_ref().or(delta.before.as_ref()) {
+                            Some(Object::Task(task)) => progress |= task.spec.has_local_volumes(),
+                            Some(Object::Node(_) | Object::VolumeOperation(_)) => (objects, progress) = (true, true),
+                            _ => objects = true,
+                        }
+                        log(delta);
+                    }
+                }
+            }
+            if objects {
+                self.objects_changed.send_replace(());
+            }
+            if progress {
+                self.progress_possible.send_replace(());
+            }
+        }
+    }
+
+    /// Starts drain moves, node-loss restores and scheduled backups.
+    async fn start_automatic(&self) -> Result<Infallible, Stopped> {
+        let mut changed = self.objects_changed.subscribe();
+        let mut removed_since = BTreeMap::new();
+        let new_id = || self.rand.id25().parse().expect("a random ID is valid");
+        loop {
+            let names: Vec<VolumeName> = self.client.local().volumes().map(|volume| volume.id.clone()).collect();
+            let mut scan = Scan { now: self.now(), wake_at: None, removed_since: &mut removed_since, new_id: &new_id };
+            for name in names.iter().map(Some).chain([None]) {
+                // Each decision must see the operations that the previous ones started.
+                let snapshot = self.client.local();
+                let transaction = match name {
+                    Some(name) => scan.volume(&snapshot, name),
+                    None => scan.state(&snapshot),
+                };
+                if let Some(transaction) = transaction {
+                    if !self.propose(transaction, &mut 0).await? {
+                        scan.wake_at = Some(scan.now);
+                    }
+                    scan.now = self.now();
+                }
+                tokio::task::coop::consume_budget().await;
+            }
+            let wake_at = scan.wake_at;
+            sleep(SCAN_INTERVAL).await;
+            self.wait(&mut changed, wake_at).await;
+        }
+    }
+
+    /// Admits queued operations one at a time, and deletes old finished ones.
+    async fn manage_queue(&self) -> Result<Infallible, Stopped> {
+        let mut changed = self.objects_changed.subscribe();
+        let mut failures = 0;
+        loop {
+            let (snapshot, now) = (self.client.local(), self.now());
+            match queue::admit(&snapshot, now).or_else(|| queue::prune(&snapshot, now)) {
+                Some(transaction) => _ = self.propose(transaction, &mut failures).await?,
+                None => self.wait(&mut changed, None).await,
+            }
+        }
+    }
+
+    /// Runs all unfinished operations concurrently.
+    async fn run_operations(&self) -> Result<Infallible, Stopped> {
+        let mut changed = self.objects_changed.subscribe();
+        let mut running = FuturesUnordered::new();
+        let mut ids = BTreeSet::new();
+        loop {
+            for operation in self.client.local().volume_operations() {
+                if operation.phase != OperationPhase::Finished && ids.insert(operation.id.clone()) {
+                    running.push(self.run_operation(operation.id.clone()));
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(finished) = running.next() => {
+                    ids.remove(&finished?);
+                }
+                _ = changed.changed() => {}
+            }
+        }
+    }
+
+    /// Runs an operation until it has finished, and returns its ID.
+    async fn run_operation(&self, id: VolumeOperationId) -> Result<VolumeOperationId, Stopped> {
+        let mut changed = self.progress_possible.subscribe();
+        let mut failures = 0;
+        loop {
+            let snapshot = self.client.local();
+            let Some(operation) = snapshot.volume_operation(&id).filter(|o| o.phase != OperationPhase::Finished) else {
+                return Ok(id);
+            };
+            match advance::next_step(&snapshot, operation, self.now()) {
+                Step::Commit(transaction) => _ = self.propose(transaction, &mut failures).await?,
+                Step::Wait(until) => self.wait(&mut changed, Some(until)).await,
+                Step::Run => self.run_phase(&snapshot, operation, &mut changed).await?,
+            }
+        }
+    }
+
+    /// Sends the requests of the current phase and commits their result. Abandons them if the operation changes or has
+    /// to be aborted.
+    async fn run_phase(
+        &self,
+        snapshot: &Snapshot,
+        operation: &VolumeOperation,
+        changed: &mut watch::Receiver<()>,
+    ) -> Result<(), Stopped> {
+        let attempt =
+            Attempt { executor: self.executor.as_ref(), snapshot, operation, now: self.now(), bugs: self.bugs };
+        let interrupted = async {
+            while self.snapshot_if_running(operation).is_some() {
+                self.wait(changed, None).await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            () = interrupted => return Ok(()),
+            result = attempt.run() => result,
+        };
+        let ended_at = self.now();
+        let mut failures = 0;
+        // A conflict repeats only the commit, not the requests. A successful commit changes the operation.
+        while let Some(snapshot) = self.snapshot_if_running(operation) {
+            let transaction = match &result {
+                Ok(result) => advance::complete(&snapshot, operation, result, ended_at, self.now()),
+                Err(failure) => Some(advance::fail(&snapshot, operation, failure, self.now())),
+            };
+            match transaction {
+                Some(transaction) => _ = self.propose(transaction, &mut failures).await?,
+                None => self.wait(changed, None).await,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the current state if the operation is unchanged and its phase should still run.
+    fn snapshot_if_running(&self, operation: &VolumeOperation) -> Option<Snapshot> {
+        let snapshot = self.client.local();
+        let is_unchanged = snapshot.volume_operation(&operation.id)?.meta.version == operation.meta.version;
+        (is_unchanged && matches!(advance::next_step(&snapshot, operation, self.now()), Step::Run)).then_some(snapshot)
+    }
+
+    /// Proposes a transaction and returns true if it is known to be applied. Whatever the result, the transaction can
+    /// no longer be applied after this function returns.
+    /// `failures` counts the caller's consecutive failures for the backoff.
+    async fn propose(&self, mut transaction: Transaction, failures: &mut u32) -> Result<bool, Stopped> {
+        let mut is_barrier = false;
+        loop {
+            let error = match self.client.propose(transaction).await {
+                Ok(_) => {
+                    *failures = 0;
+                    return Ok(!is_barrier);
+                }
+                Err(ProposeError::NotManager | ProposeError::Deposed { .. }) => return Err(Stopped),
+                Err(error) => error,
+            };
+            if matches!(error, ProposeError::Conflict(_)) {
+                tracing::debug!(%error, "the state changed during a step of a volume operation; retrying");
+            } else {
+                tracing::warn!(%error, "failed to commit a step of a volume operation; retrying");
+            }
+            *failures = failures.saturating_add(1);
+            sleep(BACKOFF.delay(*failures)).await;
+            if matches!(error, ProposeError::Conflict(_) | ProposeError::TooLarge(_)) {
+                return Ok(false);
+            }
+            // Once an empty transaction is committed, the one with the unknown outcome can no longer be applied.
+            (transaction, is_barrier) = (Transaction::new(self.now()), true);
+        }
+    }
+
+    /// Waits for a change, or until the time, but no longer than [`MAX_SLEEP`].
+    async fn wait(&self, changed: &mut watch::Receiver<()>, until: Option<Timestamp>) {
+        let pause = until.map_or(MAX_SLEEP, |at| at.since(self.now()).min(MAX_SLEEP));
+        tokio::select! {
+            biased;
+            _ = changed.changed() => {}
+            () = sleep(pause) => {}
+        }
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::from_unix(self.clock.unix_now())
+    }
+}
+
+/// Logs the start, the failed attempts and the outcome of an operation.
+fn log(delta: &Delta) {
+    let Some(Object::VolumeOperation(after)) = &delta.after else { return };
+    let before = if let Some(Object::VolumeOperation(before)) = &delta.before { Some(before) } else { None };
+    let (operation, kind, trigger) = (&after.id, after.kind.as_str(), after.trigger.as_str());
+    let volumes = after.volumes.keys().map(VolumeName::as_str).collect::<Vec<_>>().join(",");
+    match (&after.outcome, &after.last_failure) {
+        (Some(outcome), _) if before.is_none_or(|before| before.is_in_progress()) => match outcome {
+            OperationOutcome::Succeeded => tracing::info!(%operation, kind, volumes, "volume operation succeeded"),
+            OperationOutcome::Canceled => tracing::info!(%operation, kind, volumes, "volume operation canceled"),
+            OperationOutcome::Failed(error) => {
+                tracing::warn!(%operation, kind, volumes, error, "volume operation failed")
+            }
+        },
+        (_, Some((_, error))) => {
+            let phase = after.phase.as_str();
+            tracing::warn!(%operation, kind, volumes, phase, error, "a step of a volume operation failed");
+        }
+        _ if before.is_none() => tracing::info!(%operation, kind, trigger, volumes, "volume operation started"),
+        _ => {}
+    }
+}

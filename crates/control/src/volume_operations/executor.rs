@@ -1,0 +1,47 @@
+//! The interface through which the driver reaches nodes and the backup repository.
+
+use async_trait::async_trait;
+use model::{
+    BackupInfo, BackupRepository, BackupRetention, DataChannel, NodeId, Timestamp, VolumeCall, VolumeFailure,
+    VolumeResponse,
+};
+
+/// Performs the I/O of volume operations. Dropping a future abandons its request.
+#[async_trait]
+pub trait VolumeExecutor: Send + Sync {
+    /// Sends a request to a node and waits for the result.
+    async fn call(&self, node: &NodeId, call: VolumeCall) -> Result<VolumeResponse, VolumeFailure>;
+
+    /// Allows two nodes to open one data connection to each other through this manager.
+    fn open_channel(&self, sender: &NodeId, receiver: &NodeId) -> ChannelLease;
+
+    /// Encrypts the swarm's state with `key` and uploads it.
+    async fn back_up_state(
+        &self,
+        repository: &BackupRepository,
+        key: &str,
+        time: Timestamp,
+        create_repository: bool,
+    ) -> Result<BackupInfo, VolumeFailure>;
+
+    /// Deletes the backups of this swarm's state that the retention policy does not keep.
+    async fn expire_state_backups(
+        &self,
+        repository: &BackupRepository,
+        retention: BackupRetention,
+    ) -> Result<(), VolumeFailure>;
+}
+
+/// A data channel that stays open until the lease is dropped.
+pub struct ChannelLease {
+    /// The address and the ticket for both nodes.
+    pub channel: DataChannel,
+    /// Closes the channel when it is dropped.
+    pub guard: Box<dyn Send + Sync>,
+}
+
+impl std::fmt::Debug for ChannelLease {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ChannelLease").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,158 @@
+//! Finds the volumes and services that an operation has to handle together.
+
+use super::error::OperationError;
+use crate::volume_location::{Evidence, host, observe};
+use model::{Mode, NodeId, Service, Task, Volume, VolumeCopy, VolumeName, VolumeOperation};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use store::Snapshot;
+
+/// The maximum number of volumes in one operation.
+const VOLUMES_MAX: usize = 32;
+
+/// The volumes on one node that are linked through the services that mount them.
+#[derive(Default)]
+pub(super) struct Group<'a> {
+    pub(super) volumes: BTreeSet<VolumeName>,
+    /// The existing services that use these copies, ordered by name.
+    pub(super) services: Vec<&'a Arc<Service>>,
+    /// A service whose tasks are not tied to the node of one of the volumes, with that volume.
+    unpinned: Option<(&'a Arc<Service>, VolumeName)>,
+}
+
+/// A service that mounts a volume, and the slot in which it does.
+pub(super) struct User<'a> {
+    pub(super) service: &'a Arc<Service>,
+    pub(super) slot: u64,
+}
+
+impl<'a> Group<'a> {
+    /// Returns the group of the volume's copy on `source`. Without a source, the group has only that volume.
+    pub(super) fn of(
+        snapshot: &'a Snapshot,
+        name: &VolumeName,
+        source: Option<&NodeId>,
+    ) -> Result<Group<'a>, OperationError> {
+        let mut group = Group::default();
+        let mut services = BTreeMap::new();
+        let mut seen = BTreeSet::from([name.clone()]);
+        let mut pending = vec![locate(snapshot, name)];
+        while let Some(volume) = pending.pop() {
+            for User { service, slot } in users(snapshot, &volume, source) {
+                services.insert(&service.spec.name, service);
+                for mount in service.local_mounts(slot) {
+                    if !mount.is_pinned_in(&service.spec.mode) {
+                        if mount.name == volume.id {
+                            group.unpinned = Some((service, mount.name));
+                        }
+                    } else if seen.insert(mount.name.clone()) {
+                        let linked = locate(snapshot, &mount.name);
+                        if current_copies(&linked).any(|copy| Some(&copy.node) == source) {
+                            pending.push(linked);
+                        }
+                    }
+                }
+            }
+            group.volumes.insert(volume.id);
+            if group.volumes.len() > VOLUMES_MAX {
+                return Err(OperationError::Invalid(format!(
+                    "volume {name} is linked to too many other volumes through the services that mount them: one \
+                     operation handles at most {VOLUMES_MAX} volumes; remove some of the mounts"
+                )));
+            }
+        }
+        group.services = services.into_values().collect();
+        Ok(group)
+    }
+
+    /// Returns the present group of an operation, which differs from the original one if services have changed.
+    pub(super) fn of_operation(
+        snapshot: &'a Snapshot,
+        operation: &VolumeOperation,
+    ) -> Result<Group<'a>, OperationError> {
+        let mut all = Group::default();
+        for name in operation.volumes.keys() {
+            if !all.volumes.contains(name) {
+                let group = Group::of(snapshot, name, operation.source.as_ref())?;
+                all.volumes.extend(group.volumes);
+                all.services.extend(group.services);
+                all.unpinned = all.unpinned.or(group.unpinned);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Fails if a service mounts one of the volumes but its tasks are not tied to that volume's node.
+    pub(super) fn require_pinned(&self) -> Result<(), OperationError> {
+        let Some((service, volume)) = &self.unpinned else { return Ok(()) };
+        let (cause, remedy) = if service.spec.mode.is_global() {
+            ("is global", "remove the mount or the service first")
+        } else {
+            ("has several replicas", "scale the service to 1, or put {{.Task.Slot}} in the volume's name")
+        };
+        Err(OperationError::Invalid(format!(
+            "volume {volume} has no single location: service {} mounts it and {cause}, so each node has separate \
+             data; {remedy}",
+            service.spec.name
+        )))
+    }
+}
+
+/// Returns the volume's record as placement sees it.
+pub(super) fn locate(snapshot: &Snapshot, name: &VolumeName) -> Volume {
+    observe(snapshot, name, Evidence::Assigned)
+}
+
+/// Returns the copies that are not stale.
+pub(super) fn current_copies(volume: &Volume) -> impl Iterator<Item = &VolumeCopy> {
+    volume.copies.iter().filter(|copy| !copy.services.is_empty())
+}
+
+/// Returns the current copies that existing services use.
+pub(super) fn used_copies<'v>(snapshot: &Snapshot, volume: &'v Volume) -> Vec<&'v VolumeCopy> {
+    let is_used = |copy: &&VolumeCopy| {
+        let mut services = copy.services.iter().filter_map(|name| snapshot.service_named(name));
+        services.any(|service| slot_of(snapshot, service, &volume.id).is_some())
+    };
+    volume.copies.iter().filter(is_used).collect()
+}
+
+/// Returns the existing services that use the copy on `node`, and those that mount the volume but have no copy yet.
+pub(super) fn users<'a>(snapshot: &'a Snapshot, volume: &Volume, node: Option<&NodeId>) -> Vec<User<'a>> {
+    let recorded = volume.copies.iter().flat_map(|copy| &copy.services).filter_map(|name| snapshot.service_named(name));
+    let id = (&volume.id).into();
+    let services: BTreeMap<_, _> =
+        recorded.chain(snapshot.services_referencing(&id)).map(|service| (&service.spec.name, service)).collect();
+    let user = |service: &'a Arc<Service>| Some(User { service, slot: slot_of(snapshot, service, &volume.id)? });
+    let is_here = |service: &&Arc<Service>| volume.copy_of(&service.spec.name).is_none_or(|c| Some(&c.node) == node);
+    services.into_values().filter(is_here).filter_map(user).collect()
+}
+
+/// Returns the slot in which the service's current spec mounts the volume.
+fn slot_of(snapshot: &Snapshot, service: &Service, name: &VolumeName) -> Option<u64> {
+    let mounts = |slot: &u64| service.local_mounts(*slot).any(|mount| mount.name == *name);
+    let slots = match service.spec.mode {
+        Mode::Replicated { replicas } if service.local_mounts(1).any(|mount| mount.per_slot) => replicas.max(1),
+        _ => 1,
+    };
+    // Slot numbers can have gaps, so the tasks are the better source.
+    let tasks = || snapshot.tasks_mounting(name).filter(|task| task.service_id == service.id);
+    let wanted = tasks().filter(|task| task.should_run()).map(|task| task.slot);
+    wanted.chain(tasks().map(|task| task.slot)).chain(1..=slots).find(mounts)
+}
+
+/// Returns the tasks on the operation's source and target that mount its volumes and have not ended.
+pub(super) fn unfinished_tasks<'a>(
+    snapshot: &'a Snapshot,
+    operation: &'a VolumeOperation,
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    let tasks = operation.volumes.keys().flat_map(|name| snapshot.tasks_mounting(name));
+    tasks.filter(|task| {
+        !task.status.state.is_terminal() && (task.node_id == operation.source || task.node_id == operation.target)
+    })
+}
+
+/// Lists the nodes of the copies for a message.
+pub(super) fn hosts(copies: &[&VolumeCopy]) -> String {
+    copies.iter().map(|copy| host(copy)).collect::<Vec<_>>().join(", ")
+}

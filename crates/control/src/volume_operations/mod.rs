@@ -1,0 +1,29 @@
+//! Moves, backups, restores and removals of volumes.
+//!
+//! Each is a stored [`model::VolumeOperation`]. Pure functions start it (`start`, `remove`, `automatic`), admit it
+//! (`queue`) and take it from one phase to the next (`advance`). The [`driver`] on the leader sends the requests of the
+//! current phase to the nodes (`calls`) and commits the results. Every transaction checks the versions of the
+//! operation and of the records that it changes, so it is safe to apply late, twice or never.
+
+mod advance;
+mod automatic;
+mod calls;
+pub mod driver;
+mod error;
+mod executor;
+mod group;
+mod queue;
+mod records;
+mod remove;
+mod settings;
+mod start;
+mod target;
+
+pub use advance::cancel;
+pub use error::OperationError;
+pub use executor::{ChannelLease, VolumeExecutor};
+pub use records::RESTORED_WITHOUT_SERVICE;
+pub use remove::{Removal, start_remove};
+pub use start::{Started, estimate_downtime, start_backup, start_move, start_restore, start_state_backup};
+
+pub(crate) use automatic::{MovePlan, apply_move, drain_plan};

@@ -1,0 +1,145 @@
+//! Writes the results of operations to the records of volumes and of the swarm.
+
+use super::group::{locate, users};
+use crate::volume_location::{Evidence, node_name, observe};
+use model::{
+    BackupStatus, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation,
+};
+use std::collections::BTreeSet;
+use store::{Check, ObjectId, Snapshot, Transaction};
+
+/// The name in [`VolumeCopy::services`] of a copy that was restored before any service used the volume. A copy without
+/// services would be stale, and a service that is created later would not be placed on it.
+pub const RESTORED_WITHOUT_SERVICE: &str = "swarmlite-restore";
+/// The maximum number of replaced copies in a record. Older ones stay on their nodes, but are no longer listed.
+const REPLACED_MAX: usize = 64;
+
+/// Returns the volume's record for modification, including the locations that only its tasks show so far.
+pub(super) fn read(snapshot: &Snapshot, name: &VolumeName) -> Volume {
+    observe(snapshot, name, Evidence::Started)
+}
+
+/// Stores a record that was derived from [`read`].
+pub(super) fn write(snapshot: &Snapshot, transaction: &mut Transaction, volume: Volume) {
+    // `observe` ignores an ended task that is older than the record, so no task may start between the read and the
+    // write.
+    for task in snapshot.tasks_mounting(&volume.id).filter(|task| task.is_active() && !task.has_started()) {
+        if volume.copy_of(&task.service_name).map(|copy| &copy.node) != task.node_id.as_ref() {
+            require_unchanged(snapshot, transaction, (&task.id).into());
+        }
+    }
+    if snapshot.volume(&volume.id).is_some() {
+        transaction.update(volume);
+    } else {
+        transaction.create(volume);
+    }
+}
+
+/// Removes the volume's record if it has no content and no other operation needs it. A failed restore of a mistyped name
+/// would otherwise leave such a record.
+pub(super) fn remove_if_empty(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    name: &VolumeName,
+    ending: &VolumeOperation,
+) {
+    let Some(stored) = snapshot.volume(name) else { return };
+    let is_empty = read(snapshot, name).copies.is_empty() && stored.replaced.is_empty() && stored.backup.is_empty();
+    if is_empty && !snapshot.operations_of(name).any(|other| other.id != ending.id && other.is_in_progress()) {
+        transaction.remove(name, stored.meta.version);
+    }
+}
+
+/// Makes the transaction fail if the object is created, changed or removed after the snapshot.
+pub(super) fn require_unchanged(snapshot: &Snapshot, transaction: &mut Transaction, id: ObjectId) {
+    transaction.check(match snapshot.get(&id) {
+        Some(object) => Check::Unchanged { id, version: object.meta().version },
+        None => Check::Absent { id },
+    });
+}
+
+/// Gives the nodes a new version. A plan of the control loops checks the version of each node that it assigns a task
+/// to, so a plan that was made before this transaction can no longer assign a task to these nodes.
+pub(super) fn fence_nodes<'a>(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    nodes: impl IntoIterator<Item = &'a NodeId>,
+) {
+    for node in nodes.into_iter().collect::<BTreeSet<_>>().into_iter().filter_map(|id| snapshot.node(id)) {
+        transaction.update(node.as_ref().clone());
+    }
+}
+
+/// Returns the record in which the services of the copy on `source` use the copy on `target` instead.
+pub(super) fn relocated(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    source: Option<&NodeId>,
+    target: &NodeId,
+    since: Timestamp,
+) -> Volume {
+    let mut volume = read(snapshot, name);
+    let users = users(snapshot, &locate(snapshot, name), source);
+    let mut services: BTreeSet<_> = users.iter().map(|user| user.service.spec.name.clone()).collect();
+    for copy in &mut volume.copies {
+        if Some(&copy.node) == source || copy.node == *target {
+            services.append(&mut copy.services);
+        }
+    }
+    if services.is_empty() {
+        services.extend(RESTORED_WITHOUT_SERVICE.parse().ok());
+    }
+    volume.copies.retain(|copy| copy.node != *target);
+    volume.copies.push(VolumeCopy { services, ..stale_copy(snapshot, target, since) });
+    volume
+}
+
+/// Records a stale copy on the node, unless the node already has a copy.
+pub(super) fn add_stale(snapshot: &Snapshot, volume: &mut Volume, node: &NodeId, since: Timestamp) {
+    if volume.copies.iter().all(|copy| copy.node != *node) {
+        volume.copies.push(stale_copy(snapshot, node, since));
+    }
+}
+
+fn stale_copy(snapshot: &Snapshot, node: &NodeId, since: Timestamp) -> VolumeCopy {
+    let description = snapshot.node(node).and_then(|node| node.description.as_ref());
+    let (hostname, engine_id) = description.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();
+    VolumeCopy { node: node.clone(), hostname, engine_id, since, services: BTreeSet::new() }
+}
+
+/// Records that the node keeps data of the volume under another name.
+pub(super) fn add_replaced(snapshot: &Snapshot, volume: &mut Volume, node: &NodeId, name: &VolumeName, now: Timestamp) {
+    if volume.replaced.iter().any(|copy| copy.node == *node && copy.name == *name) {
+        return;
+    }
+    let hostname = node_name(snapshot, node).to_owned();
+    volume.replaced.push(ReplacedCopy { node: node.clone(), hostname, name: name.clone(), replaced_at: now });
+    if volume.replaced.len() > REPLACED_MAX {
+        volume.replaced.remove(0);
+    }
+}
+
+/// Changes the backup status of everything that the operation backs up. `change` gets the volume's name, or `None` for
+/// the swarm's state.
+pub(super) fn change_backup_status(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    operation: &VolumeOperation,
+    change: impl Fn(Option<&VolumeName>, &mut BackupStatus),
+) {
+    match (&operation.kind, snapshot.cluster()) {
+        (OperationKind::Backup(_), _) => {
+            for name in operation.volumes.keys() {
+                let mut volume = read(snapshot, name);
+                change(Some(name), &mut volume.backup);
+                write(snapshot, transaction, volume);
+            }
+        }
+        (OperationKind::StateBackup, Some(cluster)) => {
+            let mut cluster = cluster.as_ref().clone();
+            change(None, &mut cluster.state_backup);
+            transaction.update(cluster);
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,135 @@
+//! Validates the removal of a volume's copies, and takes deleted copies out of its record.
+
+use super::error::OperationError::{self, Conflict, NotFound};
+use super::group::users;
+use super::records;
+use super::start::{Started, new_operation, require_idle, require_upgraded_managers};
+use super::target::require_reachable;
+use crate::volume_location::node_name;
+use model::{NodeId, OperationKind, Timestamp, Volume, VolumeName, VolumeOperationId};
+use std::collections::BTreeSet;
+use store::{Check, Snapshot, Transaction};
+
+/// The copies that a removal deletes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Removal {
+    /// Whether to keep the current copies.
+    pub stale_only: bool,
+    /// The only node whose copies are deleted.
+    pub node: Option<NodeId>,
+    /// Whether to forget the copies on nodes that cannot be reached, and leave their data there.
+    pub force: bool,
+}
+
+/// Starts to delete copies of a volume. Copies on removed nodes are only forgotten.
+///
+/// # Errors
+/// Fails if no copy matches, if the volume is busy, if a current copy is selected while a service uses the volume, or
+/// if a node cannot be reached and the removal is not forced.
+pub fn start_remove(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    removal: Removal,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    let Removal { stale_only, node, force } = removal;
+    let volume = records::read(snapshot, name);
+    if volume.copies.is_empty() && snapshot.volume(name).is_none() {
+        return Err(NotFound(format!("volume {name} not found; `swarmlite volume ls` lists the volumes")));
+    }
+    require_upgraded_managers(snapshot)?;
+    let names = BTreeSet::from([name.clone()]);
+    require_idle(snapshot, &names)?;
+    let is_selected = |id: &NodeId| node.as_ref().is_none_or(|node| node == id);
+    let own = || volume.copies.iter().filter(|c| is_selected(&c.node) && (!stale_only || c.services.is_empty()));
+    let replaced = volume.replaced.iter().filter(|copy| is_selected(&copy.node));
+    let selected: Vec<(NodeId, VolumeName)> = own()
+        .map(|c| (c.node.clone(), name.clone()))
+        .chain(replaced.map(|c| (c.node.clone(), c.name.clone())))
+        .collect();
+    if selected.is_empty() && (stale_only || node.is_some()) {
+        let kind = if stale_only { "stale copy" } else { "copy" };
+        let place = node.map(|id| format!(" on node {}", node_name(snapshot, &id))).unwrap_or_default();
+        return Err(NotFound(format!(
+            "volume {name} has no {kind}{place}; `swarmlite volume inspect {name}` lists the copies"
+        )));
+    }
+    let mut transaction = Transaction::new(now);
+    let includes_current = own().any(|copy| !copy.services.is_empty());
+    if includes_current {
+        let mut users = volume.copies.iter().flat_map(|copy| users(snapshot, &volume, Some(&copy.node)));
+        if let Some(user) = users.next() {
+            return Err(Conflict(format!(
+                "volume {name} is in use by service {}; remove the service or its mount first, or remove only the \
+                 stale copies with --stale",
+                user.service.spec.name
+            )));
+        }
+        transaction.check(Check::Unreferenced { id: name.into() });
+    }
+    let (mut copies, mut forgotten) = (Vec::new(), Vec::new());
+    for copy in selected {
+        let hostname = node_name(snapshot, &copy.0);
+        match require_reachable(snapshot, &copy.0, hostname) {
+            Ok(()) => {
+                let mut tasks = snapshot.tasks_mounting(&copy.1).filter(|t| t.node_id.as_ref() == Some(&copy.0));
+                if let Some(task) = tasks.find(|task| !task.status.state.is_terminal()) {
+                    return Err(Conflict(format!(
+                        "volume {name} is in use by task {} on node {hostname}; try again when the task has stopped",
+                        task.name()
+                    )));
+                }
+                copies.push(copy);
+            }
+            Err(_) if force || snapshot.node(&copy.0).is_none() => forgotten.push(copy),
+            Err(reason) => {
+                return Err(Conflict(format!(
+                    "cannot remove volume {name}: {reason}, or use --force to forget that copy without deleting it"
+                )));
+            }
+        }
+    }
+    records::fence_nodes(snapshot, &mut transaction, copies.iter().map(|(node, _)| node));
+    let volume = without(snapshot, &mut transaction, name, &forgotten);
+    records::write(snapshot, &mut transaction, volume);
+    let operation = new_operation(id, OperationKind::Remove { copies, includes_current }, &names, now);
+    transaction.create(operation.clone());
+    Ok(Started { operation, transaction })
+}
+
+/// Takes the deleted copies out of the record, and removes the record if no copy is left.
+pub(super) fn commit(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    name: &VolumeName,
+    deleted: &[(NodeId, VolumeName)],
+) {
+    let volume = without(snapshot, transaction, name, deleted);
+    if !volume.copies.is_empty() || !volume.replaced.is_empty() {
+        records::write(snapshot, transaction, volume);
+    } else if snapshot.volume(name).is_some() {
+        transaction.remove(name, volume.meta.version);
+    }
+}
+
+/// Returns the record without these copies. Also deletes the task history that would bring a current copy back,
+/// because locations are derived from tasks.
+fn without(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    name: &VolumeName,
+    gone: &[(NodeId, VolumeName)],
+) -> Volume {
+    let is_gone = |node: &NodeId, name: &VolumeName| gone.iter().any(|copy| copy.0 == *node && copy.1 == *name);
+    let mut volume = records::read(snapshot, name);
+    let lost_copy = |service| volume.copy_of(service).is_some_and(|copy| is_gone(&copy.node, name));
+    for task in snapshot.tasks_mounting(name) {
+        if !task.should_run() && task.status.state.is_terminal() && lost_copy(&task.service_name) {
+            transaction.remove(&task.id, task.meta.version);
+        }
+    }
+    volume.copies.retain(|copy| !is_gone(&copy.node, name));
+    volume.replaced.retain(|copy| !is_gone(&copy.node, &copy.name));
+    volume
+}

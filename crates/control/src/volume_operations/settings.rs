@@ -1,0 +1,65 @@
+//! Combines the backup settings of the services that share volumes.
+
+use super::group::Group;
+use crate::backup_settings::{ServiceBackup, SwarmBackup};
+use model::{BackupMethod, BackupRetention, BackupStatus, Service};
+use store::Snapshot;
+
+/// The prefix of the service labels that configure backups.
+const LABEL_PREFIX: &str = "swarmlite.backup.";
+
+/// Returns a service's settings.
+pub(super) fn of_service(service: &Service) -> Result<ServiceBackup, String> {
+    ServiceBackup::from_labels(&service.spec.labels).map_err(|error| format!("service {}: {error}", service.spec.name))
+}
+
+/// Returns the swarm's settings, or `None` without a repository.
+pub(super) fn of_swarm(snapshot: &Snapshot) -> Result<Option<SwarmBackup>, String> {
+    snapshot.cluster().map_or(Ok(None), |cluster| SwarmBackup::from_labels(&cluster.spec.labels))
+}
+
+/// Returns the group's backup method. A command takes precedence over `live`, and `live` over the default.
+pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
+    let mut method = BackupMethod::Stop;
+    for service in &group.services {
+        let settings = of_service(service)?;
+        if let Some(command) = settings.command {
+            return Ok(BackupMethod::Command { service: service.spec.name.clone(), command });
+        }
+        if settings.live {
+            method = BackupMethod::Live;
+        }
+    }
+    Ok(method)
+}
+
+/// Returns a retention policy that keeps every backup that one of the group's services asks for. Services without
+/// backup labels count only if no service has any. Without services, every backup is kept.
+pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
+    let has_labels = |service: &Service| service.spec.labels.keys().any(|key| key.starts_with(LABEL_PREFIX));
+    let any_has_labels = group.services.iter().any(|service| has_labels(service));
+    let keep_all = BackupRetention::default();
+    let mut kept = keep_all;
+    for service in group.services.iter().filter(|service| has_labels(service) || !any_has_labels) {
+        let own = of_service(service)?.retention;
+        if own == keep_all {
+            return Ok(keep_all);
+        }
+        kept = BackupRetention {
+            last: kept.last.max(own.last),
+            hourly: kept.hourly.max(own.hourly),
+            daily: kept.daily.max(own.daily),
+            weekly: kept.weekly.max(own.weekly),
+            monthly: kept.monthly.max(own.monthly),
+            yearly: kept.yearly.max(own.yearly),
+        };
+    }
+    Ok(kept)
+}
+
+/// Returns true if no successful backup to this location is recorded. After the first one, a missing repository is an
+/// error, because it means that a directory is not shared or that the repository was lost.
+pub(super) fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
+    let used = |status: &BackupStatus| status.last_success.is_some() && status.repository == location;
+    !snapshot.volumes().any(|volume| used(&volume.backup)) && !snapshot.cluster().is_some_and(|c| used(&c.state_backup))
+}

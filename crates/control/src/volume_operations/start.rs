@@ -1,0 +1,305 @@
+//! Validates requests for moves, backups and restores, and creates their operations.
+
+use super::error::OperationError::{self, Conflict, Invalid, NotFound};
+use super::group::{Group, current_copies, hosts, locate, unfinished_tasks, used_copies, users};
+use super::target::{Targets, require_reachable};
+use super::{records, settings};
+use crate::backup_settings::credentials;
+use crate::volume_location::{host, node_name};
+use model::{
+    BackupMethod, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume,
+    Role, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId, VolumeUsage,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use store::{Snapshot, Transaction};
+
+/// The assumed time that a task needs to stop and to start again.
+const RESTART_TIME: Duration = Duration::from_secs(5);
+/// The assumed number of files that the last pass examines per second.
+const FILES_PER_SECOND: u64 = 10_000;
+/// The assumed number of bytes that the last pass examines per second.
+const BYTES_PER_SECOND: u64 = 500 << 20;
+
+/// A valid request. The operation exists once the transaction is committed.
+#[derive(Debug, Clone)]
+pub struct Started {
+    /// The new operation.
+    pub operation: VolumeOperation,
+    /// The transaction that creates it.
+    pub transaction: Transaction,
+}
+
+/// Starts to move a volume, and the volumes that are linked to it, to `target` or else to the best suitable node.
+/// `from` selects one of several current copies.
+///
+/// # Errors
+/// Fails if the volume has no single location, is busy, or cannot be read, or if there is no suitable target.
+pub fn start_move(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    target: Option<&NodeId>,
+    from: Option<&NodeId>,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    let volume = locate(snapshot, name);
+    let copies: Vec<_> = current_copies(&volume).filter(|copy| from.is_none_or(|node| copy.node == *node)).collect();
+    if let (Some(from), [], [_, ..]) = (from, &copies[..], &volume.copies[..]) {
+        let node = node_name(snapshot, from);
+        return Err(Invalid(format!(
+            "node {node} has no current copy of volume {name}; `swarmlite volume inspect {name}` lists the copies"
+        )));
+    }
+    let source = only_copy(snapshot, &volume, &copies, "select one with --from")?;
+    let group = Group::of(snapshot, name, Some(&source.node))?;
+    group.require_pinned()?;
+    require_idle(snapshot, &group.volumes)?;
+    require_reachable(snapshot, &source.node, host(source)).map_err(|reason| {
+        Conflict(format!("cannot move volume {name}: {reason}, or restore a backup with `swarmlite volume restore`"))
+    })?;
+    if target == Some(&source.node) {
+        return Err(Invalid(format!("volume {name} is already on node {}; choose another node", host(source))));
+    }
+    let targets = Targets::new(snapshot, &group, Some(&source.node), |_| true);
+    let target = match target {
+        Some(target) => targets.validate(target).map(|()| target.clone()),
+        None => targets.choose(&BTreeSet::new()),
+    }?;
+    let operation = new_operation(id, OperationKind::Move, &group.volumes, now);
+    create(snapshot, VolumeOperation { source: Some(source.node.clone()), target: Some(target), ..operation }, now)
+}
+
+/// Starts to back up a volume and the volumes that are linked to it.
+///
+/// # Errors
+/// Fails if the backup settings are missing or invalid, or if the volume has no single location, is busy, or cannot be
+/// read.
+pub fn start_backup(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    create(snapshot, plan_backup(snapshot, name, id, now)?, now)
+}
+
+pub(super) fn plan_backup(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<VolumeOperation, OperationError> {
+    let volume = locate(snapshot, name);
+    let remedy = "backups are stored by volume name, so give each service's volume its own name";
+    let source = only_copy(snapshot, &volume, &relevant_copies(snapshot, &volume), remedy)?;
+    let group = Group::of(snapshot, name, Some(&source.node))?;
+    require_idle(snapshot, &group.volumes)?;
+    credentials(snapshot).map_err(Invalid)?;
+    require_reachable(snapshot, &source.node, host(source))
+        .map_err(|reason| Conflict(format!("cannot back up volume {name}: {reason}")))?;
+    let kind = OperationKind::Backup(settings::method(&group).map_err(Invalid)?);
+    Ok(VolumeOperation { source: Some(source.node.clone()), ..new_operation(id, kind, &group.volumes, now) })
+}
+
+/// Starts to restore a volume, and the volumes that are linked to it, from the newest backup at or before `at`.
+/// Without `node`, the volume stays on its node if that accepts tasks, and otherwise goes to the best suitable node.
+///
+/// # Errors
+/// Fails if the backup settings are missing or invalid, if the volume has no single location or is busy, or if there
+/// is no suitable node.
+pub fn start_restore(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    at: Option<Timestamp>,
+    node: Option<&NodeId>,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    credentials(snapshot).map_err(Invalid)?;
+    let volume = locate(snapshot, name);
+    let copies = relevant_copies(snapshot, &volume);
+    let source = match current_copies(&volume).find(|copy| Some(&copy.node) == node) {
+        None if copies.is_empty() => None,
+        None => Some(only_copy(snapshot, &volume, &copies, "select the one to replace with --node")?),
+        selected => selected,
+    };
+    let source = source.map(|copy| &copy.node);
+    let group = Group::of(snapshot, name, source)?;
+    group.require_pinned()?;
+    require_idle(snapshot, &group.volumes)?;
+    let usual = source.cloned().or_else(|| node_of_linked_volume(snapshot, &volume));
+    let usual = usual.filter(|id| snapshot.node(id).is_some_and(|node| node.is_schedulable()));
+    let targets = Targets::new(snapshot, &group, source, |_| true);
+    let target = match node.cloned().or(usual) {
+        Some(target) if Some(&target) == source => require_reachable(snapshot, &target, node_name(snapshot, &target))
+            .map(|()| target)
+            .map_err(|reason| Conflict(format!("cannot restore volume {name}: {reason}, or choose another node"))),
+        Some(target) => targets.validate(&target).map(|()| target),
+        None => targets.choose(&BTreeSet::new()),
+    }?;
+    let operation = new_operation(id, OperationKind::Restore { at }, &group.volumes, now);
+    create(snapshot, VolumeOperation { source: source.cloned(), target: Some(target), ..operation }, now)
+}
+
+/// Starts to back up the swarm's state to the repository.
+///
+/// # Errors
+/// Fails if the backup settings or the key are missing, or if such a backup is in progress.
+pub fn start_state_backup(
+    snapshot: &Snapshot,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    create(snapshot, plan_state_backup(snapshot, id, now)?, now)
+}
+
+pub(super) fn plan_state_backup(
+    snapshot: &Snapshot,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<VolumeOperation, OperationError> {
+    if let Some(other) =
+        snapshot.volume_operations().find(|o| o.kind == OperationKind::StateBackup && o.is_in_progress())
+    {
+        return Err(Conflict(format!(
+            "a backup of the swarm's state is already in progress (operation {}); wait until it has finished",
+            other.id
+        )));
+    }
+    state_key(credentials(snapshot).map_err(Invalid)?.state_key).map_err(Invalid)?;
+    Ok(new_operation(id, OperationKind::StateBackup, &BTreeSet::new(), now))
+}
+
+/// Returns the key that encrypts the swarm's state, or the error for a backup secret without one.
+pub(super) fn state_key(key: Option<String>) -> Result<String, String> {
+    key.ok_or_else(|| {
+        "cannot back up the swarm's state: the backup secret has no SWARM_BACKUP_KEY; add a backup key to the secret"
+            .into()
+    })
+}
+
+/// Estimates how long the operation keeps tasks from running. The last successful operation of the same kind on the
+/// same volumes is the best guide. Without one, the estimate comes from the size of the volumes.
+pub fn estimate_downtime(
+    snapshot: &Snapshot,
+    operation: &VolumeOperation,
+    usage: &BTreeMap<VolumeName, VolumeUsage>,
+) -> Duration {
+    let has_last_pass = matches!(operation.kind, OperationKind::Move | OperationKind::Backup(BackupMethod::Stop));
+    let stops_tasks = has_last_pass || matches!(operation.kind, OperationKind::Restore { .. });
+    if !stops_tasks || unfinished_tasks(snapshot, operation).next().is_none() {
+        return Duration::ZERO;
+    }
+    let earlier = operation.volumes.keys().take(1).flat_map(|name| snapshot.operations_of(name));
+    let earlier = earlier.filter(|o| o.kind == operation.kind && o.outcome == Some(OperationOutcome::Succeeded));
+    if let Some(held) = earlier.max_by_key(|o| o.meta.created_at).and_then(|o| o.hold_duration()) {
+        return held.saturating_add(RESTART_TIME / 2);
+    }
+    let seconds =
+        usage.values().filter(|_| has_last_pass).map(|u| u.files / FILES_PER_SECOND + u.bytes / BYTES_PER_SECOND);
+    RESTART_TIME.saturating_add(Duration::from_secs(seconds.fold(0, u64::saturating_add)))
+}
+
+/// Returns the copies that existing services use, or else all current copies.
+fn relevant_copies<'v>(snapshot: &Snapshot, volume: &'v Volume) -> Vec<&'v VolumeCopy> {
+    let used = used_copies(snapshot, volume);
+    if used.is_empty() { current_copies(volume).collect() } else { used }
+}
+
+fn only_copy<'v>(
+    snapshot: &Snapshot,
+    volume: &Volume,
+    copies: &[&'v VolumeCopy],
+    remedy: &str,
+) -> Result<&'v VolumeCopy, OperationError> {
+    let name = &volume.id;
+    match copies {
+        [copy] => Ok(copy),
+        [] => {
+            // A volume that is not pinned has no record, and that is the more useful explanation.
+            Group::of(snapshot, name, None)?.require_pinned()?;
+            Err(NotFound(format!(
+                "volume {name} not found: no node has a current copy that a service has used; `swarmlite volume ls` \
+                 lists the volumes"
+            )))
+        }
+        _ => Err(Invalid(format!("volume {name} has current copies on several nodes ({}); {remedy}", hosts(copies)))),
+    }
+}
+
+/// Returns the node of another volume that a user of this volume mounts.
+fn node_of_linked_volume(snapshot: &Snapshot, volume: &Volume) -> Option<NodeId> {
+    let users = users(snapshot, volume, None);
+    let mut mounts = users.iter().flat_map(|user| user.service.local_mounts(user.slot));
+    mounts.find_map(|mount| current_copies(&locate(snapshot, &mount.name)).last().map(|copy| copy.node.clone()))
+}
+
+/// Fails if one of the volumes has an operation in progress. One that only cleans up does not count.
+pub(super) fn require_idle(snapshot: &Snapshot, volumes: &BTreeSet<VolumeName>) -> Result<(), OperationError> {
+    for name in volumes {
+        if let Some(other) = snapshot.operations_of(name).find(|other| other.is_in_progress()) {
+            return Err(Conflict(format!(
+                "volume {name} has an unfinished {} operation ({}); wait until it has finished, or cancel it",
+                other.kind.as_str(),
+                other.id
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a current or future manager could not decode an operation.
+pub(super) fn require_upgraded_managers(snapshot: &Snapshot) -> Result<(), OperationError> {
+    let mut managers = snapshot.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
+    let Some(old) = managers.find(|node| !node.supports_volumes()) else { return Ok(()) };
+    Err(Conflict(format!(
+        "manager {} runs an earlier release, which does not support volume operations; upgrade all managers first",
+        node_name(snapshot, &old.id)
+    )))
+}
+
+/// Returns a queued operation that a user requested, without a source or a target.
+pub(super) fn new_operation(
+    id: VolumeOperationId,
+    kind: OperationKind,
+    volumes: &BTreeSet<VolumeName>,
+    now: Timestamp,
+) -> VolumeOperation {
+    VolumeOperation {
+        id,
+        meta: Meta::default(),
+        kind,
+        trigger: OperationTrigger::User,
+        volumes: volumes.iter().map(|name| (name.clone(), OperationVolume::default())).collect(),
+        source: None,
+        target: None,
+        phase: OperationPhase::Queued,
+        phase_since: now,
+        live_passes: 0,
+        failures: 0,
+        last_failure: None,
+        stopped_at: None,
+        released_at: None,
+        outcome: None,
+    }
+}
+
+/// Creates the operation. The transaction rewrites the records that it concerns, so of two concurrent requests for the
+/// same volume, or for the swarm's state, only one succeeds.
+pub(super) fn create(
+    snapshot: &Snapshot,
+    operation: VolumeOperation,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    require_upgraded_managers(snapshot)?;
+    let mut transaction = Transaction::new(now);
+    if operation.kind == OperationKind::StateBackup {
+        records::change_backup_status(snapshot, &mut transaction, &operation, |_, _| {});
+    }
+    for name in operation.volumes.keys() {
+        records::write(snapshot, &mut transaction, records::read(snapshot, name));
+    }
+    transaction.create(operation.clone());
+    Ok(Started { operation, transaction })
+}

@@ -1,0 +1,130 @@
+//! Chooses or validates the node that receives a move or a restore, with the scheduler's filters.
+
+use super::error::OperationError;
+use super::group::{Group, current_copies, locate};
+use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
+use crate::volume_location::node_name;
+use model::{Node, NodeId, NodeState, Service, Volume, VolumeOperation};
+use std::collections::BTreeSet;
+use store::Snapshot;
+
+/// The number of rejected nodes that an error lists.
+const REJECTIONS_SHOWN: usize = 3;
+
+/// Tests nodes as the new location of a group.
+pub(super) struct Targets<'a> {
+    snapshot: &'a Snapshot,
+    group: &'a Group<'a>,
+    source: Option<&'a NodeId>,
+    volumes: Vec<Volume>,
+    view: ClusterView,
+}
+
+impl<'a> Targets<'a> {
+    /// Reserves room for the services of each other operation in progress for which `counts` returns true.
+    pub(super) fn new(
+        snapshot: &'a Snapshot,
+        group: &'a Group<'a>,
+        source: Option<&'a NodeId>,
+        counts: impl Fn(&VolumeOperation) -> bool,
+    ) -> Targets<'a> {
+        let mut view = ClusterView::new(snapshot);
+        for other in snapshot.volume_operations().filter(|o| o.is_in_progress() && o.target != o.source && counts(o)) {
+            let is_own = other.volumes.keys().any(|name| group.volumes.contains(name));
+            let Some(target) = other.target.as_ref().filter(|_| !is_own) else { continue };
+            for service in Group::of_operation(snapshot, other).unwrap_or_default().services {
+                place(&mut view, service, target);
+            }
+        }
+        let volumes = group.volumes.iter().map(|name| locate(snapshot, name)).collect();
+        Targets { snapshot, group, source, volumes, view }
+    }
+
+    /// Fails unless the node can hold the volumes and run all their services.
+    pub(super) fn validate(mut self, id: &NodeId) -> Result<(), OperationError> {
+        let node = self.snapshot.node(id).ok_or_else(|| OperationError::NotFound(format!("node {id} not found")))?;
+        let Some(reason) = self.obstacle(node, true) else { return Ok(()) };
+        Err(OperationError::Conflict(format!(
+            "node {} cannot take {}: {reason}; correct that, or choose another node",
+            node_name(self.snapshot, id),
+            self.subject()
+        )))
+    }
+
+    /// Returns the suitable node with the fewest tasks. Nodes in `avoid` are the last choice.
+    pub(super) fn choose(mut self, avoid: &BTreeSet<NodeId>) -> Result<NodeId, OperationError> {
+        let snapshot = self.snapshot;
+        let mut nodes: Vec<_> = snapshot.nodes().filter(|node| Some(&node.id) != self.source).collect();
+        nodes.sort_by_cached_key(|node| (avoid.contains(&node.id), self.view.active_on(&node.id)));
+        let mut reasons = Vec::new();
+        for node in nodes {
+            let is_shown = reasons.len() < REJECTIONS_SHOWN;
+            let Some(reason) = self.obstacle(node, is_shown) else { return Ok(node.id.clone()) };
+            if is_shown {
+                reasons.push(format!("{}: {reason}", node_name(snapshot, &node.id)));
+            }
+        }
+        let reasons = if reasons.is_empty() { "the swarm has no other node".into() } else { reasons.join("; ") };
+        Err(OperationError::Conflict(format!(
+            "no other node can take {} ({reasons}); add a node, or make one of them suitable",
+            self.subject()
+        )))
+    }
+
+    /// Returns the reason why the node is unsuitable. The scheduler's detailed reason costs a pass over all nodes, so
+    /// it is computed only if `detailed` is set.
+    fn obstacle(&mut self, node: &Node, detailed: bool) -> Option<String> {
+        if !node.is_schedulable() {
+            return Some(format!("it does not accept tasks ({})", unavailable(node)));
+        }
+        if !node.supports_volumes() {
+            return Some("it runs an earlier release".into());
+        }
+        if node.is_disk_full() {
+            return Some("its disk is nearly full".into());
+        }
+        for volume in self.volumes.iter().filter(|_| self.source.is_some()) {
+            let copy = current_copies(volume).find(|copy| copy.node == node.id);
+            if let Some(service) = copy.and_then(|copy| copy.services.first()) {
+                return Some(format!("its copy of volume {} has the current data of service {service}", volume.id));
+            }
+        }
+        // A task that is already on the node has its reservations there.
+        let runs_there = |service: &Service| {
+            let mut tasks = self.group.volumes.iter().flat_map(|name| self.snapshot.tasks_mounting(name));
+            tasks.any(|t| t.service_id == service.id && t.holds_resources() && t.node_id.as_ref() == Some(&node.id))
+        };
+        let mut arriving = self.group.services.iter().filter(|service| !runs_there(service));
+        let service = arriving.find(|service| !place(&mut self.view, service, &node.id))?;
+        let ports = service.host_ports();
+        let request = TaskRequirements::new(&service.spec.task, &ports);
+        let rejections =
+            detailed.then(|| self.view.rejections(&request, &TaskDistribution::default(), Some(&node.id), &[]));
+        let reason: String = rejections.into_iter().flatten().map(|rejection| rejection.reason).collect();
+        Some(format!("service {} cannot run there ({reason})", service.spec.name))
+    }
+
+    fn subject(&self) -> String {
+        let names: Vec<&str> = self.group.volumes.iter().map(model::VolumeName::as_str).collect();
+        format!("{} {}", if names.len() == 1 { "volume" } else { "volumes" }, names.join(", "))
+    }
+}
+
+/// Reserves room for one task of the service on the node. Returns false if it does not fit.
+fn place(view: &mut ClusterView, service: &Service, node: &NodeId) -> bool {
+    let ports = service.host_ports();
+    let request = TaskRequirements::new(&service.spec.task, &ports);
+    !view.place_on(node, &request, &mut TaskDistribution::default(), &[]).assignments.is_empty()
+}
+
+/// Fails unless the node can answer requests about its volumes.
+pub(super) fn require_reachable(snapshot: &Snapshot, id: &NodeId, hostname: &str) -> Result<(), String> {
+    match snapshot.node(id) {
+        None => Err(format!("node {hostname} was removed from the swarm; join that host again")),
+        Some(node) if node.status.state != NodeState::Ready => {
+            Err(format!("node {hostname} is not ready: {}; bring the node back", unavailable(node)))
+        }
+        Some(node) if !node.supports_volumes() => Err(format!("node {hostname} runs an earlier release; upgrade it")),
+        Some(_) => Ok(()),
+    }
+}

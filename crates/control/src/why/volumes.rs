@@ -1,0 +1,148 @@
+//! The lines of `service why` about a service's volumes: their locations, operations and backups, and other copies.
+
+use super::format::format_duration;
+use crate::backup_health::{self, BackupHealth};
+use crate::backup_settings::{RESTORE_AFTER_DEFAULT, ServiceBackup};
+use crate::orchestrator::eligibility::{down_since, is_down};
+use crate::planning::slot::Slots;
+use crate::volume_location::{
+    Evidence, describe_operation, host, observe, on_node_loss, operation_in_progress, restore_obstacle,
+};
+use crate::volumes::stays_behind;
+use model::{
+    Availability, OnNodeLoss, OperationKind, OperationOutcome, Service, SlotId, Timestamp, Volume, VolumeCopy,
+    VolumeName,
+};
+use std::collections::BTreeSet;
+use store::Snapshot;
+
+/// The maximum number of slots, of volumes, and of other copies of one volume that are described.
+const DESCRIBED_MAX: usize = 10;
+
+/// Describes the service's pinned volumes.
+pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: Timestamp) -> Vec<String> {
+    let on_loss = match on_node_loss(snapshot, service) {
+        OnNodeLoss::Wait => "down, the task waits for it; if it is drained, the volume moves",
+        OnNodeLoss::Restore => {
+            "lost, the volume is restored from its latest backup; if it is drained, the volume moves"
+        }
+        OnNodeLoss::StartEmpty => "down or drained, the task starts on another node without the data",
+    };
+    let numbers = slots.keys().filter_map(|key| if let SlotId::Number(n) = key.slot { Some(n) } else { None });
+    let mounts = [1].into_iter().chain(numbers.take(DESCRIBED_MAX)).flat_map(|slot| service.local_mounts(slot));
+    let volumes: BTreeSet<VolumeName> = mounts.filter(|m| m.is_pinned_in(&service.spec.mode)).map(|m| m.name).collect();
+    let mut lines = Vec::new();
+    for volume in volumes.iter().take(DESCRIBED_MAX).map(|volume| observe(snapshot, volume, Evidence::Started)) {
+        let Some(own) = volume.copy_of(&service.spec.name) else { continue };
+        lines.push(format!("volume {} is on node {}; if that node is {on_loss}", volume.id, host(own)));
+        match running_operation(snapshot, &volume.id) {
+            Some(line) => lines.push(line),
+            None => {
+                lines.extend(failed_relocation(snapshot, &volume.id, own, now));
+                lines.extend(next_relocation(snapshot, service, &volume.id, own, now));
+            }
+        }
+        lines.extend(backups(snapshot, &volume, now));
+        lines.extend(failed_expiry(snapshot, &volume.id));
+        lines.extend(other_copies(&volume, own));
+    }
+    lines
+}
+
+fn running_operation(snapshot: &Snapshot, volume: &VolumeName) -> Option<String> {
+    let operation = operation_in_progress(snapshot, volume)?;
+    let retry = operation.last_failure.as_ref().map(|(_, error)| format!("; the last attempt failed: {error}"));
+    Some(format!(
+        "{} (operation {}, {}){}",
+        describe_operation(snapshot, volume, operation),
+        operation.id,
+        operation.phase.as_str(),
+        retry.unwrap_or_default()
+    ))
+}
+
+/// Describes the volume's last move or restore if it failed, and the node still cannot keep the volume.
+fn failed_relocation(snapshot: &Snapshot, volume: &VolumeName, own: &VolumeCopy, now: Timestamp) -> Option<String> {
+    let node = snapshot.node(&own.node);
+    if !is_down(node) && node.is_some_and(|node| node.spec.availability != Availability::Drain) {
+        return None;
+    }
+    let relocations = snapshot
+        .operations_of(volume)
+        .filter(|o| matches!(o.kind, OperationKind::Move | OperationKind::Restore { .. }));
+    let last = relocations.max_by_key(|operation| operation.meta.created_at)?;
+    let Some(OperationOutcome::Failed(error)) = &last.outcome else { return None };
+    let age = format_duration(now.since(last.phase_since));
+    Some(format!("the last {} of volume {volume} failed {age} ago: {error}", last.kind.as_str()))
+}
+
+/// Describes what happens next to a volume whose node is lost or drained.
+fn next_relocation(
+    snapshot: &Snapshot,
+    service: &Service,
+    volume: &VolumeName,
+    own: &VolumeCopy,
+    now: Timestamp,
+) -> Option<String> {
+    let node = snapshot.node(&own.node);
+    if !is_down(node) {
+        return node.filter(|node| node.spec.availability == Availability::Drain).map(|node| {
+            stays_behind(snapshot, &node.id, volume, now).unwrap_or_else(|| {
+                format!(
+                    "volume {volume} is waiting to be moved, and its tasks keep running on the drained node until then"
+                )
+            })
+        });
+    }
+    if on_node_loss(snapshot, service) != OnNodeLoss::Restore {
+        return None;
+    }
+    if let Some(obstacle) = restore_obstacle(snapshot, volume, own) {
+        return Some(format!("volume {volume} cannot be restored automatically: {obstacle}"));
+    }
+    let wait = ServiceBackup::from_labels(&service.spec.labels).map_or(RESTORE_AFTER_DEFAULT, |s| s.restore_after);
+    let left = node.map(|node| down_since(node).plus(wait).since(now)).filter(|left| !left.is_zero())?;
+    Some(format!(
+        "volume {volume} will be restored on another node in {}, unless node {} returns",
+        format_duration(left),
+        host(own)
+    ))
+}
+
+fn backups(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> impl Iterator<Item = String> {
+    let (id, ago) = (&volume.id, |time: Timestamp| format_duration(now.since(time)));
+    let last = volume.backup.last_success.as_ref();
+    let last = last.map(|backup| format!("the last backup of volume {id} was taken {} ago", ago(backup.time)));
+    let problem = match backup_health::of_volume(snapshot, volume, now) {
+        BackupHealth::NotConfigured | BackupHealth::Ok => None,
+        BackupHealth::Pending => Some(format!("volume {id} is waiting for its first scheduled backup")),
+        BackupHealth::Overdue { due } => Some(format!(
+            "the backup of volume {id} is overdue: it was scheduled {} ago; to take one now, run `swarmlite volume backup {id}`",
+            ago(due)
+        )),
+        BackupHealth::Failed { error } => Some(format!("the backup of volume {id} failed: {error}")),
+    };
+    problem.into_iter().chain(last)
+}
+
+/// Describes why the volume's last successful backup did not delete the backups that have expired.
+fn failed_expiry(snapshot: &Snapshot, volume: &VolumeName) -> Option<String> {
+    let backups = snapshot.operations_of(volume).filter(|operation| {
+        matches!(operation.kind, OperationKind::Backup(_)) && operation.outcome == Some(OperationOutcome::Succeeded)
+    });
+    let (_, error) = backups.max_by_key(|operation| operation.meta.created_at)?.last_failure.as_ref()?;
+    Some(format!("old backups of volume {volume} were not deleted after the last backup: {error}"))
+}
+
+fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {
+    let id = &volume.id;
+    let remedy = format!("to delete it, run `swarmlite volume rm --stale {id}`");
+    let copies = volume.copies.iter().filter(|copy| copy.node != own.node).map(|copy| match copy.services.first() {
+        None => format!("node {} has an older copy of volume {id}, which is no longer used; {remedy}", host(copy)),
+        Some(other) => format!("node {} has a separate copy of volume {id}, of service {other}", host(copy)),
+    });
+    let replaced = volume.replaced.iter().map(|copy| {
+        format!("node {} keeps earlier data of volume {id} in volume {}; {remedy}", copy.hostname, copy.name)
+    });
+    copies.chain(replaced).take(DESCRIBED_MAX).collect()
+}

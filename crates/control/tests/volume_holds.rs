@@ -1,0 +1,281 @@
+//! Tests how tasks respond to moves, backups and restores. The tests write the operations themselves, without a driver.
+use crate::common::*;
+use crate::volumes::{self, assert_pending, explain, hosts, mounting, node, set_label, warnings};
+use model::*;
+use std::sync::Arc;
+use store::Transaction;
+use swarmlite_control::backup_health::{self, BackupHealth, OVERDUE_AFTER};
+use swarmlite_control::backup_settings::{self, REPOSITORY_LABEL, SCHEDULE_LABEL, SECRET_LABEL};
+use swarmlite_control::change::{self, Rejection};
+use swarmlite_control::dry_run::{DryRunOptions, DryRunOutcome, simulate, what_if};
+
+/// Like [`volumes::database`], with nodes of a release that can move volumes.
+fn database() -> (World, ServiceId, NodeId) {
+    let (mut world, db, a) = volumes::database();
+    for id in world.node_ids() {
+        world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
+    }
+    (world, db, a)
+}
+
+fn rows(world: &World) -> Volume {
+    Volume::clone(world.snapshot().volume(&"rows".parse().unwrap()).unwrap())
+}
+
+/// Starts to hold the volume `rows` on node `a`: for a move if there is a target, and otherwise for a backup.
+fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId {
+    let operation = VolumeOperation {
+        id: world.id().parse().unwrap(),
+        meta: Meta::default(),
+        kind: if target.is_some() { OperationKind::Move } else { OperationKind::Backup(BackupMethod::Stop) },
+        trigger: OperationTrigger::User,
+        volumes: [(rows(world).id, OperationVolume::default())].into(),
+        source: Some(node(world, "a")),
+        target: target.map(|hostname| node(world, hostname)),
+        phase: OperationPhase::Stopping,
+        phase_since: world.now,
+        live_passes: 0,
+        failures: 0,
+        last_failure: None,
+        stopped_at: Some(world.now),
+        released_at: None,
+        outcome: None,
+    };
+    let (id, volume) = (operation.id.clone(), rows(world));
+    world.commit(|transaction| _ = transaction.create(operation).update(volume));
+    id
+}
+
+/// Ends the operation. A successful move makes the target's copy the current one.
+fn release(world: &mut World, id: &VolumeOperationId, outcome: OperationOutcome) {
+    let mut operation = VolumeOperation::clone(world.snapshot().volume_operation(id).unwrap());
+    let mut volume = rows(world);
+    if let Some(target) = operation.target.clone().filter(|_| outcome == OperationOutcome::Succeeded) {
+        let services = std::mem::take(&mut volume.copies[0].services);
+        let (hostname, engine_id) = Default::default();
+        volume.copies.push(VolumeCopy { node: target, hostname, engine_id, since: world.now, services });
+    }
+    (operation.phase, operation.outcome) = (OperationPhase::Finished, Some(outcome));
+    world.commit(|transaction| _ = transaction.update(operation).update(volume));
+}
+
+fn back_up(world: &mut World) {
+    world.pass(SECOND);
+    let backup = hold(world, None);
+    world.run();
+    release(world, &backup, OperationOutcome::Succeeded);
+    world.run();
+}
+
+fn set_policy(world: &mut World, db: &ServiceId, policy: RestartPolicy) {
+    world.change_service(db, |spec| spec.task = Arc::new(with_policy(mounting(&["rows"]), policy)));
+    world.run_for(60 * SECOND);
+}
+
+fn set_repository(world: &mut World) {
+    let labels = [(REPOSITORY_LABEL, "/backups"), (SECRET_LABEL, "backup")];
+    world.change_cluster(|c| c.spec.labels.extend(labels.map(|(label, value)| (label.into(), value.into()))));
+}
+
+fn change_status(world: &mut World, change: impl FnOnce(&mut BackupStatus)) {
+    let mut volume = rows(world);
+    change(&mut volume.backup);
+    world.commit(|transaction| _ = transaction.update(volume));
+}
+
+fn record_backup(world: &mut World) {
+    let backup = BackupInfo { id: "1".into(), time: world.now, swarm: String::new(), bytes: None };
+    change_status(world, |status| (status.last_success, status.repository) = (Some(backup), "/backups".into()));
+}
+
+#[track_caller]
+fn assert_explains(world: &World, service: &ServiceId, text: &str) {
+    let lines = explain(world, service);
+    assert!(lines.iter().any(|line| line.contains(text)), "{lines:#?}");
+}
+
+// Promise: S38
+#[test]
+fn move_replaces_the_task_on_the_target_whatever_the_restart_policy() {
+    let (mut world, db, _) = database();
+    set_policy(&mut world, &db, RestartPolicy { condition: Some(RestartCondition::None), ..Default::default() });
+    let moving = hold(&mut world, Some("b"));
+    let reader = world.create_service("reader", 1, mounting(&["rows"]));
+    world.run();
+    assert_pending(&world, &db, "volume rows is being moved to node b");
+    assert_pending(&world, &reader, "volume rows is being moved to node b");
+    release(&mut world, &moving, OperationOutcome::Succeeded);
+    world.run();
+    assert_eq!((hosts(&world, &db), hosts(&world, &reader)), ("b".into(), "b".into()));
+    assert_explains(&world, &db, "swarmlite volume rm --stale rows");
+}
+
+// Promise: S38
+#[test]
+fn plan_from_before_the_hold_cannot_start_a_task() {
+    let (mut world, _, _) = database();
+    world.create_service("reader", 1, mounting(&["rows"]));
+    let outdated = world.plan();
+    hold(&mut world, None);
+    assert!(world.apply(&outdated).is_err());
+}
+
+#[test]
+fn hold_stops_a_standby_without_pausing_the_update() {
+    let (mut world, db, _) = database();
+    world.set_image(&db, "postgres:2");
+    world.control();
+    assert_eq!(world.active(&db).len(), 2);
+    back_up(&mut world);
+    world.settle();
+    assert_eq!(world.images(&db), ["postgres:2"]);
+    assert_eq!(world.update_state(&db).unwrap().0, UpdateState::Completed);
+}
+
+#[test]
+fn backup_does_not_roll_out_a_paused_update() {
+    let (mut world, db, _) = database();
+    world.set_image(&db, "reject");
+    world.run_for(60 * SECOND);
+    assert_eq!(world.update_state(&db).unwrap().0, UpdateState::Paused);
+    for _ in 0..8 {
+        back_up(&mut world);
+        assert_eq!(world.images(&db), ["postgres"]);
+    }
+}
+
+#[test]
+fn backups_neither_use_nor_reset_restart_attempts() {
+    let (mut world, db, _) = database();
+    set_policy(&mut world, &db, RestartPolicy { max_attempts: Some(1), ..Default::default() });
+    for expected in ["a", ""] {
+        (0..8).for_each(|_| back_up(&mut world));
+        world.set_status(&world.running(&db)[0].id.clone(), TaskState::Failed);
+        world.run_for(60 * SECOND);
+        assert_eq!(hosts(&world, &db), expected);
+    }
+}
+
+#[test]
+fn running_job_is_awaited() {
+    let (mut world, _, _) = database();
+    let job = world.create_service_with("dump", 1, mounting(&["rows"]), |spec| {
+        spec.mode = Mode::ReplicatedJob { max_concurrent: 1, total_completions: 1 };
+    });
+    world.run();
+    let running = world.running(&job);
+    hold(&mut world, None);
+    world.run();
+    assert_eq!((running.len(), world.running(&job)), (1, running));
+}
+
+#[test]
+fn task_runs_on_a_drained_node_until_its_volume_has_moved() {
+    let (mut world, db, a) = database();
+    let running = world.running(&db);
+    world.set_availability(&a, Availability::Drain);
+    world.run_for(60 * SECOND);
+    assert_eq!(world.running(&db), running);
+
+    let failing = hold(&mut world, Some("b"));
+    world.run();
+    release(&mut world, &failing, OperationOutcome::Failed("no space left".into()));
+    world.run();
+    assert_eq!(hosts(&world, &db), "a");
+    assert_explains(&world, &db, "ago: no space left");
+
+    for other in ["b", "c"] {
+        world.node_down(&node(&world, other));
+    }
+    world.run();
+    assert_pending(&world, &db, "volume rows is on node a, which is drained");
+    assert_explains(&world, &db, "volume rows stays on the drained node a");
+}
+
+#[test]
+fn drain_plan_predicts_moves_and_names_volumes_that_stay() {
+    let (mut world, db, a) = database();
+    let plan = |world: &World| {
+        let snapshot = world.snapshot();
+        let drain = what_if(&snapshot, &[], std::slice::from_ref(&a), &[].into(), world.now).unwrap();
+        simulate(&snapshot, &[drain], world.now, &DryRunOptions::default()).unwrap()
+    };
+    world.remove_service(&world.snapshot().service_named(&"load".parse().unwrap()).unwrap().id.clone());
+    world.settle();
+    let moved = plan(&world);
+    assert!(moved.notes.iter().any(|note| note.contains("db.1 moves with its data")), "{moved:#?}");
+    assert_eq!(moved.volume_moves.iter().map(|o| o.source.as_ref()).collect::<Vec<_>>(), [Some(&a)]);
+    assert_eq!((moved.outcome, moved.warnings), (DryRunOutcome::Settled, vec![]));
+    world.remove_service(&db);
+    world.settle();
+    assert!(plan(&world).warnings.join("\n").contains("volume rows stays on the drained node a"));
+}
+
+#[test]
+fn failover_uses_a_stale_copy_only_as_the_last_resort() {
+    let (mut world, db, a) = database();
+    let moving = hold(&mut world, Some("b"));
+    world.run();
+    release(&mut world, &moving, OperationOutcome::Succeeded);
+    set_label(&mut world, &db, "start-empty");
+    world.remove_service(&world.snapshot().service_named(&"load".parse().unwrap()).unwrap().id.clone());
+    world.settle();
+    assert_eq!(world.snapshot().tasks_on_node(&a).filter(|task| task.is_active()).count(), 0);
+    for (lost, next) in [("b", "c"), ("c", "a")] {
+        world.node_down(&node(&world, lost));
+        world.settle();
+        assert_eq!(hosts(&world, &db), next);
+    }
+}
+
+#[test]
+fn restore_policy_waits_and_explains_what_it_needs() {
+    let (mut world, db, a) = database();
+    set_label(&mut world, &db, "restore");
+    assert!(warnings(&world, &db).contains("the swarm has no backup repository"));
+    set_repository(&mut world);
+    assert!(warnings(&world, &db).contains("has no backup schedule"));
+    world.node_down(&a);
+    world.settle();
+    assert_pending(&world, &db, "cannot be restored automatically: it has no backup");
+    record_backup(&mut world);
+    world.settle();
+    assert_pending(&world, &db, "once the node has been lost for 5m");
+    assert_explains(&world, &db, "will be restored on another node in 5 min");
+}
+
+#[test]
+fn backup_health_follows_the_schedule() {
+    let (mut world, db, _) = database();
+    let health = |world: &World| backup_health::of_volume(&world.snapshot(), &rows(world), world.now);
+    assert_eq!(health(&world), BackupHealth::NotConfigured);
+    world.change_service(&db, |spec| drop(spec.labels.insert(SCHEDULE_LABEL.into(), "* * * * *".into())));
+    assert_eq!(health(&world).as_str(), "failed");
+    set_repository(&mut world);
+    let now = world.now;
+    change_status(&mut world, |status| (status.schedule, status.scheduled_since) = ("* * * * * UTC".into(), now));
+    assert_eq!(health(&world), BackupHealth::Pending);
+    world.pass(2 * OVERDUE_AFTER);
+    assert_explains(&world, &db, "the backup of volume rows is overdue");
+    record_backup(&mut world);
+    assert_eq!(health(&world), BackupHealth::Ok);
+    change_status(&mut world, |status| status.last_failure = Some((now, "wrong password".into())));
+    assert_explains(&world, &db, "the backup of volume rows failed: wrong password");
+}
+
+#[test]
+fn backup_secret_cannot_be_removed() {
+    let (mut world, _, _) = database();
+    set_repository(&mut world);
+    assert!(backup_settings::credentials(&world.snapshot()).unwrap_err().contains("secret backup does not exist"));
+    let id = DependencyId::Secret(world.id().parse().unwrap());
+    let spec = DependencySpec { name: "backup".parse().unwrap(), labels: [].into(), templating: None };
+    let data = Data::of_secret(b"RESTIC_PASSWORD=x".to_vec()).unwrap();
+    let create: Transaction =
+        change::secret::create(&world.snapshot(), Dependency::new(id.clone(), spec), data, world.now).unwrap();
+    world.apply(&create).unwrap();
+    let snapshot = world.snapshot();
+    assert_eq!(backup_settings::credentials(&snapshot).unwrap().repository.password, "x");
+    let removal = change::secret::remove(&snapshot, &snapshot.dependency(&id).unwrap(), world.now);
+    assert!(matches!(removal, Err(Rejection::InUse(reason)) if reason.is_backup_secret));
+}

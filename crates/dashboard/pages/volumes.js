@@ -1,0 +1,161 @@
+// @ts-check
+// The volumes page: where each volume's data is, the state of its backups, and the progress of its operation.
+
+import * as api from "./api.js";
+import { element, fill, list, row, table } from "./dom.js";
+import * as swarm from "./swarm.js";
+import { compareNames, formatBytes, formatDuration, formatShortTime, plural } from "./words.js";
+
+/** @typedef {{ID: string, Hostname: string, State: string}} VolumeNode */
+/** @typedef {{Node: VolumeNode, Name: string, Size: number | null}} Copy */
+/** @typedef {{Health: string, NextAt: string | null, DueAt?: string, Error?: string, Last: {Time: string} | null}} Backup */
+/** @typedef {{Kind: string, Phase: string, Target: VolumeNode | null, DoneBytes: number | null, TotalBytes: number | null, HoldsTasks: boolean, Outcome: string, Error?: string, LastFailure: {Error: string} | null}} Operation */
+/** @typedef {{Name: string, Services: string[], Copies: Copy[], StaleCopies: Copy[], Backup: Backup, Operation: Operation | null, RecentOperations: Operation[]}} Volume */
+
+/** The watch stream has neither progress nor overdue backups, so the pages poll at these intervals. */
+const PAGE_INTERVAL_MS = 2000;
+const OVERVIEW_INTERVAL_MS = 30_000;
+/** Sizes are requested rarely, because the nodes must scan their volumes. */
+const SIZE_INTERVAL_MS = 60_000;
+/** The maximum number of volumes that the overview lists by name. */
+const MAX_NAMED_VOLUMES = 3;
+
+/**
+ * Requests the volumes now, and again after each interval while the page is visible. Returns a function that stops it.
+ * @param {string} query
+ * @param {number} intervalMs
+ * @param {(volumes: Volume[]) => void} onVolumes
+ * @param {(error: Error) => void} [onError] without it, errors are ignored
+ */
+function poll(query, intervalMs, onVolumes, onError) {
+  const controller = new AbortController();
+  let timer = 0;
+  async function request() {
+    await api.untilVisible();
+    try {
+      onVolumes(await (await api.call("GET", `/swarmlite/volumes${query}`, undefined, controller.signal)).json());
+    } catch (error) {
+      if (!controller.signal.aborted) onError?.(/** @type {Error} */ (error));
+    }
+    if (!controller.signal.aborted) timer = window.setTimeout(request, intervalMs);
+  }
+  request();
+  return () => {
+    controller.abort();
+    clearTimeout(timer);
+  };
+}
+
+/**
+ * Reports a summary of the failed and overdue backups, which is empty if there are none. Returns a function that stops
+ * the reports.
+ * @param {(summary: string) => void} onSummary
+ */
+export function watchBackupProblems(onSummary) {
+  return poll("", OVERVIEW_INTERVAL_MS, (all) => {
+    const summaries = ["failed", "overdue"].map((health) => {
+      const names = all.filter((volume) => volume.Backup.Health === health).map((volume) => volume.Name);
+      return names.length && `${health} for ${names.length > MAX_NAMED_VOLUMES ? plural(names.length, "volume") : names.join(", ")}`;
+    });
+    onSummary(summaries.filter(Boolean).join("; "));
+  });
+}
+
+/** @param {VolumeNode} node */
+const nodeLink = (node) => [
+  node.State === "removed" ? node.Hostname : element("a", { href: `#/node/${node.ID}` }, node.Hostname),
+  node.State !== "ready" && element("span.bad", {}, ` (${node.State})`),
+];
+
+/** @param {string} name */
+function serviceLink(name) {
+  const service = [...swarm.services.values()].find(({ Name }) => Name === name);
+  return element("div", {}, service ? element("a", { href: `#/service/${service.ID}` }, name) : name);
+}
+
+/** @param {Backup} backup */
+function backupCell({ Health: health, Last: last, NextAt: next, DueAt: due, Error: error }) {
+  const lastText = last && `${formatDuration(Date.parse(last.Time), Date.now())} ago`;
+  const problem = health === "failed" ? `failed: ${error}` : health === "overdue" && `overdue${due ? ` since ${formatShortTime(due)}` : ""}`;
+  return [
+    problem ? element("div.bad", {}, problem) : element(lastText ? "div.good" : "div.quiet", {}, lastText ?? "never"),
+    problem && lastText && element("div.quiet", {}, `last success ${lastText}`),
+    element("div.quiet", {}, next ? `next: ${formatShortTime(next)}` : "not scheduled"),
+  ];
+}
+
+/** @param {Operation} operation */
+const operationName = ({ Kind: kind, Target: target }) => `${kind}${target ? ` to ${target.Hostname}` : ""}`;
+
+/**
+ * Renders the running operation, or the error of the last one.
+ * @param {Volume} volume
+ */
+function operationCell({ Operation: operation, RecentOperations: [last] }) {
+  // The error of a backup has its own column.
+  if (!operation) return last?.Outcome === "failed" && last.Kind !== "backup" && element("div.bad", {}, `${operationName(last)} failed: ${last.Error}`);
+  const { DoneBytes: done, TotalBytes: total, LastFailure: failure } = operation;
+  const hasProgress = done !== null && total !== null && total > 0;
+  return [
+    element("div.busy", {}, `${operationName(operation)}: ${operation.Phase.replace("-", " ")}`),
+    hasProgress && element("div.meter", {}, element("i", { width: `${Math.min(100, Math.round((done / total) * 100))}%` })),
+    hasProgress && element("div.quiet", {}, `${formatBytes(done)} of ${formatBytes(Math.max(done, total))}`),
+    operation.HoldsTasks && element("div.quiet", {}, "tasks are stopped"),
+    failure && element("div.bad", {}, `retrying: ${failure.Error}`),
+  ];
+}
+
+/** @param {HTMLElement} main */
+export function volumes(main) {
+  const [view, body] = table("Volumes", "Volume", "Node", "Size", "Services", "Last backup", "Stale copies", "Operation");
+  const notice = element("p.notice", { hidden: true });
+  const help = element("p.quiet", {}, "To move, back up, restore or remove a volume, use ", element("code", {}, "swarmlite volume"), ".");
+  fill(main, element("h1", {}, "Volumes"), help, notice, view);
+
+  /** @type {Volume[] | undefined} */
+  let all;
+  /** @type {Map<string, number | null>} */
+  let sizes = new Map();
+  /** @param {Copy} copy */
+  const copyKey = (copy) => `${copy.Node.ID}/${copy.Name}`;
+  /** @param {Copy} copy */
+  const sizeText = (copy) => {
+    const size = sizes.get(copyKey(copy));
+    return typeof size === "number" && formatBytes(size);
+  };
+  /** @param {Volume} volume */
+  const render = (volume) =>
+    row(
+      volume.Name,
+      volume.Copies.map((copy) => element("div", {}, nodeLink(copy.Node))),
+      volume.Copies.map((copy) => element("div", {}, sizeText(copy) || element("span.quiet", {}, "unknown"))),
+      volume.Services.length ? volume.Services.map(serviceLink) : element("span.quiet", {}, "none"),
+      backupCell(volume.Backup),
+      volume.StaleCopies.map((copy) =>
+        element("div", {}, nodeLink(copy.Node), copy.Name !== volume.Name && ` as ${copy.Name}`, sizeText(copy) && `, ${sizeText(copy)}`)),
+      operationCell(volume),
+    );
+
+  function draw() {
+    if (!all) return;
+    // A row depends on the time, the sizes and the services, so compare the rendered rows.
+    const rows = all.map((volume) => ({ name: volume.Name, node: render(volume) }));
+    list(body, rows, ({ name }) => name, ({ node }) => node.outerHTML, ({ node }) => node, "No service has used a named local volume yet.");
+  }
+  const stopRows = poll("", PAGE_INTERVAL_MS, (found) => {
+    all = found.sort((a, b) => compareNames(a.Name, b.Name));
+    notice.hidden = true;
+    draw();
+  }, (error) => {
+    notice.textContent = `Failed to load: ${error.message}`;
+    notice.hidden = false;
+  });
+  const stopSizes = poll("?size=1", SIZE_INTERVAL_MS, (found) => {
+    sizes = new Map(found.flatMap((volume) => [...volume.Copies, ...volume.StaleCopies]).map((copy) => [copyKey(copy), copy.Size]));
+    draw();
+  });
+  return () => {
+    stopRows();
+    stopSizes();
+  };
+}

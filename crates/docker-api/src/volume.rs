@@ -1,0 +1,223 @@
+//! Bodies of Swarmlite's routes for the volumes of the whole swarm. Docker's `/volumes` routes still address the local
+//! engine only.
+//!
+//! | Route | Role | Request | Response |
+//! |---|---|---|---|
+//! | `GET /swarmlite/volumes` | viewer | `?size=1` | array of [`SwarmVolume`], by name |
+//! | `GET /swarmlite/volumes/{name}` | viewer | `?size=1` | [`SwarmVolume`] |
+//! | `DELETE /swarmlite/volumes/{name}` | admin | `?stale=1`, `?node=NODE`, `?force=1` | [`VolumeOperation`] |
+//! | `POST /swarmlite/volumes/{name}/move` | admin | [`VolumeMoveRequest`], `?plan=1` | [`VolumeOperation`] |
+//! | `POST /swarmlite/volumes/{name}/backup` | admin | | [`VolumeOperation`] |
+//! | `POST /swarmlite/volumes/{name}/restore` | admin | [`VolumeRestoreRequest`] | [`VolumeOperation`] |
+//! | `GET /swarmlite/volumes/{name}/backups` | admin | | array of [`VolumeBackup`], oldest first |
+//! | `GET /swarmlite/volume-operations` | viewer | `?volume=NAME` | array of [`VolumeOperation`], newest first |
+//! | `GET /swarmlite/volume-operations/{id}` | viewer | | [`VolumeOperation`] |
+//! | `POST /swarmlite/volume-operations/{id}/cancel` | admin | | [`VolumeOperation`] |
+//! | `POST /swarmlite/backup/upload` | admin | | [`VolumeOperation`] that backs up the swarm's state |
+//!
+//! - A volume is named in full. A node is named by hostname, ID or ID prefix, and an operation by ID or ID prefix.
+//! - `size=1` asks the nodes for the size of each copy, which takes up to a few seconds. Without it, sizes are `null`.
+//! - For a removal, `stale=1` selects only the stale copies, and `node` selects only the copies on that node. `force=1`
+//!   also drops the records of copies whose node cannot be reached.
+//! - A route that starts an operation responds with 202 once the operation is stored. Poll the operation until its
+//!   `Outcome` is set. The errors are 400 for an invalid request, 404 for an unknown object, and 409 for a request that
+//!   conflicts with the swarm's state. Listing backups fails with 502 if the node cannot read the repository.
+//! - With `plan=1`, a move changes nothing and responds with a [`crate::DryRunReport`], whose `VolumeMoves` has one
+//!   [`VolumeMovePlan`].
+
+use crate::go::omit;
+use crate::{GoDuration, GoTime};
+
+bodies! {
+    /// A named local volume that the swarm has a record of.
+    pub struct SwarmVolume {
+        /// The volume's name.
+        "Name" name: String;
+        /// The time at which the record was created.
+        "CreatedAt" created_at: GoTime;
+        /// The existing services whose data is in the volume.
+        "Services" services: Vec<String>;
+        /// The current copies. There are several if services use the same name on different nodes.
+        "Copies" copies: Vec<VolumeCopy>;
+        /// The copies that a failover, a move or a restore left behind. No task uses them.
+        "StaleCopies" stale_copies: Vec<VolumeCopy>;
+        /// The schedule and the results of the volume's backups.
+        "Backup" backup: BackupSummary;
+        /// The unfinished operation, or `null`.
+        "Operation" operation: Option<VolumeOperation>;
+        /// The most recent finished operations, newest first. A list of volumes has only the newest one.
+        "RecentOperations" recent_operations: Vec<VolumeOperation>;
+    }
+
+    /// The data of a volume on one node.
+    pub struct VolumeCopy {
+        /// The node.
+        "Node" node: VolumeNode;
+        /// The name in the node's engine. It differs from the volume's name for data that was replaced.
+        "Name" name: String;
+        /// The size in bytes, or `null` if it was not requested or the node did not report it in time.
+        "Size" size: Option<u64>;
+        /// The services whose current data is in this copy, including removed ones. Empty for a stale copy.
+        "Services" services: Vec<String>;
+        /// Whether this is data that a move or a restore to the node replaced.
+        "Replaced" replaced: bool;
+        /// The time at which the copy was first used or, for replaced data, at which it was replaced.
+        "Since" since: GoTime;
+    }
+
+    /// A node that holds a copy or takes part in an operation.
+    pub struct VolumeNode {
+        /// The node ID.
+        "ID" id: String;
+        /// The hostname, or the ID if the hostname is unknown.
+        "Hostname" hostname: String;
+        /// `ready`, `down`, `disconnected`, `unknown` or `removed`.
+        "State" state: String;
+        /// `active`, `pause` or `drain`. Empty for a removed node.
+        "Availability" availability: String;
+    }
+
+    /// The schedule and the results of the backups of a volume.
+    pub struct BackupSummary {
+        /// `ok`, `pending` (scheduled, but none was due yet), `overdue`, `failed` or `not-configured`.
+        "Health" health: String;
+        /// The cron schedule, or empty.
+        "Schedule" schedule: String;
+        /// The next scheduled time, or `null`.
+        "NextAt" next_at: Option<GoTime>;
+        /// The scheduled time that was missed, if the health is `overdue`.
+        "DueAt" due_at: Option<GoTime>, "omit";
+        /// The error, if the health is `failed`.
+        "Error" error: String, "omit";
+        /// The last successful backup, or `null`.
+        "Last" last: Option<VolumeBackup>;
+    }
+
+    /// One backup in the repository.
+    pub struct VolumeBackup {
+        /// restic's snapshot ID.
+        "ID" id: String;
+        /// The time at which the backup was taken.
+        "Time" time: GoTime;
+        /// The ID of the swarm that took the backup.
+        "SwarmID" swarm_id: String;
+        /// The size of the data in bytes, or `null` if it is unknown.
+        "Size" size: Option<u64>;
+    }
+
+    /// A move, backup, restore or removal of volumes, or a backup of the swarm's state.
+    pub struct VolumeOperation {
+        /// The operation's ID.
+        "ID" id: String;
+        /// `move`, `backup`, `restore`, `remove` or `state-backup`.
+        "Kind" kind: String;
+        /// For a backup, `stop`, `command` or `live`.
+        "Method" method: String, "omit";
+        /// `user`, `drain`, `schedule` or `node-loss`.
+        "Trigger" trigger: String;
+        /// `queued`, `preparing`, `copying`, `stopping`, `finalizing`, `activating`, `removing`, `cleaning-up` or
+        /// `finished`.
+        "Phase" phase: String;
+        /// The time at which the operation was created.
+        "CreatedAt" created_at: GoTime;
+        /// The time at which the current phase began.
+        "PhaseSince" phase_since: GoTime;
+        /// The node that had the current copies when the operation started, or `null`.
+        "Source" source: Option<VolumeNode>;
+        /// The node that receives the data of a move or a restore, or `null`.
+        "Target" target: Option<VolumeNode>;
+        /// The volumes, by name. Empty for a backup of the swarm's state.
+        "Volumes" volumes: Vec<OperationVolume>;
+        /// The copies that a removal deletes.
+        "Removes" removes: Vec<RemovedCopy>, "omit";
+        /// The size of all volumes in bytes, or `null` while it is unknown.
+        "TotalBytes" total_bytes: Option<u64>;
+        /// The bytes that the running pass has processed, including unchanged ones. Each pass starts at 0. `null` if
+        /// no pass is running or the node did not report it in time, and in a list of operations.
+        "DoneBytes" done_bytes: Option<u64>;
+        /// The bytes that all completed passes have transferred.
+        "TransferredBytes" transferred_bytes: u64;
+        /// The number of completed copy passes while the tasks were running.
+        "LivePasses" live_passes: u32;
+        /// Whether the operation currently keeps tasks from running.
+        "HoldsTasks" holds_tasks: bool;
+        /// How long the operation has kept tasks from running, in nanoseconds. `null` if it has not stopped them.
+        "HoldDuration" hold_duration: Option<GoDuration>;
+        /// `succeeded`, `failed` or `canceled`. Empty until it is decided, which is before the phase `cleaning-up`.
+        "Outcome" outcome: String;
+        /// The reason, if the outcome is `failed`.
+        "Error" error: String, "omit";
+        /// The last failed attempt in the current phase, or `null`.
+        "LastFailure" last_failure: Option<FailedAttempt>;
+        /// The time of the backup that was created or is restored, or `null`. With several volumes, it is the oldest.
+        "BackupTime" backup_time: Option<GoTime>;
+    }
+
+    /// One volume of a [`VolumeOperation`].
+    pub struct OperationVolume {
+        /// The volume's name.
+        "Name" name: String;
+        /// The size in bytes, or `null` while it is unknown.
+        "Size" size: Option<u64>;
+        /// The backup that was created or is restored, or `null`.
+        "Backup" backup: Option<VolumeBackup>;
+    }
+
+    /// A copy that a removal deletes.
+    pub struct RemovedCopy {
+        /// The node.
+        "Node" node: VolumeNode;
+        /// The name in the node's engine.
+        "Name" name: String;
+    }
+
+    /// A failed attempt that the operation repeats.
+    pub struct FailedAttempt {
+        /// The time of the failure.
+        "Time" time: GoTime;
+        /// The error.
+        "Error" error: String;
+        /// The number of consecutive failed attempts.
+        "Count" count: u32;
+    }
+
+    /// The body of `POST /swarmlite/volumes/{name}/move`.
+    pub struct VolumeMoveRequest {
+        /// The node to move the volume to. If it is empty, the swarm selects one.
+        "Node" node: String, "omit";
+        /// The node whose copy to move. Required only if the volume has current copies on several nodes.
+        "From" from: String, "omit";
+    }
+
+    /// The body of `POST /swarmlite/volumes/{name}/restore`.
+    pub struct VolumeRestoreRequest {
+        /// Selects the newest backup that was taken at or before this time. `null` selects the newest backup.
+        "At" at: Option<GoTime>, "omit";
+        /// The node to restore the volume on. If it is empty, the swarm selects one.
+        "Node" node: String, "omit";
+    }
+
+    /// The predicted cost of moving a group of volumes, as part of a [`crate::DryRunReport`].
+    pub struct VolumeMovePlan {
+        /// The volumes that move together.
+        "Volumes" volumes: Vec<String>;
+        /// The services whose tasks stop during the last pass.
+        "Services" services: Vec<String>;
+        /// The node that has the volumes.
+        "Source" source: VolumeNode;
+        /// The node that receives them.
+        "Target" target: VolumeNode;
+        /// The bytes to copy, or `null` if the source did not report them.
+        "Bytes" bytes: Option<u64>;
+        /// The number of files, directories and links, or `null` if the source did not report it.
+        "Files" files: Option<u64>;
+        /// The free disk space on the target in bytes, or `null` if the target did not report it.
+        "FreeBytes" free_bytes: Option<u64>;
+        /// Whether the target has room for the data, or `null` if that is unknown.
+        "Fits" fits: Option<bool>;
+        /// The estimated time for which the tasks are stopped, in nanoseconds. `null` if the size is unknown.
+        "Downtime" downtime: Option<GoDuration>;
+        /// The reasons why the move would fail or a value is unknown, one sentence each.
+        "Problems" problems: Vec<String>, "omit";
+    }
+}

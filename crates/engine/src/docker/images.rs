@@ -1,0 +1,102 @@
+//! Inspects and removes Docker images.
+//!
+//! The classic and the containerd image store agree on removal without force (moby daemon/images/image_delete.go and
+//! daemon/containerd/image_delete.go):
+//!
+//! - Removal by ID fails if the image has several tags or is in several repositories.
+//! - Removing a repository's last tag also removes the image's digests in that repository.
+//! - Removing the last reference deletes the image, and fails if a container uses it. Any other reference is removed
+//!   even if a container uses the image, so containers must be checked first.
+
+use super::raw::{self, RawResponse};
+use super::{DockerEngine, READ_TIMEOUT, WRITE_TIMEOUT};
+use crate::{DiskSpace, EngineError, ImageState, Images};
+use async_trait::async_trait;
+use bollard::query_parameters as query;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Size limit for a response, such as the list of images.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+impl DockerEngine {
+    /// Sends a request to `/images/PATH`, and returns `None` for status 404. It is a raw request, because bollard
+    /// rejects the description of an image for another platform.
+    async fn image_request(
+        &self,
+        (call, timeout): (&'static str, Duration),
+        method: http::Method,
+        path: &str,
+    ) -> Result<Option<Value>, EngineError> {
+        let version = self.client().await?.client_version();
+        let request = http::Request::builder().method(method).uri(format!("/v{version}/images/{path}"));
+        match self.raw_request(call, timeout, request, Vec::new(), MAX_RESPONSE_BYTES).await? {
+            RawResponse::Complete(http::StatusCode::NOT_FOUND, _) => Ok(None),
+            RawResponse::Complete(status, body) if status.is_success() => serde_json::from_slice(&body)
+                .map(Some)
+                .map_err(|error| EngineError::Failed(format!("failed to {call}: invalid response: {error}"))),
+            RawResponse::Complete(status, body) => Err(raw::response_error(status, &body)),
+            RawResponse::Upgraded(..) => {
+                Err(EngineError::Failed(format!("failed to {call}: unexpected protocol upgrade")))
+            }
+        }
+    }
+}
+
+/// Rejects a reference with a character that could change the path or query of a request.
+pub(super) fn check_reference(image: &str) -> Result<(), EngineError> {
+    let is_safe = image.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-+:/@[]".contains(&b));
+    if is_safe { Ok(()) } else { Err(EngineError::Rejected(format!("invalid reference format: {image:?}"))) }
+}
+
+/// Converts the description of an image, or an entry of the image list.
+fn image_state(image: &Value) -> Option<ImageState> {
+    let names = ["RepoTags", "RepoDigests"].into_iter().filter_map(|field| image[field].as_array()).flatten();
+    let references = names.filter_map(Value::as_str).filter(|name| !name.starts_with("<none>")).map(str::to_owned);
+    Some(ImageState { id: image["Id"].as_str()?.to_owned(), references: references.collect() })
+}
+
+#[async_trait]
+impl Images for DockerEngine {
+    async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError> {
+        check_reference(reference)?;
+        let path = format!("{reference}/json");
+        let found = self.image_request(("inspect an image", READ_TIMEOUT), http::Method::GET, &path).await?;
+        Ok(found.as_ref().and_then(image_state))
+    }
+
+    async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError> {
+        let found = self.image_request(("list images", READ_TIMEOUT), http::Method::GET, "json?all=1").await?;
+        let Some(Value::Array(images)) = found else {
+            return Err(EngineError::Failed("failed to list images: the response is not a list".into()));
+        };
+        Ok(images.iter().filter_map(image_state).map(|image| (image.id, image.references)).collect())
+    }
+
+    async fn image_remove(&self, image: &ImageState) -> Result<(), EngineError> {
+        let client = self.client().await?;
+        let options = query::ListContainersOptionsBuilder::new().all(true).build();
+        let containers =
+            self.call_with_timeout("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
+        if containers.iter().any(|container| container.image_id.as_ref() == Some(&image.id)) {
+            return Err(EngineError::Conflict(format!("a container uses the image {}", image.id)));
+        }
+        // Tags go first, because the containerd store removes all tags of a repository together with its digest.
+        let (digests, tags): (Vec<_>, Vec<_>) = image.references.iter().partition(|name| name.contains('@'));
+        let id = image.references.is_empty().then_some(&image.id);
+        for name in tags.into_iter().chain(digests).chain(id) {
+            check_reference(name)?;
+            // `noprune` keeps parent images, which the caller did not ask to remove.
+            let path = format!("{name}?noprune=1");
+            self.image_request(("remove an image", WRITE_TIMEOUT), http::Method::DELETE, &path).await?;
+        }
+        Ok(())
+    }
+
+    async fn disk_space(&self) -> Result<Vec<DiskSpace>, EngineError> {
+        tokio::time::timeout(READ_TIMEOUT, self.measure_disks())
+            .await
+            .map_err(|_| EngineError::Timeout { call: "report its disk space", after: READ_TIMEOUT })?
+    }
+}

@@ -1,0 +1,61 @@
+//! Rotates the logs of containers on an engine that has no logging configuration of its own.
+//!
+//! The engine reports its default log driver, but not that driver's options. They appear only in a container that was
+//! created without any (moby daemon/logs.go, `mergeAndVerifyLogConfig`). The first container after connecting is
+//! therefore created that way and inspected. If its log would grow without limit, it is created again with rotation.
+
+use super::{DockerEngine, READ_TIMEOUT};
+use crate::{Engine as _, EngineError, NewContainer};
+use bollard::models::HostConfigLogConfig;
+use bollard::query_parameters::InspectContainerOptions;
+use model::LogDriver;
+
+/// Docker's default log driver, which sets no size limit.
+const DEFAULT_DRIVER: &str = "json-file";
+/// The same limits as the defaults of Docker's `local` driver.
+const ROTATION: [(&str, &str); 2] = [("max-size", "20m"), ("max-file", "5")];
+
+impl DockerEngine {
+    pub(super) async fn create_with_log_rotation(&self, container: &NewContainer) -> Result<String, EngineError> {
+        // Connect first, because a new connection discards the cached result.
+        let client = self.client().await?;
+        let configures_logging = *self.configures_logging.lock();
+        if configures_logging != Some(false) {
+            let id = self.create_container(container).await?;
+            if configures_logging.is_some() {
+                return Ok(id);
+            }
+            let call = client.inspect_container(&id, None::<InspectContainerOptions>);
+            let created = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await?;
+            let is_configured = !created.host_config.and_then(|host| host.log_config).is_some_and(is_docker_default);
+            *self.configures_logging.lock() = Some(is_configured);
+            if is_configured {
+                return Ok(id);
+            }
+            self.remove(&id).await?;
+        }
+        let options = ROTATION.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let log_driver = Some(LogDriver { name: DEFAULT_DRIVER.into(), options });
+        self.create_container(&NewContainer { log_driver, ..container.clone() }).await
+    }
+}
+
+fn is_docker_default(config: HostConfigLogConfig) -> bool {
+    config.typ.as_deref() == Some(DEFAULT_DRIVER) && config.config.is_none_or(|options| options.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_driver_or_option_counts_as_configuration() {
+        for (json, is_default) in [
+            (r#"{"Type":"json-file","Config":{}}"#, true),
+            (r#"{"Type":"json-file","Config":{"max-size":"1g"}}"#, false),
+            (r#"{"Type":"journald","Config":{}}"#, false),
+        ] {
+            assert_eq!(is_docker_default(serde_json::from_str(json).unwrap()), is_default, "{json}");
+        }
+    }
+}

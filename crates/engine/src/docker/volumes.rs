@@ -1,0 +1,316 @@
+//! Docker volumes. They are created and removed through the engine's API, and their data is accessed directly on disk.
+//!
+//! The `local` driver keeps a volume's data in `ROOT/volumes/NAME/_data` (moby daemon/volume/local/local.go). It
+//! remembers only that path and resolves it whenever a container starts, so the directory can be exchanged while no
+//! container runs with it. It ignores other entries in `ROOT/volumes/NAME` and deletes them with the volume, which
+//! makes that the place for the index of a transfer.
+
+mod directories;
+mod threads;
+
+use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
+use crate::volumes::{check_volume_name, no_such_volume, unsupported_reason};
+use crate::{
+    DiskSpace, EngineError, NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser,
+    VolumeWork, Volumes,
+};
+use async_trait::async_trait;
+use bollard::models::{MountPoint, Volume, VolumeCreateRequest};
+use bollard::query_parameters as query;
+use model::{BackupInfo, BackupRetention, ClusterId, CopyPass, VolumeFailure, VolumeName};
+use restic::{BackupOptions, Restic, Subject};
+use seams::BoxStream;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use threads::{blocking, restic_writing, sync_failure, transfer};
+use volume_sync::Pass;
+
+/// Timeout for removing a volume. The engine responds only after it has deleted every file.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The default directory of the containerd image store. The engine does not report it.
+const CONTAINERD_ROOT: &str = "/var/lib/containerd";
+
+// === impl DockerEngine ===
+
+impl DockerEngine {
+    async fn inspect_volume(&self, name: &VolumeName) -> Result<Option<Volume>, VolumeFailure> {
+        check_volume_name(name)?;
+        let client = self.client().await?;
+        let call = client.inspect_volume(name.as_str());
+        match self.call_with_timeout("inspect a volume", READ_TIMEOUT, call).await {
+            Err(EngineError::NotFound(_)) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    /// Returns the directory that holds the engine's volumes. Fails if this process cannot see it.
+    async fn volumes_dir(&self) -> Result<PathBuf, VolumeFailure> {
+        if let Endpoint::Tcp(address) = &self.endpoint {
+            return Err(VolumeFailure::permanent(format!(
+                "cannot access the volumes of the remote Docker Engine at {address}; run Swarmlite on the engine's \
+                 host and connect it to the engine's Unix socket"
+            )));
+        }
+        let client = self.client().await?;
+        let info = self.call_with_timeout("report system info", READ_TIMEOUT, client.info()).await?;
+        let (root, id) = (PathBuf::from(info.docker_root_dir.unwrap_or_default()), info.id.unwrap_or_default());
+        blocking(&VolumeWork::default(), move |_| directories::volumes_dir(&root, &id)).await
+    }
+
+    /// Measures the file systems of the engine's images and containers. Empty if this process cannot see them.
+    pub(super) async fn measure_disks(&self) -> Result<Vec<DiskSpace>, EngineError> {
+        if let Endpoint::Tcp(_) = self.endpoint {
+            return Ok(Vec::new());
+        }
+        let dirs = self.find_engine_dirs().await?;
+        let measure = move |_: &_| Ok(dirs.iter().filter_map(|dir| directories::disk_space(dir)).collect::<Vec<_>>());
+        Ok(blocking(&VolumeWork::default(), measure).await.unwrap_or_default())
+    }
+
+    /// Returns the directories of the engine's images and containers. Empty if this process cannot see them. The result
+    /// is cached, because the engine starts several processes to report its system info.
+    async fn find_engine_dirs(&self) -> Result<Vec<PathBuf>, EngineError> {
+        // Connect first, because a new connection discards the cached result.
+        let client = self.client().await?;
+        let cached = self.data_dirs.lock().clone();
+        if let Some(dirs) = cached {
+            return Ok(dirs);
+        }
+        let info = self.call_with_timeout("report system info", READ_TIMEOUT, client.info()).await?;
+        let uses_containerd = info.driver_status.iter().flatten().flatten().any(|s| s.starts_with("io.containerd."));
+        let (root, id) = (PathBuf::from(info.docker_root_dir.unwrap_or_default()), info.id.unwrap_or_default());
+        let find = move |_: &_| {
+            // This fails if the directory is not accessible or belongs to another engine.
+            directories::volumes_dir(&root, &id)?;
+            let containerd = uses_containerd.then(|| PathBuf::from(CONTAINERD_ROOT));
+            Ok([root.join("containers"), root].into_iter().chain(containerd).collect::<Vec<_>>())
+        };
+        let dirs = blocking(&VolumeWork::default(), find).await.unwrap_or_default();
+        *self.data_dirs.lock() = Some(dirs.clone());
+        Ok(dirs)
+    }
+
+    /// Returns the data directory of a volume that can be moved and restored, or `None` if it does not exist.
+    async fn find_data_dir(&self, name: &VolumeName) -> Result<Option<PathBuf>, VolumeFailure> {
+        self.volumes_dir().await?;
+        let Some(volume) = self.inspect_volume(name).await? else { return Ok(None) };
+        match unsupported(&volume) {
+            Some(reason) => Err(VolumeFailure::permanent(reason)),
+            None => Ok(Some(volume.mountpoint.into())),
+        }
+    }
+
+    async fn data_dir(&self, name: &VolumeName) -> Result<PathBuf, VolumeFailure> {
+        self.find_data_dir(name).await?.ok_or_else(|| no_such_volume(name))
+    }
+
+    /// Returns the directory from which a volume's data can be read, or `None` if the data is not in a directory of
+    /// this node.
+    async fn readable_dir(&self, name: &VolumeName) -> Result<Option<PathBuf>, VolumeFailure> {
+        self.volumes_dir().await?;
+        let volume = self.inspect_volume(name).await?.ok_or_else(|| no_such_volume(name))?;
+        let Some(dir) = host_dir(&volume) else { return Ok(None) };
+        blocking(&VolumeWork::default(), move |_| directories::resolve(&dir)).await.map(Some)
+    }
+}
+
+fn unsupported(volume: &Volume) -> Option<String> {
+    unsupported_reason(&volume.name, &volume.driver, !volume.options.is_empty())
+}
+
+/// Returns the host directory with a volume's data: its own, or the one that its driver options bind.
+fn host_dir(volume: &Volume) -> Option<PathBuf> {
+    if unsupported(volume).is_none() {
+        return Some(PathBuf::from(&volume.mountpoint));
+    }
+    let is_bind = volume.options.get("o")?.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
+    let device = PathBuf::from(volume.options.get("device")?);
+    (volume.driver == "local" && is_bind && device.is_absolute()).then_some(device)
+}
+
+fn restic(access: RepositoryAccess<'_>) -> Restic {
+    Restic::new(access.cache_dir.to_owned())
+}
+
+#[async_trait]
+impl Volumes for DockerEngine {
+    async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure> {
+        let state = |v: Volume| VolumeState { unsupported: unsupported(&v), labels: v.labels.into_iter().collect() };
+        Ok(self.inspect_volume(name).await?.map(state))
+    }
+
+    async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure> {
+        let request = VolumeCreateRequest {
+            name: Some(name.to_string()),
+            driver: Some("local".into()),
+            labels: Some(labels.clone().into_iter().collect()),
+            ..VolumeCreateRequest::default()
+        };
+        let client = self.client().await?;
+        self.call_with_timeout("create a volume", WRITE_TIMEOUT, client.create_volume(request)).await?;
+        Ok(())
+    }
+
+    async fn volume_remove(&self, name: &VolumeName) -> Result<(), VolumeFailure> {
+        check_volume_name(name)?;
+        let client = self.client().await?;
+        let call = client.remove_volume(name.as_str(), None::<query::RemoveVolumeOptions>);
+        match self.call_with_timeout("remove a volume", REMOVE_TIMEOUT, call).await {
+            Ok(()) | Err(EngineError::NotFound(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure> {
+        let Some(volume) = self.inspect_volume(name).await? else { return Ok(Vec::new()) };
+        let dir = host_dir(&volume);
+        // A bind mount of the data counts too. A bind mount of a parent directory does not, because monitoring agents
+        // commonly mount the whole host.
+        let is_of_volume = |mount: &&MountPoint| {
+            let source = Path::new(mount.source.as_deref().unwrap_or_default());
+            mount.name.as_deref() == Some(name.as_str()) || dir.as_ref().is_some_and(|dir| source.starts_with(dir))
+        };
+        let client = self.client().await?;
+        let call = client.list_containers(Some(query::ListContainersOptionsBuilder::new().all(true).build()));
+        let containers = self.call_with_timeout("list containers", READ_TIMEOUT, call).await?;
+        let users = containers.into_iter().filter_map(|listed| {
+            let can_write = listed.mounts.iter().flatten().filter(is_of_volume).map(|m| m.rw != Some(false)).max()?;
+            Some(VolumeUser { container: observe::summary(listed), can_write })
+        });
+        Ok(users.collect())
+    }
+
+    async fn volume_free_bytes(&self) -> Result<u64, VolumeFailure> {
+        let dir = self.volumes_dir().await?;
+        blocking(&VolumeWork::default(), move |_| directories::free_bytes(&dir)).await
+    }
+
+    async fn volume_measure(&self, name: &VolumeName, work: &VolumeWork) -> Result<VolumeSize, VolumeFailure> {
+        let Some(dir) = self.readable_dir(name).await? else { return Ok(VolumeSize::default()) };
+        let measure = move |progress: &_| volume_sync::measure(&dir, progress).map_err(|e| sync_failure(&e));
+        let usage = blocking(work, measure).await?;
+        Ok(VolumeSize { bytes: usage.bytes, files: usage.files })
+    }
+
+    async fn volume_directory(&self, name: &VolumeName) -> Result<Option<VolumeDirectory>, VolumeFailure> {
+        let Some(dir) = self.find_data_dir(name).await? else { return Ok(None) };
+        blocking(&VolumeWork::default(), move |_| directories::describe(&dir)).await.map(Some)
+    }
+
+    async fn volume_prepare_exchange(&self, staging: &VolumeName, work: &VolumeWork) -> Result<(), VolumeFailure> {
+        let dir = self.data_dir(staging).await?;
+        blocking(work, move |_| directories::prepare_exchange(&dir)).await
+    }
+
+    async fn volume_exchange(
+        &self,
+        volume: &VolumeName,
+        staging: &VolumeName,
+        work: &VolumeWork,
+    ) -> Result<(), VolumeFailure> {
+        let (current, staged) = (self.data_dir(volume).await?, self.data_dir(staging).await?);
+        blocking(work, move |_| directories::exchange(&current, &staged)).await
+    }
+
+    async fn volume_finish_exchange(
+        &self,
+        volume: &VolumeName,
+        staging: &VolumeName,
+        work: &VolumeWork,
+    ) -> Result<(), VolumeFailure> {
+        let (current, previous) = (self.data_dir(volume).await?, self.find_data_dir(staging).await?);
+        blocking(work, move |_| {
+            directories::sync_parents(&current)?;
+            let Some(previous) = previous else { return Ok(()) };
+            directories::sync_parents(&previous)?;
+            directories::remove_index(&previous)
+        })
+        .await
+    }
+
+    async fn volume_send(
+        &self,
+        name: &VolumeName,
+        pass: CopyPass,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure> {
+        let dir = self.data_dir(name).await?;
+        let pass = match pass {
+            CopyPass::Live => Pass::Live,
+            CopyPass::Final => Pass::Final,
+        };
+        transfer(stream, work, move |reader, writer, progress| {
+            let sent = volume_sync::send(&directories::resolve(&dir)?, pass, reader, writer, progress);
+            sent.map(|summary| summary.bytes).map_err(|e| sync_failure(&e))
+        })
+        .await
+    }
+
+    async fn volume_receive(
+        &self,
+        name: &VolumeName,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure> {
+        let dir = self.data_dir(name).await?;
+        transfer(stream, work, move |reader, writer, progress| {
+            let received = volume_sync::receive(&dir, &directories::create_index(&dir)?, reader, writer, progress);
+            received.map(|summary| summary.bytes).map_err(|e| sync_failure(&e))
+        })
+        .await
+    }
+
+    async fn volume_back_up(
+        &self,
+        access: RepositoryAccess<'_>,
+        backup: &NewBackup,
+        work: &VolumeWork,
+    ) -> Result<BackupInfo, VolumeFailure> {
+        let NewBackup { volume, swarm, time, pass, create_repository } = backup.clone();
+        let dir = self.readable_dir(&volume).await?.ok_or_else(|| {
+            VolumeFailure::permanent(format!(
+                "cannot back up volume {volume}: it uses a volume plugin or mounts a separate file system; back it up \
+                 with the tools of that storage"
+            ))
+        })?;
+        let options = BackupOptions { subject: Subject::Volume(volume), swarm, time, pass, create_repository };
+        restic(access).backup(access.repository, options, &dir, work.counter()).await
+    }
+
+    async fn volume_backups(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
+        restic(access).list(access.repository, &Subject::Volume(name.clone())).await
+    }
+
+    async fn volume_restore(
+        &self,
+        access: RepositoryAccess<'_>,
+        backup: &BackupInfo,
+        name: &VolumeName,
+        work: &VolumeWork,
+    ) -> Result<(), VolumeFailure> {
+        let dir = self.data_dir(name).await?;
+        let to_clear = dir.clone();
+        blocking(work, move |_| {
+            directories::remove_index(&to_clear)?;
+            volume_sync::clear(&to_clear).map_err(|e| sync_failure(&e))
+        })
+        .await?;
+        restic_writing(work, restic(access).restore(access.repository, backup, &dir, work.counter())).await
+    }
+
+    async fn volume_expire_backups(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+        swarm: &ClusterId,
+        retention: BackupRetention,
+    ) -> Result<(), VolumeFailure> {
+        restic(access).expire(access.repository, &Subject::Volume(name.clone()), swarm, retention).await
+    }
+}

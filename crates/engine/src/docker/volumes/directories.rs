@@ -1,0 +1,134 @@
+//! Blocking file system operations on the directories of Docker's `local` volume driver. A parameter named `data` is a
+//! volume's data directory, `ROOT/volumes/NAME/_data`.
+#![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
+
+use crate::VolumeDirectory;
+use model::VolumeFailure;
+use rustix::fs::{AtFlags, CWD, RenameFlags, StatxFlags};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+/// The directory beside a staging volume's data that holds the index of a transfer.
+const INDEX_DIR: &str = "swarmlite-index";
+/// The directory beside a staging volume's data in which the atomic exchange is tested.
+const PROBE_DIR: &str = "swarmlite-probe";
+
+/// Returns the volumes directory of the engine with this root directory and ID. Fails if this process cannot see it.
+pub(super) fn volumes_dir(root: &Path, engine_id: &str) -> Result<PathBuf, VolumeFailure> {
+    let dir = root.join("volumes");
+    let invisible = |reason: &str| {
+        VolumeFailure::permanent(format!(
+            "cannot access the Docker Engine's volumes in {}: {reason}; run Swarmlite as root on the engine's host, or \
+             mount that directory into Swarmlite's container at the same path",
+            dir.display()
+        ))
+    };
+    fs::read_dir(&dir).map_err(|error| invisible(&error.to_string()))?;
+    // An engine in a container or a virtual machine can report the same path as an engine on this host. Docker 23 and
+    // later store their ID in this file. Earlier releases ignore the file, and their IDs contain colons.
+    let stored_id = fs::read_to_string(root.join("engine-id")).ok().filter(|_| !engine_id.contains(':'));
+    if stored_id.is_some_and(|id| id.trim() != engine_id) {
+        return Err(invisible("the directory belongs to another engine"));
+    }
+    Ok(dir)
+}
+
+/// Resolves the symbolic links in the path of a directory that must exist.
+pub(super) fn resolve(dir: &Path) -> Result<PathBuf, VolumeFailure> {
+    fs::canonicalize(dir).map_err(failed("access the volume's data in", dir))
+}
+
+/// Returns the space that is available to unprivileged users, which includes most containers.
+pub(super) fn free_bytes(dir: &Path) -> Result<u64, VolumeFailure> {
+    let stats = rustix::fs::statvfs(dir).map_err(failed("read the free space of", dir))?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+}
+
+/// Measures the file system of a directory. Returns `None` if it is not accessible or reports no size.
+pub(super) fn disk_space(dir: &Path) -> Option<crate::DiskSpace> {
+    let stats = rustix::fs::statvfs(dir).ok().filter(|stats| stats.f_blocks > 0)?;
+    let blocks = stats.f_blocks.saturating_sub(stats.f_bfree).saturating_add(stats.f_bavail);
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+    Some(crate::DiskSpace { total_bytes: bytes(blocks), free_bytes: bytes(stats.f_bavail) })
+}
+
+/// Identifies a data directory. Fails if it cannot be exchanged with that of another volume.
+pub(super) fn describe(data: &Path) -> Result<VolumeDirectory, VolumeFailure> {
+    let metadata = fs::symlink_metadata(data).map_err(failed("access the volume's data in", data))?;
+    let volumes = data.ancestors().nth(2).unwrap_or(data);
+    if !metadata.is_dir() || metadata.dev() != fs::metadata(volumes).map_err(failed("access", volumes))?.dev() {
+        return Err(VolumeFailure::permanent(format!(
+            "cannot replace the data in {}: it is a symbolic link or on a separate file system; remove the volume from \
+             this node or choose another node",
+            data.display()
+        )));
+    }
+    // The device number is left out because it can change at a reboot. The creation time, if the file system records
+    // it, distinguishes the directory from a later one that reuses its inode.
+    let created = match rustix::fs::statx(CWD, data, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME) {
+        Ok(stat) if stat.stx_mask & StatxFlags::BTIME.bits() != 0 => (stat.stx_btime.tv_sec, stat.stx_btime.tv_nsec),
+        Ok(_) | Err(rustix::io::Errno::NOSYS) => (0, 0),
+        Err(error) => return Err(failed("access", data)(error)),
+    };
+    let is_empty = fs::read_dir(data).map_err(failed("list", data))?.next().is_none();
+    Ok(VolumeDirectory { id: format!("{}-{}.{:09}", metadata.ino(), created.0, created.1), is_empty })
+}
+
+/// Tests the atomic exchange beside `data`, so that an unsuitable file system is found before any task is stopped. Then
+/// makes `data` durable.
+pub(super) fn prepare_exchange(data: &Path) -> Result<(), VolumeFailure> {
+    let probe = data.with_file_name(PROBE_DIR);
+    let (first, second) = (probe.join("first"), probe.join("second"));
+    create_private(&first)?;
+    create_private(&second)?;
+    let exchanged = exchange(&first, &second);
+    remove_tree(&probe)?;
+    exchanged?;
+    sync_parents(data)
+}
+
+/// Atomically exchanges two directories.
+pub(super) fn exchange(first: &Path, second: &Path) -> Result<(), VolumeFailure> {
+    rustix::fs::renameat_with(CWD, first, CWD, second, RenameFlags::EXCHANGE).map_err(|error| match error {
+        rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS => VolumeFailure::permanent(
+            "the file system of the Docker Engine's volumes cannot exchange directories atomically; choose a node that \
+             keeps its volumes on ext4, XFS or Btrfs",
+        ),
+        error => failed("exchange the directory", first)(error),
+    })
+}
+
+/// Makes the directory entries that lead to `data` durable.
+pub(super) fn sync_parents(data: &Path) -> Result<(), VolumeFailure> {
+    let sync = |dir| File::open(dir).and_then(|file| file.sync_all()).map_err(failed("flush", dir));
+    data.ancestors().skip(1).take(2).try_for_each(sync)
+}
+
+/// Creates the directory for the index of transfers to `data` unless it exists, and returns its path.
+pub(super) fn create_index(data: &Path) -> Result<PathBuf, VolumeFailure> {
+    let dir = data.with_file_name(INDEX_DIR);
+    create_private(&dir)?;
+    Ok(dir)
+}
+
+/// Removes the index of transfers to `data`, if there is one.
+pub(super) fn remove_index(data: &Path) -> Result<(), VolumeFailure> {
+    remove_tree(&data.with_file_name(INDEX_DIR))
+}
+
+fn create_private(dir: &Path) -> Result<(), VolumeFailure> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed("create", dir))
+}
+
+fn remove_tree(dir: &Path) -> Result<(), VolumeFailure> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", dir)(error)),
+        _ => Ok(()),
+    }
+}
+
+fn failed<E: Into<io::Error>>(verb: &str, path: &Path) -> impl FnOnce(E) -> VolumeFailure {
+    move |error| VolumeFailure::permanent(format!("failed to {verb} {}: {}", path.display(), error.into()))
+}

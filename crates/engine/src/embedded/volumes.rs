@@ -1,0 +1,344 @@
+//! In-memory volumes for the embedded engine. A volume's content is a list of writes, and each write counts as one
+//! file.
+//!
+//! As in Docker, creating a container creates its named volumes, and volumes survive a restart of the engine or its
+//! host.
+
+use super::backups::BackupStorage;
+use super::faults::EngineCall;
+use super::{EmbeddedEngine, State, summary};
+use crate::volumes::{no_such_volume, unsupported_reason};
+use crate::{
+    ContainerPhase, NewBackup, NewContainer, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser,
+    VolumeWork, Volumes,
+};
+use async_trait::async_trait;
+use model::{
+    BackupInfo, BackupPass, BackupRetention, ClusterId, CopyPass, Mount, MountKind, VolumeFailure, VolumeName,
+};
+use seams::BoxStream;
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// Simulated latency of each call.
+const LATENCY: Duration = Duration::from_millis(2);
+/// The free space that the engine reports unless a test sets it.
+const DEFAULT_FREE_BYTES: u64 = 100 << 30;
+/// The size limit for the encoded content of a transferred volume.
+const MAX_TRANSFER_BYTES: u64 = 256 << 20;
+
+/// All volumes, and the settings that tests can change.
+#[derive(Default)]
+pub(crate) struct VolumeTable {
+    by_name: BTreeMap<String, VolumeRecord>,
+    last_directory_id: u64,
+    free_bytes: Option<u64>,
+    transfer_time: Duration,
+    backups: BackupStorage,
+}
+
+struct VolumeRecord {
+    state: VolumeState,
+    directory: Directory,
+}
+
+#[derive(Clone)]
+struct Directory {
+    id: u64,
+    writes: Vec<String>,
+}
+
+// === impl VolumeTable ===
+
+impl VolumeTable {
+    /// Creates the named volumes of a new container, unless they exist.
+    pub(crate) fn create_for(&mut self, container: &NewContainer) {
+        for mount in container.spec.mounts.iter().filter(|m| m.kind == MountKind::Volume && !m.source.is_empty()) {
+            let has_options = !mount.volume_driver_opts.is_empty();
+            let unsupported = unsupported_reason(&mount.source, &mount.volume_driver, has_options);
+            self.create(&mount.source, VolumeState { labels: mount.volume_labels.clone(), unsupported });
+        }
+    }
+
+    fn create(&mut self, name: &str, state: VolumeState) -> &mut VolumeRecord {
+        self.by_name.entry(name.to_owned()).or_insert_with(|| {
+            self.last_directory_id += 1;
+            VolumeRecord { state, directory: Directory { id: self.last_directory_id, writes: Vec::new() } }
+        })
+    }
+
+    /// Returns the directory of a volume that can be moved and restored.
+    fn directory(&mut self, name: &VolumeName) -> Result<&mut Directory, VolumeFailure> {
+        let record = self.by_name.get_mut(name.as_str()).ok_or_else(|| no_such_volume(name))?;
+        match &record.state.unsupported {
+            Some(reason) => Err(VolumeFailure::permanent(reason)),
+            None => Ok(&mut record.directory),
+        }
+    }
+
+    /// Replaces a volume's content, and returns the number of bytes that differed.
+    fn replace(&mut self, name: &VolumeName, writes: Vec<String>) -> Result<u64, VolumeFailure> {
+        let free_bytes = self.free_bytes.unwrap_or(DEFAULT_FREE_BYTES);
+        let directory = self.directory(name)?;
+        let unchanged = directory.writes.iter().zip(&writes).take_while(|(old, new)| old == new).count();
+        let bytes = size(&writes[unchanged..]);
+        if bytes > free_bytes {
+            return Err(VolumeFailure::permanent(format!("failed to write to volume {name}: no space left on device")));
+        }
+        directory.writes = writes;
+        Ok(bytes)
+    }
+}
+
+fn size(writes: &[String]) -> u64 {
+    writes.iter().map(|write| write.len() as u64).sum()
+}
+
+/// Returns whether a container mounts a volume read-write, or `None` if it does not mount it.
+fn can_write(state: &State, container: &str, volume: &str) -> Option<bool> {
+    let is_of_volume = |mount: &&Mount| mount.kind == MountKind::Volume && mount.source == volume;
+    state.containers.created(container)?.spec.mounts.iter().filter(is_of_volume).map(|m| !m.read_only).max()
+}
+
+fn users(state: &State, volume: &VolumeName, now: Duration) -> Vec<VolumeUser> {
+    let containers = state.containers.all(now).into_iter().map(summary);
+    let user = |container: crate::ContainerSummary| {
+        Some(VolumeUser { can_write: can_write(state, &container.id, volume.as_str())?, container })
+    };
+    containers.filter_map(user).collect()
+}
+
+fn connection_failed(error: impl Into<io::Error>) -> VolumeFailure {
+    VolumeFailure::transient(format!("the connection for volume data failed: {}", error.into()))
+}
+
+// === impl EmbeddedEngine ===
+
+impl EmbeddedEngine {
+    /// Appends a write to a volume on behalf of a container. Returns `false`, without a change, unless the container is
+    /// running and mounts the volume read-write.
+    pub fn write_volume(&self, container: &str, volume: &str, write: &str) -> bool {
+        self.inner.with(|s, now| {
+            let is_running = s.containers.get(container, now).is_some_and(|c| c.phase == ContainerPhase::Running);
+            let is_allowed = is_running && can_write(s, container, volume) == Some(true);
+            let record = s.volumes.by_name.get_mut(volume).filter(|_| is_allowed);
+            record.map(|record| record.directory.writes.push(write.to_owned())).is_some()
+        })
+    }
+
+    /// Sets a volume's content and creates the volume if necessary, as a user could do manually.
+    pub fn put_volume(&self, volume: &str, writes: &[&str]) {
+        let writes = writes.iter().map(|write| (*write).to_owned()).collect();
+        self.inner.with(|s, _| s.volumes.create(volume, VolumeState::default()).directory.writes = writes);
+    }
+
+    /// Returns a volume's writes, oldest first, or `None` if it does not exist. Bypasses injected faults.
+    pub fn volume_content(&self, volume: &str) -> Option<Vec<String>> {
+        self.inner.with(|s, _| s.volumes.by_name.get(volume).map(|record| record.directory.writes.clone()))
+    }
+
+    /// Returns the names of all volumes, sorted. Bypasses injected faults.
+    pub fn volume_names(&self) -> Vec<String> {
+        self.inner.with(|s, _| s.volumes.by_name.keys().cloned().collect())
+    }
+
+    /// Sets the free space that the engine reports. A transfer or a restore of more bytes fails.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.inner.with(|s, _| s.volumes.free_bytes = Some(bytes));
+    }
+
+    /// Makes every later send, receive, backup and restore on this engine take this long.
+    pub fn set_transfer_time(&self, time: Duration) {
+        self.inner.with(|s, _| s.volumes.transfer_time = time);
+    }
+
+    /// Makes the engine use these backup repositories. By default, each engine has its own.
+    pub fn set_backup_storage(&self, storage: BackupStorage) {
+        self.inner.with(|s, _| s.volumes.backups = storage);
+    }
+
+    async fn volume_call<T>(
+        &self,
+        work: impl FnOnce(&mut VolumeTable) -> Result<T, VolumeFailure> + Send,
+    ) -> Result<T, VolumeFailure> {
+        self.call(EngineCall::Volume, LATENCY, |s, _| Ok(work(&mut s.volumes))).await?
+    }
+
+    /// Waits for the transfer time, and reports half of the progress before and half after it.
+    async fn simulate_transfer(&self, writes: &[String], work: &VolumeWork) {
+        work.set_done_bytes(size(writes) / 2);
+        tokio::time::sleep(self.inner.with(|s, _| s.volumes.transfer_time)).await;
+        work.set_done_bytes(size(writes));
+    }
+}
+
+#[async_trait]
+impl Volumes for EmbeddedEngine {
+    async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure> {
+        self.volume_call(|table| Ok(table.by_name.get(name.as_str()).map(|record| record.state.clone()))).await
+    }
+
+    async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| {
+            table.create(name.as_str(), VolumeState { labels: labels.clone(), unsupported: None });
+            Ok(())
+        })
+        .await
+    }
+
+    async fn volume_remove(&self, name: &VolumeName) -> Result<(), VolumeFailure> {
+        self.call(EngineCall::Volume, LATENCY, |s, now| {
+            if let Some(user) = users(s, name, now).first() {
+                let message = format!("remove {name}: volume is in use - [{}]", user.container.id);
+                return Err(crate::EngineError::Conflict(message));
+            }
+            s.volumes.by_name.remove(name.as_str());
+            Ok(())
+        })
+        .await
+        .map_err(VolumeFailure::from)
+    }
+
+    async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure> {
+        Ok(self.call(EngineCall::Volume, LATENCY, |s, now| Ok(users(s, name, now))).await?)
+    }
+
+    async fn volume_free_bytes(&self) -> Result<u64, VolumeFailure> {
+        self.volume_call(|table| Ok(table.free_bytes.unwrap_or(DEFAULT_FREE_BYTES))).await
+    }
+
+    async fn volume_measure(&self, name: &VolumeName, _: &VolumeWork) -> Result<VolumeSize, VolumeFailure> {
+        self.volume_call(|table| {
+            let writes = &table.by_name.get(name.as_str()).ok_or_else(|| no_such_volume(name))?.directory.writes;
+            Ok(VolumeSize { bytes: size(writes), files: writes.len() as u64 })
+        })
+        .await
+    }
+
+    async fn volume_directory(&self, name: &VolumeName) -> Result<Option<VolumeDirectory>, VolumeFailure> {
+        self.volume_call(|table| {
+            if !table.by_name.contains_key(name.as_str()) {
+                return Ok(None);
+            }
+            let directory = table.directory(name)?;
+            Ok(Some(VolumeDirectory { id: directory.id.to_string(), is_empty: directory.writes.is_empty() }))
+        })
+        .await
+    }
+
+    async fn volume_prepare_exchange(&self, staging: &VolumeName, _: &VolumeWork) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| table.directory(staging).map(drop)).await
+    }
+
+    async fn volume_exchange(
+        &self,
+        volume: &VolumeName,
+        staging: &VolumeName,
+        _: &VolumeWork,
+    ) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| {
+            let staged = table.directory(staging)?.clone();
+            let previous = std::mem::replace(table.directory(volume)?, staged);
+            *table.directory(staging)? = previous;
+            Ok(())
+        })
+        .await
+    }
+
+    async fn volume_finish_exchange(
+        &self,
+        volume: &VolumeName,
+        _staging: &VolumeName,
+        _: &VolumeWork,
+    ) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| table.directory(volume).map(drop)).await
+    }
+
+    /// Sends the length of the content and the content as JSON. The receiver responds with the number of bytes that
+    /// differed.
+    async fn volume_send(
+        &self,
+        name: &VolumeName,
+        _: CopyPass,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure> {
+        let writes = self.volume_call(|table| Ok(table.directory(name)?.writes.clone())).await?;
+        self.simulate_transfer(&writes, work).await;
+        let exchange = async {
+            let json = serde_json::to_vec(&writes)?;
+            stream.write_u64(json.len() as u64).await?;
+            stream.write_all(&json).await?;
+            stream.flush().await?;
+            stream.read_u64().await
+        };
+        exchange.await.map_err(connection_failed)
+    }
+
+    async fn volume_receive(
+        &self,
+        name: &VolumeName,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure> {
+        let length = stream.read_u64().await.map_err(connection_failed)?;
+        let mut json = Vec::new();
+        (&mut *stream).take(length.min(MAX_TRANSFER_BYTES)).read_to_end(&mut json).await.map_err(connection_failed)?;
+        let writes: Vec<String> = serde_json::from_slice(&json).map_err(connection_failed)?;
+        self.simulate_transfer(&writes, work).await;
+        let bytes = self.volume_call(|table| table.replace(name, writes)).await?;
+        stream.write_u64(bytes).await.map_err(connection_failed)?;
+        stream.flush().await.map_err(connection_failed)?;
+        Ok(bytes)
+    }
+
+    async fn volume_back_up(
+        &self,
+        access: RepositoryAccess<'_>,
+        backup: &NewBackup,
+        work: &VolumeWork,
+    ) -> Result<BackupInfo, VolumeFailure> {
+        let writes = self.volume_call(|table| Ok(table.directory(&backup.volume)?.writes.clone())).await?;
+        self.simulate_transfer(&writes, work).await;
+        let bytes = size(&writes);
+        self.volume_call(|table| {
+            if backup.pass == BackupPass::Stopped && table.directory(&backup.volume)?.writes != writes {
+                return Err(VolumeFailure::permanent("the volume changed during the backup"));
+            }
+            table.backups.add(access.repository, backup, writes, bytes)
+        })
+        .await
+    }
+
+    async fn volume_backups(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
+        self.volume_call(|table| table.backups.list(access.repository, name)).await
+    }
+
+    async fn volume_restore(
+        &self,
+        access: RepositoryAccess<'_>,
+        backup: &BackupInfo,
+        name: &VolumeName,
+        work: &VolumeWork,
+    ) -> Result<(), VolumeFailure> {
+        let writes = self.volume_call(|table| table.backups.read(access.repository, &backup.id)).await?;
+        self.simulate_transfer(&writes, work).await;
+        self.volume_call(|table| table.replace(name, writes).map(drop)).await
+    }
+
+    async fn volume_expire_backups(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+        swarm: &ClusterId,
+        retention: BackupRetention,
+    ) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| table.backups.expire(access.repository, name, swarm, retention)).await
+    }
+}

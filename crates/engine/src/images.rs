@@ -1,0 +1,37 @@
+//! The engine's images, and the space on the disks that hold them.
+
+use crate::EngineError;
+use async_trait::async_trait;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An image that the engine has.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ImageState {
+    /// The engine's ID, such as `sha256:…`.
+    pub id: String,
+    /// Its names: `repository:tag` and `repository@digest`.
+    pub references: BTreeSet<String>,
+}
+
+/// The space on one file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The used and the free bytes together.
+    pub total_bytes: u64,
+    /// The bytes that are available to unprivileged users.
+    pub free_bytes: u64,
+}
+
+/// The operations for cleaning up images.
+#[async_trait]
+pub trait Images {
+    /// Returns the image with this reference or ID, or `None` if the engine does not have it.
+    async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError>;
+    /// Returns the references of all images, by image ID.
+    async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError>;
+    /// Removes the listed references, without force. The engine deletes the image with its last reference, so a name
+    /// that was added meanwhile keeps it. Fails with [`EngineError::Conflict`] if a container uses the image.
+    async fn image_remove(&self, image: &ImageState) -> Result<(), EngineError>;
+    /// Measures the file systems that hold images and containers. Empty if this process cannot see them.
+    async fn disk_space(&self) -> Result<Vec<DiskSpace>, EngineError>;
+}

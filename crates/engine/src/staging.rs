@@ -1,0 +1,187 @@
+//! Replaces a volume's data without overwriting it. The rules are the same for every engine.
+//!
+//! New data goes to a staging volume. Activation exchanges the data directories of the two volumes in one atomic step.
+//! The ID of the staged directory shows whether that has happened, so every function here can be interrupted at any
+//! point and repeated. The caller must not run two of them concurrently for the same staging volume.
+
+use crate::volumes::{VolumeDirectory, VolumeWork, Volumes};
+use model::{StagingVolume, VolumeFailure, VolumeName};
+use std::collections::BTreeMap;
+
+/// The label of a staging volume. Its value is the name of the volume that the staged data is for.
+pub const STAGING_LABEL: &str = "com.swarmlite.staging-for";
+/// A staging volume stores the labels for the volume under this prefix, so that label filters do not match it.
+const VOLUME_LABEL_PREFIX: &str = "com.swarmlite.staging-label.";
+/// The space that must remain free after staging, in addition to [`MARGIN_PERCENT`].
+const MARGIN_BYTES: u64 = 64 << 20;
+/// The allowance for file system overhead and for growth during the copy, as a percentage of the data.
+const MARGIN_PERCENT: u64 = 5;
+
+/// The state after an activation or a cleanup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StagingOutcome {
+    /// Whether the volume has the staged data.
+    pub activated: bool,
+    /// Whether the staging volume remains, with the volume's previous data.
+    pub has_replaced_data: bool,
+}
+
+/// Returns the free space that [`stage`] requires for this much data.
+#[must_use]
+pub fn space_needed(bytes: u64) -> u64 {
+    bytes.saturating_add(MARGIN_BYTES + bytes / 100 * MARGIN_PERCENT)
+}
+
+/// Creates `staging` unless it exists. [`activate`] gives `volume` the `labels` if it has to create that volume.
+///
+/// # Errors
+/// Fails if the disk has no room for `required_bytes`, or if `volume` could not be activated later.
+pub async fn stage(
+    engine: &dyn Volumes,
+    volume: &VolumeName,
+    staging: &VolumeName,
+    labels: &BTreeMap<String, String>,
+    required_bytes: u64,
+    work: &VolumeWork,
+) -> Result<StagingVolume, VolumeFailure> {
+    // This fails for an existing volume whose directory cannot be exchanged.
+    engine.volume_directory(volume).await?;
+    let staging_exists = staging_directory(engine, volume, staging).await?.is_some();
+    let staged_bytes = if staging_exists { engine.volume_measure(staging, work).await?.bytes } else { 0 };
+    let needed = space_needed(required_bytes) - staged_bytes.min(required_bytes);
+    let free = engine.volume_free_bytes().await?;
+    if free < needed {
+        return Err(VolumeFailure::permanent(format!(
+            "not enough disk space for volume {volume}: it needs {} MiB including a safety margin, but {} MiB are \
+             free; free up space or choose another node",
+            needed.div_ceil(1 << 20),
+            free >> 20
+        )));
+    }
+    let labels = labels.iter().map(|(key, value)| (format!("{VOLUME_LABEL_PREFIX}{key}"), value.clone()));
+    let labels = labels.chain([(STAGING_LABEL.to_owned(), volume.to_string())]).collect();
+    engine.volume_create(staging, &labels).await?;
+    engine.volume_prepare_exchange(staging, work).await?;
+    let directory = engine.volume_directory(staging).await?.ok_or_else(|| staged_data_is_gone(staging))?;
+    Ok(StagingVolume { name: staging.clone(), directory_id: directory.id })
+}
+
+/// Checks that a staging volume may be written to.
+///
+/// # Errors
+/// Fails if it no longer has the directory that [`stage`] returned, for example because it was activated.
+pub async fn verify(engine: &dyn Volumes, staging: &StagingVolume) -> Result<(), VolumeFailure> {
+    match engine.volume_directory(&staging.name).await? {
+        Some(directory) if directory.id == staging.directory_id => Ok(()),
+        _ => Err(staged_data_is_gone(&staging.name)),
+    }
+}
+
+/// Gives `volume` the staged data, unless it already has it. Creates `volume` if necessary, and removes the staging
+/// volume if it is then empty.
+///
+/// # Errors
+/// Fails if a running container mounts either volume, or if the staged data is gone.
+pub async fn activate(
+    engine: &dyn Volumes,
+    volume: &VolumeName,
+    staging: &StagingVolume,
+    work: &VolumeWork,
+) -> Result<StagingOutcome, VolumeFailure> {
+    let current = engine.volume_directory(volume).await?;
+    if current.as_ref().is_none_or(|directory| directory.id != staging.directory_id) {
+        verify(engine, staging).await?;
+        // A running container would keep using the directory that it mounted before the exchange.
+        for name in [&staging.name, volume] {
+            if let Some(user) = engine.volume_users(name).await?.iter().find(|user| user.is_running()) {
+                return Err(VolumeFailure::permanent(format!(
+                    "cannot replace the data of volume {volume}: the running container {} mounts {name}; stop the \
+                     container and try again",
+                    user.container.name
+                )));
+            }
+        }
+        if current.is_none() {
+            let stored = engine.volume(&staging.name).await?.ok_or_else(|| staged_data_is_gone(&staging.name))?.labels;
+            let labels = stored.into_iter().filter_map(|(k, v)| Some((k.strip_prefix(VOLUME_LABEL_PREFIX)?.into(), v)));
+            engine.volume_create(volume, &labels.collect()).await?;
+        }
+        engine.volume_exchange(volume, &staging.name, work).await?;
+    }
+    finish_activation(engine, volume, &staging.name, work).await
+}
+
+/// Removes a staging volume, unless it holds data that an activation replaced. `directory_id` is `None` only if no
+/// activation was attempted.
+///
+/// # Errors
+/// Fails if `staging` is not a staging volume for `volume`, or if the engine cannot remove it.
+pub async fn discard(
+    engine: &dyn Volumes,
+    volume: &VolumeName,
+    staging: &VolumeName,
+    directory_id: Option<&str>,
+    work: &VolumeWork,
+) -> Result<StagingOutcome, VolumeFailure> {
+    // An activation cannot have happened if the volume's directory cannot be exchanged.
+    if let Some(id) = directory_id
+        && engine.volume(volume).await?.is_some_and(|state| state.unsupported.is_none())
+        && engine.volume_directory(volume).await?.is_some_and(|directory| directory.id == id)
+    {
+        return finish_activation(engine, volume, staging, work).await;
+    }
+    let has_replaced_data = remove_unless_replaced(engine, volume, staging, directory_id).await?;
+    Ok(StagingOutcome { activated: false, has_replaced_data })
+}
+
+async fn finish_activation(
+    engine: &dyn Volumes,
+    volume: &VolumeName,
+    staging: &VolumeName,
+    work: &VolumeWork,
+) -> Result<StagingOutcome, VolumeFailure> {
+    // Make the exchange durable before removing the staging volume. If a power failure undid the exchange but not the
+    // removal, the staged data would be lost.
+    engine.volume_finish_exchange(volume, staging, work).await?;
+    let previous = staging_directory(engine, volume, staging).await?;
+    if previous.as_ref().is_some_and(|directory| directory.is_empty) {
+        engine.volume_remove(staging).await?;
+    }
+    Ok(StagingOutcome { activated: true, has_replaced_data: previous.is_some_and(|directory| !directory.is_empty) })
+}
+
+/// Removes a staging volume, unless it holds data other than the staged data. Returns true if it remains.
+async fn remove_unless_replaced(
+    engine: &dyn Volumes,
+    volume: &VolumeName,
+    staging: &VolumeName,
+    staged_id: Option<&str>,
+) -> Result<bool, VolumeFailure> {
+    let Some(directory) = staging_directory(engine, volume, staging).await? else { return Ok(false) };
+    let is_replaced_data = !directory.is_empty && staged_id.is_some_and(|id| id != directory.id);
+    if !is_replaced_data {
+        engine.volume_remove(staging).await?;
+    }
+    Ok(is_replaced_data)
+}
+
+/// Returns the directory of a staging volume if it exists. Fails if a user's volume has that name.
+async fn staging_directory(
+    engine: &dyn Volumes,
+    volume: &VolumeName,
+    staging: &VolumeName,
+) -> Result<Option<VolumeDirectory>, VolumeFailure> {
+    let Some(state) = engine.volume(staging).await? else { return Ok(None) };
+    if state.labels.get(STAGING_LABEL).map(String::as_str) != Some(volume.as_str()) {
+        return Err(VolumeFailure::permanent(format!(
+            "volume {staging} exists but is not a staging volume for {volume}; start the operation again"
+        )));
+    }
+    engine.volume_directory(staging).await
+}
+
+fn staged_data_is_gone(staging: &VolumeName) -> VolumeFailure {
+    VolumeFailure::permanent(format!(
+        "the staging volume {staging} was removed or no longer holds the staged data; start the operation again"
+    ))
+}

@@ -1,0 +1,249 @@
+//! The engine operations on named volumes and their data. [`crate::staging`] combines them to replace a volume's data.
+
+use crate::{ContainerPhase, ContainerSummary, EngineError};
+use async_trait::async_trait;
+use model::{
+    BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Timestamp, VolumeFailure,
+    VolumeName,
+};
+use seams::BoxStream;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The properties of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct VolumeState {
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// The reason why it cannot be moved or restored.
+    pub unsupported: Option<String>,
+}
+
+/// The directory that currently holds a volume's data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeDirectory {
+    /// Identifies the directory, even after it was exchanged with another one or the host was restarted.
+    pub id: String,
+    /// Whether it has no entries.
+    pub is_empty: bool,
+}
+
+/// The amount of data in a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct VolumeSize {
+    /// The number of bytes.
+    pub bytes: u64,
+    /// The number of files, directories and links.
+    pub files: u64,
+}
+
+/// A container that mounts a volume.
+#[derive(Debug, Clone, PartialEq)]
+pub struct VolumeUser {
+    /// The container, which may not be running.
+    pub container: ContainerSummary,
+    /// Whether it mounts the volume read-write.
+    pub can_write: bool,
+}
+
+/// A backup repository, and the place where this node caches its metadata.
+#[derive(Debug, Clone, Copy)]
+pub struct RepositoryAccess<'a> {
+    /// The location and the credentials.
+    pub repository: &'a BackupRepository,
+    /// A directory on this node. It is created if necessary.
+    pub cache_dir: &'a Path,
+}
+
+/// A backup to be taken.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewBackup {
+    /// The volume.
+    pub volume: VolumeName,
+    /// The swarm that the backup is labeled with.
+    pub swarm: ClusterId,
+    /// The time that the backup is labeled with.
+    pub time: Timestamp,
+    /// The kind of backup.
+    pub pass: BackupPass,
+    /// Whether to create the repository if it does not exist.
+    pub create_repository: bool,
+}
+
+/// Tracks the work of one request. Clones share their state.
+///
+/// Dropping the future of a call cancels the call, but its thread needs a moment to stop. The thread keeps a clone of
+/// this value until then, so the guard is released only when nothing touches the volume any more.
+#[derive(Clone)]
+pub struct VolumeWork {
+    done_bytes: Arc<AtomicU64>,
+    _guard: Arc<dyn Send + Sync>,
+}
+
+/// Engine operations on named volumes. A call that needs a volume fails if the volume does not exist.
+#[async_trait]
+pub trait Volumes: Send + Sync + 'static {
+    /// Returns a volume's properties, or `None` if it does not exist.
+    async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure>;
+    /// Creates an empty local volume. Succeeds without a change if it exists.
+    async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure>;
+    /// Removes a volume that no container mounts. Succeeds if it does not exist.
+    async fn volume_remove(&self, name: &VolumeName) -> Result<(), VolumeFailure>;
+    /// Lists all containers that mount a volume, including stopped and standalone ones.
+    async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure>;
+    /// Returns the free space on the disk that holds the volumes.
+    async fn volume_free_bytes(&self) -> Result<u64, VolumeFailure>;
+    /// Measures a volume, which takes time in proportion to its number of files. The size is 0 if its data is not in a
+    /// directory of this node.
+    async fn volume_measure(&self, name: &VolumeName, work: &VolumeWork) -> Result<VolumeSize, VolumeFailure>;
+    /// Returns a volume's data directory, or `None` if the volume does not exist. Fails for a volume whose directory
+    /// cannot be exchanged.
+    async fn volume_directory(&self, name: &VolumeName) -> Result<Option<VolumeDirectory>, VolumeFailure>;
+    /// Checks that the file system of a new staging volume supports [`Volumes::volume_exchange`], and makes the
+    /// volume's directory durable.
+    async fn volume_prepare_exchange(&self, staging: &VolumeName, work: &VolumeWork) -> Result<(), VolumeFailure>;
+    /// Atomically exchanges the data directories of two volumes.
+    async fn volume_exchange(
+        &self,
+        volume: &VolumeName,
+        staging: &VolumeName,
+        work: &VolumeWork,
+    ) -> Result<(), VolumeFailure>;
+    /// Makes an exchange durable, and deletes what [`Volumes::volume_receive`] stored for later passes. The staging
+    /// volume may have been removed.
+    async fn volume_finish_exchange(
+        &self,
+        volume: &VolumeName,
+        staging: &VolumeName,
+        work: &VolumeWork,
+    ) -> Result<(), VolumeFailure>;
+    /// Sends a volume to a peer that calls [`Volumes::volume_receive`]. Returns the number of bytes that differed.
+    async fn volume_send(
+        &self,
+        name: &VolumeName,
+        pass: CopyPass,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure>;
+    /// Makes a volume equal to the peer's, durably. Returns the number of bytes that differed.
+    async fn volume_receive(
+        &self,
+        name: &VolumeName,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure>;
+    /// Backs up a volume. A [`BackupPass::Stopped`] backup fails and is not listed if the volume changes meanwhile.
+    async fn volume_back_up(
+        &self,
+        access: RepositoryAccess<'_>,
+        backup: &NewBackup,
+        work: &VolumeWork,
+    ) -> Result<BackupInfo, VolumeFailure>;
+    /// Lists the restorable backups of a volume from any swarm, oldest first. The volume need not exist.
+    async fn volume_backups(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+    ) -> Result<Vec<BackupInfo>, VolumeFailure>;
+    /// Replaces a volume's content with a backup, durably.
+    async fn volume_restore(
+        &self,
+        access: RepositoryAccess<'_>,
+        backup: &BackupInfo,
+        name: &VolumeName,
+        work: &VolumeWork,
+    ) -> Result<(), VolumeFailure>;
+    /// Deletes one swarm's preliminary backups of a volume, and those that `retention` does not keep.
+    async fn volume_expire_backups(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+        swarm: &ClusterId,
+        retention: BackupRetention,
+    ) -> Result<(), VolumeFailure>;
+}
+
+/// Accepts only the characters that Docker allows in a local volume's name, because names become parts of URLs, paths
+/// and backup tags.
+///
+/// # Errors
+/// Fails for any other name.
+pub fn check_volume_name(name: &VolumeName) -> Result<(), VolumeFailure> {
+    let text = name.as_str();
+    let is_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b));
+    if is_valid {
+        return Ok(());
+    }
+    Err(VolumeFailure::permanent(format!(
+        "invalid volume name {text:?}: it must start with a letter or digit, and may contain only letters, digits, \
+         `_`, `.` and `-`"
+    )))
+}
+
+/// Returns the error for a volume that must exist but does not.
+pub(crate) fn no_such_volume(name: &VolumeName) -> VolumeFailure {
+    VolumeFailure::permanent(format!(
+        "volume {name} does not exist in the node's engine; if it was removed, restore it from a backup"
+    ))
+}
+
+/// Returns the reason why a volume with this driver cannot be moved or restored. It omits the options, which may
+/// contain a password.
+pub(crate) fn unsupported_reason(name: &str, driver: &str, has_options: bool) -> Option<String> {
+    if !matches!(driver, "" | "local") {
+        Some(format!("volume {name} uses the driver {driver}, but only volumes of the local driver are supported"))
+    } else if has_options {
+        Some(format!("volume {name} has driver options, so it cannot be moved or restored; copy its data manually"))
+    } else {
+        None
+    }
+}
+
+// === impl VolumeUser ===
+
+impl VolumeUser {
+    /// Returns true if the container is running, paused or restarting.
+    pub fn is_running(&self) -> bool {
+        self.container.phase == ContainerPhase::Running
+    }
+}
+
+// === impl VolumeWork ===
+
+impl VolumeWork {
+    /// Returns a tracker that counts progress in `done_bytes`, and drops `guard` when all work has ended.
+    pub fn new(done_bytes: Arc<AtomicU64>, guard: impl Send + Sync + 'static) -> VolumeWork {
+        VolumeWork { done_bytes, _guard: Arc::new(guard) }
+    }
+
+    /// Returns the number of bytes processed so far.
+    pub fn done_bytes(&self) -> u64 {
+        self.done_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn counter(&self) -> &AtomicU64 {
+        &self.done_bytes
+    }
+
+    pub(crate) fn set_done_bytes(&self, bytes: u64) {
+        self.done_bytes.store(bytes, Ordering::Relaxed);
+    }
+}
+
+impl Default for VolumeWork {
+    fn default() -> Self {
+        VolumeWork::new(Arc::default(), ())
+    }
+}
+
+// === impl EngineError ===
+
+impl From<EngineError> for VolumeFailure {
+    fn from(error: EngineError) -> VolumeFailure {
+        let retryable = error.is_unavailable() || matches!(error, EngineError::Busy(_) | EngineError::Failed(_));
+        VolumeFailure { message: error.to_string(), retryable }
+    }
+}

@@ -1,0 +1,101 @@
+//! S38 and S39: moves, backups and restores of volumes exclude tasks and each other.
+
+use crate::Violation;
+use model::{
+    Availability, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, Task, VolumeOperation,
+};
+use std::collections::BTreeSet;
+use store::{Commit, Delta, Object, Snapshot};
+
+pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
+    for delta in &commit.deltas {
+        match &delta.after {
+            Some(Object::Task(task)) => check_not_held(before, task, after, out),
+            Some(Object::VolumeOperation(operation)) => check_exclusive(operation, after, out),
+            _ => {}
+        }
+        if let Some(operation) = succeeded(delta).filter(|operation| operation.kind == OperationKind::Move) {
+            check_source_stopped(before, operation, out);
+        }
+    }
+}
+
+/// Returns the operation whose success this change records.
+pub(crate) fn succeeded(delta: &Delta) -> Option<&VolumeOperation> {
+    let Some(Object::VolumeOperation(operation)) = &delta.after else { return None };
+    let was_decided = matches!(&delta.before, Some(Object::VolumeOperation(old)) if old.outcome.is_some());
+    (!was_decided && operation.outcome == Some(OperationOutcome::Succeeded)).then_some(operation)
+}
+
+/// S38: no task is assigned or told to run on a node where an operation holds one of its volumes.
+// Promise: S38
+fn check_not_held(before: &Snapshot, task: &Task, after: &Snapshot, out: &mut Vec<Violation>) {
+    let Some(node) = task.node_id.as_ref().filter(|_| task.should_run()) else { return };
+    if before.task(&task.id).is_some_and(|old| old.node_id.is_some() && old.desired == task.desired) {
+        return;
+    }
+    for mount in task.local_mounts() {
+        if let Some(operation) = after.operations_of(&mount.name).find(|o| o.holds_tasks() && involves(o, node)) {
+            let (task, volume, operation) = (&task.id, &mount.name, &operation.id);
+            let message =
+                format!("task {task} was assigned or started while operation {operation} holds volume {volume}");
+            out.push(Violation::new("S38", message));
+        }
+    }
+}
+
+fn involves(operation: &VolumeOperation, node: &NodeId) -> bool {
+    let removes =
+        matches!(&operation.kind, OperationKind::Remove { copies, .. } if copies.iter().any(|c| c.0 == *node));
+    removes || operation.source.iter().chain(&operation.target).any(|involved| involved == node)
+}
+
+/// S38: a move succeeds only after every task that mounts its volumes on the source has ended.
+// Promise: S38
+fn check_source_stopped(before: &Snapshot, operation: &VolumeOperation, out: &mut Vec<Violation>) {
+    let tasks = operation.volumes.keys().flat_map(|volume| before.tasks_mounting(volume));
+    for task in tasks.filter(|task| task.node_id == operation.source && !task.status.state.is_terminal()) {
+        let message =
+            format!("move {} succeeded while task {} was {} on the source", operation.id, task.id, task.status.state);
+        out.push(Violation::new("S38", message));
+    }
+}
+
+/// S39: a volume has at most one operation in progress.
+// Promise: S39
+fn check_exclusive(operation: &VolumeOperation, after: &Snapshot, out: &mut Vec<Violation>) {
+    for volume in operation.volumes.keys() {
+        let count = after.operations_of(volume).filter(|other| other.is_in_progress()).count();
+        if count > 1 {
+            out.push(Violation::new("S39", format!("volume {volume} has {count} operations in progress")));
+        }
+    }
+}
+
+/// Returns true if the task may run on this drained node: a volume that pins it is being moved away, or a drain
+/// would move its volumes and another node is active. Whether that node has room for the task is not checked.
+pub(crate) fn may_await_move(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
+    let Some(service) = snapshot.service(&task.service_id) else { return false };
+    let can_move = keeps_data(snapshot, service, task.slot)
+        && snapshot.nodes().any(|other| other.spec.availability == Availability::Active);
+    let is_leaving = |o: &VolumeOperation| o.is_in_progress() && o.source.as_ref() == Some(&node.id);
+    let mut pinned = task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode));
+    node.status.state != NodeState::Down
+        && pinned.any(|mount| can_move || snapshot.operations_of(&mount.name).any(|o| is_leaving(o)))
+}
+
+/// Returns true if the service, or one that is linked to it through shared volumes, must not start without its data.
+fn keeps_data(snapshot: &Snapshot, service: &Service, slot: u64) -> bool {
+    let (mut pending, mut seen) = (vec![service], BTreeSet::from([&service.id]));
+    while let Some(service) = pending.pop() {
+        if OnNodeLoss::of(&service.spec, snapshot.cluster().map(AsRef::as_ref)) != OnNodeLoss::StartEmpty {
+            return true;
+        }
+        for mount in service.local_mounts(slot) {
+            let shares = |other: &&Service| other.local_mounts(slot).any(|own| own.name == mount.name);
+            pending
+                .extend(snapshot.services().map(AsRef::as_ref).filter(shares).filter(|other| seen.insert(&other.id)));
+        }
+    }
+    false
+}

@@ -1,0 +1,104 @@
+//! Backups of volumes and of the swarm's state: the repository, the settings and the recorded results.
+
+use crate::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// A restic repository and the credentials for it. It is never stored, and `Debug` omits the credentials.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRepository {
+    /// The location in restic's syntax: `s3:…`, `sftp:…` or an absolute path.
+    pub location: String,
+    /// The repository's password.
+    pub password: String,
+    /// The backend's environment variables, such as `AWS_ACCESS_KEY_ID`. Only known names are allowed.
+    pub environment: BTreeMap<String, String>,
+    /// The private key for SFTP, in OpenSSH's format.
+    pub ssh_key: Option<String>,
+    /// The SFTP server's lines for a `known_hosts` file.
+    pub ssh_known_hosts: Option<String>,
+    /// The PEM certificate of a private CA that signed the S3 server's certificate.
+    pub ca_certificate: Option<String>,
+}
+
+/// The way to get a consistent backup of a volume that is in use.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum BackupMethod {
+    /// Uploads while the tasks run, stops them, uploads the changes, and starts them again.
+    #[default]
+    Stop,
+    /// Runs a command in a task's container, and then copies the volume while the task runs.
+    Command {
+        /// The service whose task runs the command.
+        service: crate::ServiceName,
+        /// The argument for `sh -c`.
+        command: String,
+    },
+    /// Copies the volume while the tasks run.
+    Live,
+}
+
+/// The number of backups to keep for each period, as in `restic forget`. If all are 0, every backup is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct BackupRetention {
+    /// The number of most recent backups.
+    pub last: u32,
+    /// The number of hours for which to keep the last backup.
+    pub hourly: u32,
+    /// The number of days for which to keep the last backup.
+    pub daily: u32,
+    /// The number of weeks for which to keep the last backup.
+    pub weekly: u32,
+    /// The number of months for which to keep the last backup.
+    pub monthly: u32,
+    /// The number of years for which to keep the last backup.
+    pub yearly: u32,
+}
+
+/// One backup in the repository. restic calls it a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupInfo {
+    /// restic's snapshot ID.
+    pub id: String,
+    /// The time at which the backup was taken.
+    pub time: Timestamp,
+    /// The ID of the swarm that took the backup.
+    pub swarm: String,
+    /// The size of the data in bytes, if it is known.
+    pub bytes: Option<u64>,
+}
+
+/// The results of the backups of one volume, or of the swarm's state.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct BackupStatus {
+    /// The last successful backup.
+    pub last_success: Option<BackupInfo>,
+    /// The location of the repository that has `last_success`.
+    pub repository: String,
+    /// The time and the error of the last backup, if it failed.
+    pub last_failure: Option<(Timestamp, String)>,
+    /// The schedule and time zone that `scheduled_until` refers to. Empty without a schedule.
+    pub schedule: String,
+    /// The time at which that schedule took effect.
+    pub scheduled_since: Timestamp,
+    /// A backup was started for every scheduled time up to this one.
+    pub scheduled_until: Timestamp,
+}
+
+// === impl BackupRepository ===
+
+impl fmt::Debug for BackupRepository {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupRepository").field("location", &self.location).finish_non_exhaustive()
+    }
+}
+
+// === impl BackupStatus ===
+
+impl BackupStatus {
+    /// Returns true if no backup was ever scheduled or attempted.
+    pub fn is_empty(&self) -> bool {
+        *self == BackupStatus::default()
+    }
+}

@@ -1,0 +1,210 @@
+//! Moves, backups and restores of volumes. Each is a stored object, so a new leader resumes it at its current phase.
+
+use crate::{BackupInfo, BackupMethod, Meta, NodeId, Timestamp, VolumeName, VolumeOperationId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A move, backup, restore or removal. A volume has at most one unfinished operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeOperation {
+    /// The operation's ID.
+    pub id: VolumeOperationId,
+    /// Version and timestamps.
+    pub meta: Meta,
+    /// The work to do.
+    pub kind: OperationKind,
+    /// The cause of the operation.
+    pub trigger: OperationTrigger,
+    /// The volumes, each with its progress. Volumes that one task mounts together are handled together. Empty for a
+    /// backup of the swarm's state.
+    pub volumes: BTreeMap<VolumeName, OperationVolume>,
+    /// The node that had the current copies when the operation started. `None` for a backup of the swarm's state, for a
+    /// removal, and for a restore of a volume that the swarm has no record of.
+    pub source: Option<NodeId>,
+    /// The node that receives the data of a move or a restore. For a restore, it can be the source.
+    pub target: Option<NodeId>,
+    /// The current phase.
+    pub phase: OperationPhase,
+    /// The time at which the current phase began.
+    pub phase_since: Timestamp,
+    /// The number of completed live copy passes.
+    pub live_passes: u32,
+    /// The number of consecutive failed attempts in the current phase.
+    pub failures: u32,
+    /// The time and the error of the last failed attempt in the current phase.
+    pub last_failure: Option<(Timestamp, String)>,
+    /// The time at which the operation began to stop tasks.
+    pub stopped_at: Option<Timestamp>,
+    /// The time at which the operation allowed tasks to start again.
+    pub released_at: Option<Timestamp>,
+    /// The result. It is decided before the cleanup, so it is set in [`OperationPhase::CleaningUp`] and afterward.
+    pub outcome: Option<OperationOutcome>,
+}
+
+/// The work of a [`VolumeOperation`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperationKind {
+    /// Copies the volumes from the source to the target, and makes the target's copies the current ones.
+    Move,
+    /// Backs up the volumes on the source.
+    Backup(BackupMethod),
+    /// Restores the volumes on the target, and makes the restored copies the current ones.
+    Restore {
+        /// Selects the newest backup that was taken at or before this time. `None` selects the newest backup.
+        at: Option<Timestamp>,
+    },
+    /// Backs up the swarm's own state from the leader.
+    StateBackup,
+    /// Deletes copies of one volume. As an operation, it cannot overlap with a move that makes one of them current.
+    Remove {
+        /// Each copy's node, and its name in that node's engine.
+        copies: Vec<(NodeId, VolumeName)>,
+        /// Whether the current copies are among them. If so, no task may start with the volume meanwhile.
+        includes_current: bool,
+    },
+}
+
+/// The cause of a [`VolumeOperation`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperationTrigger {
+    /// An API request.
+    User,
+    /// The source node was drained.
+    Drain,
+    /// A backup schedule.
+    Schedule,
+    /// The source node was lost, and the services have the policy [`crate::OnNodeLoss::Restore`].
+    NodeLoss,
+}
+
+/// The phases of a [`VolumeOperation`], in order. An operation skips the phases that its kind does not need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum OperationPhase {
+    /// Waiting for other operations, because only a few run at a time.
+    Queued,
+    /// Checking disk space, pulling images and creating staging volumes, or running a backup's command.
+    Preparing,
+    /// Copying data while the tasks run.
+    Copying,
+    /// Waiting until the source reports that the tasks have stopped.
+    Stopping,
+    /// Copying and verifying the remaining changes while the tasks are stopped.
+    Finalizing,
+    /// Exchanging the staged data with the volumes on the target. The commit that ends this phase makes the target's
+    /// copies the current ones.
+    Activating,
+    /// Deleting the copies that a removal names.
+    Removing,
+    /// Removing staging volumes and expired backups. The tasks can run again.
+    CleaningUp,
+    /// The operation has ended.
+    Finished,
+}
+
+/// The result of a [`VolumeOperation`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperationOutcome {
+    /// The operation succeeded.
+    Succeeded,
+    /// The operation failed for this reason. The current copies are unchanged.
+    Failed(String),
+    /// A user canceled the operation, or its cause went away. The current copies are unchanged.
+    Canceled,
+}
+
+/// The progress of one volume in a [`VolumeOperation`].
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct OperationVolume {
+    /// The size of the data in bytes, once it is known.
+    pub bytes: Option<u64>,
+    /// The number of bytes that all completed passes have transferred.
+    pub transferred_bytes: u64,
+    /// The staging volume on the target, once it exists.
+    pub staging: Option<StagingVolume>,
+    /// The backup that the operation created, or that it restores.
+    pub backup: Option<BackupInfo>,
+}
+
+/// A temporary volume that receives the data of a move or a restore.
+///
+/// Activation exchanges its data directory with that of the real volume. If the real volume was not empty, the staging
+/// volume then holds the previous data, and stays as a [`crate::ReplacedCopy`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StagingVolume {
+    /// The name in the target's engine.
+    pub name: VolumeName,
+    /// Identifies the directory with the staged data, wherever it is. A node uses it to detect that the exchange has
+    /// already happened, which makes activation idempotent and stops a delayed request from overwriting other data.
+    pub directory_id: String,
+}
+
+// === impl VolumeOperation ===
+
+impl VolumeOperation {
+    /// Returns true if no task may run with the operation's volumes.
+    pub fn holds_tasks(&self) -> bool {
+        match self.kind {
+            OperationKind::Remove { includes_current, .. } => includes_current && self.is_in_progress(),
+            _ => (OperationPhase::Stopping..=OperationPhase::Activating).contains(&self.phase),
+        }
+    }
+
+    /// Returns true until the outcome is decided.
+    pub fn is_in_progress(&self) -> bool {
+        self.outcome.is_none()
+    }
+
+    /// Returns how long the operation kept tasks from running, once it has released them.
+    pub fn hold_duration(&self) -> Option<Duration> {
+        Some(self.released_at?.since(self.stopped_at?))
+    }
+}
+
+// === impl OperationKind ===
+
+impl OperationKind {
+    /// The name that the API and messages use.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            OperationKind::Move => "move",
+            OperationKind::Backup(_) => "backup",
+            OperationKind::Restore { .. } => "restore",
+            OperationKind::StateBackup => "state-backup",
+            OperationKind::Remove { .. } => "remove",
+        }
+    }
+}
+
+// === impl OperationTrigger ===
+
+impl OperationTrigger {
+    /// The name that the API and messages use.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            OperationTrigger::User => "user",
+            OperationTrigger::Drain => "drain",
+            OperationTrigger::Schedule => "schedule",
+            OperationTrigger::NodeLoss => "node-loss",
+        }
+    }
+}
+
+// === impl OperationPhase ===
+
+impl OperationPhase {
+    /// The name that the API and messages use.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            OperationPhase::Queued => "queued",
+            OperationPhase::Preparing => "preparing",
+            OperationPhase::Copying => "copying",
+            OperationPhase::Stopping => "stopping",
+            OperationPhase::Finalizing => "finalizing",
+            OperationPhase::Activating => "activating",
+            OperationPhase::Removing => "removing",
+            OperationPhase::CleaningUp => "cleaning-up",
+            OperationPhase::Finished => "finished",
+        }
+    }
+}

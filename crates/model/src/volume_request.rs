@@ -1,0 +1,274 @@
+//! The requests that a manager sends to a node about its volumes, and the node's responses.
+//!
+//! Every request is idempotent, because a new leader repeats the requests of the current phase. A node abandons a
+//! request when the manager disconnects.
+
+use crate::{
+    BackupInfo, BackupRepository, BackupRetention, ClusterId, RegistryAuth, StagingVolume, TaskId, Timestamp,
+    VolumeName, VolumeOperationId,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// A request to a node, with the information that lets the node reject an outdated one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeCall {
+    /// The operation that the request belongs to. `None` for a request that is not part of an operation.
+    pub fence: Option<OperationFence>,
+    /// The request.
+    pub request: VolumeRequest,
+}
+
+/// Orders the requests of one operation. A node runs one of them at a time: it cancels a running request for a newer
+/// one, and rejects a request whose version is lower than one that it has seen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OperationFence {
+    /// The operation.
+    pub operation: VolumeOperationId,
+    /// The version of the stored operation from which the manager derived the request.
+    pub version: u64,
+}
+
+/// A request about a node's volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeRequest {
+    /// Returns [`VolumeResponse::Usage`].
+    Inspect {
+        /// The volumes to measure. With none, the response has only the free space.
+        volumes: Vec<VolumeName>,
+        /// Whether a size that was measured in the last few minutes is good enough.
+        allow_cached: bool,
+    },
+    /// Returns the [`VolumeResponse::Progress`] of the request that the node is running for an operation.
+    Progress {
+        /// The operation.
+        operation: VolumeOperationId,
+    },
+    /// Pulls images, so that tasks start quickly after a move. Returns [`VolumeResponse::Done`].
+    Pull {
+        /// Each image with its registry credentials.
+        images: Vec<(String, Option<RegistryAuth>)>,
+    },
+    /// Creates a staging volume unless it exists. Returns [`VolumeResponse::Staged`].
+    Stage {
+        /// The volume that the staged data will replace.
+        volume: VolumeName,
+        /// The name of the staging volume.
+        staging: VolumeName,
+        /// The labels for `volume`, which the node creates if it does not exist.
+        labels: BTreeMap<String, String>,
+        /// The request fails unless the disk has room for this many bytes.
+        required_bytes: u64,
+    },
+    /// Sends a volume to the node that runs the matching [`VolumeRequest::Receive`]. Returns
+    /// [`VolumeResponse::Transferred`].
+    Send {
+        /// The volume.
+        volume: VolumeName,
+        /// The kind of pass.
+        pass: CopyPass,
+        /// The data connection.
+        channel: DataChannel,
+    },
+    /// Makes a staging volume equal to the sender's volume. Returns [`VolumeResponse::Transferred`] once the data is on
+    /// disk.
+    Receive {
+        /// The staging volume.
+        staging: StagingVolume,
+        /// The data connection.
+        channel: DataChannel,
+    },
+    /// Atomically exchanges the staged data with the volume's data, unless that has already happened. Removes the
+    /// staging volume if it is then empty. Returns [`VolumeResponse::Staging`].
+    Activate {
+        /// The volume. No running container may mount it.
+        volume: VolumeName,
+        /// The staging volume.
+        staging: StagingVolume,
+    },
+    /// Removes a staging volume, unless it holds data that an activation replaced. Returns [`VolumeResponse::Staging`].
+    Discard {
+        /// The volume that the staged data would have replaced.
+        volume: VolumeName,
+        /// The name of the staging volume.
+        staging: VolumeName,
+        /// [`StagingVolume::directory_id`]. `None` if it was never stored, in which case no activation has happened.
+        directory_id: Option<String>,
+    },
+    /// Removes a volume that no running container mounts. Succeeds if it does not exist. Returns
+    /// [`VolumeResponse::Done`].
+    Remove {
+        /// The volume.
+        volume: VolumeName,
+    },
+    /// Runs a shell command in a task's container, and fails unless it exits with 0. Returns [`VolumeResponse::Done`].
+    RunCommand {
+        /// The task.
+        task: TaskId,
+        /// The argument for `sh -c`.
+        command: String,
+    },
+    /// Backs up a volume. Returns [`VolumeResponse::BackedUp`].
+    Backup {
+        /// The volume.
+        volume: VolumeName,
+        /// The repository.
+        repository: BackupRepository,
+        /// The swarm that the backup is labeled with.
+        swarm: ClusterId,
+        /// The kind of backup.
+        pass: BackupPass,
+        /// The time that the backup is labeled with. It is the same for all volumes of an operation.
+        time: Timestamp,
+        /// Whether to create the repository if it does not exist.
+        create_repository: bool,
+    },
+    /// Lists the restorable backups of a volume from any swarm, oldest first. Returns [`VolumeResponse::Backups`].
+    ListBackups {
+        /// The volume.
+        volume: VolumeName,
+        /// The repository.
+        repository: BackupRepository,
+    },
+    /// Replaces the content of a staging volume with a backup. Returns [`VolumeResponse::Transferred`] once the data is
+    /// on disk.
+    Restore {
+        /// The staging volume.
+        staging: StagingVolume,
+        /// The repository.
+        repository: BackupRepository,
+        /// The backup.
+        backup: BackupInfo,
+    },
+    /// Deletes this swarm's preliminary backups of a volume, and those that the retention policy does not keep. Returns
+    /// [`VolumeResponse::Done`].
+    ExpireBackups {
+        /// The volume.
+        volume: VolumeName,
+        /// The repository.
+        repository: BackupRepository,
+        /// The swarm. Backups of other swarms are never deleted.
+        swarm: ClusterId,
+        /// The retention policy.
+        retention: BackupRetention,
+    },
+}
+
+/// The kind of a copy pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyPass {
+    /// Files may change during the pass, so the copy can be inconsistent.
+    Live,
+    /// The pass fails if a running container can write to the volume, and verifies the copy.
+    Final,
+}
+
+/// The kind of a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupPass {
+    /// Uploads most of the data while the tasks run, which shortens the following stop. It is never restored.
+    Preliminary,
+    /// A restorable backup that is taken while the tasks run.
+    Live,
+    /// A restorable backup that fails if a running container can write to the volume.
+    Stopped,
+}
+
+/// The place where a sender and a receiver meet. Each opens a new connection to the manager, which joins the two.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataChannel {
+    /// The control address of the manager.
+    pub manager: SocketAddr,
+    /// Identifies the transfer. The manager accepts it once from each of the two nodes, and from no other node.
+    pub ticket: String,
+}
+
+/// One of the messages with which a node answers a [`VolumeCall`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeMessage {
+    /// The request is still running. The node sends this message regularly, even without progress.
+    Progress(TransferProgress),
+    /// The result. This is the last message.
+    Result(Result<VolumeResponse, VolumeFailure>),
+}
+
+/// The progress of a running request.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct TransferProgress {
+    /// The volume that the request reads or writes, if any.
+    pub volume: Option<VolumeName>,
+    /// The number of bytes processed so far, including those that were unchanged.
+    pub done_bytes: u64,
+}
+
+/// The result of a successful [`VolumeRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeResponse {
+    /// The request has no result.
+    Done,
+    /// The result of [`VolumeRequest::Inspect`].
+    Usage {
+        /// The requested volumes that exist.
+        volumes: BTreeMap<VolumeName, VolumeUsage>,
+        /// The free space on the disk that holds the engine's volumes.
+        free_bytes: u64,
+    },
+    /// The progress of a running request, or `None` if there is none.
+    Progress(Option<TransferProgress>),
+    /// The staging volume.
+    Staged(StagingVolume),
+    /// A pass or a restore has completed.
+    Transferred {
+        /// The number of bytes of file content that were transferred.
+        bytes: u64,
+    },
+    /// The state of the node after an activation or a cleanup.
+    Staging {
+        /// Whether the volume has the staged data.
+        activated: bool,
+        /// Whether the staging volume remains, with the volume's previous data.
+        has_replaced_data: bool,
+    },
+    /// The new backup.
+    BackedUp(BackupInfo),
+    /// A volume's backups, oldest first.
+    Backups(Vec<BackupInfo>),
+}
+
+/// The size and the properties of a volume on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct VolumeUsage {
+    /// The number of bytes of data. Holes in sparse files do not count, and hard links count once.
+    pub bytes: u64,
+    /// The number of files, directories and links.
+    pub files: u64,
+    /// The volume's labels.
+    pub labels: BTreeMap<String, String>,
+    /// The reason why the volume cannot be moved or restored, such as its driver options.
+    pub unsupported: Option<String>,
+}
+
+/// The error of a failed [`VolumeRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct VolumeFailure {
+    /// The cause and the remedy. It does not name the node, and contains no credentials.
+    pub message: String,
+    /// Whether the request may succeed if it is repeated, as after a lost connection.
+    pub retryable: bool,
+}
+
+// === impl VolumeFailure ===
+
+impl VolumeFailure {
+    /// Returns a failure that a retry cannot fix.
+    pub fn permanent(message: impl Into<String>) -> VolumeFailure {
+        VolumeFailure { message: message.into(), retryable: false }
+    }
+
+    /// Returns a failure that a retry may fix.
+    pub fn transient(message: impl Into<String>) -> VolumeFailure {
+        VolumeFailure { message: message.into(), retryable: true }
+    }
+}

@@ -1,0 +1,90 @@
+//! Performs the I/O of volume operations on the leader: requests to agents, data channels and backups of the swarm's
+//! state.
+
+use crate::recovery::backup_file::{BackupKey, BackupSource};
+use crate::volume_calls;
+use async_trait::async_trait;
+use control::volume_operations::{ChannelLease, VolumeExecutor};
+use dispatcher::{ExecCalls, Relay};
+use model::{
+    BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, DataChannel, NodeId, Timestamp, VolumeCall,
+    VolumeFailure, VolumeResponse,
+};
+use restic::{BackupOptions, Restic, Subject};
+use rpc::volume_data::DataRelay;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use store::StoreClient as _;
+
+/// A manager's [`VolumeExecutor`].
+pub(crate) struct ManagerExecutor {
+    pub(crate) calls: Relay<ExecCalls>,
+    pub(crate) data: DataRelay,
+    /// The advertised address at the time the manager started.
+    pub(crate) initial_addr: SocketAddr,
+    pub(crate) source: BackupSource,
+    pub(crate) restic: Option<Arc<Restic>>,
+}
+
+// === impl ManagerExecutor ===
+
+impl ManagerExecutor {
+    /// Returns the address at which other nodes reach this manager.
+    fn control_addr(&self) -> SocketAddr {
+        let view = self.source.views.borrow();
+        view.nodes.get(&view.raft_id).and_then(|member| member.addr.parse().ok()).unwrap_or(self.initial_addr)
+    }
+
+    fn restic(&self) -> Result<&Restic, VolumeFailure> {
+        self.restic.as_deref().ok_or_else(|| {
+            VolumeFailure::permanent("the leader is a simulated node, which cannot use a backup repository")
+        })
+    }
+
+    fn cluster_id(&self) -> Result<ClusterId, VolumeFailure> {
+        let id = self.source.client.local().cluster().map(|cluster| cluster.id.clone());
+        id.ok_or_else(|| VolumeFailure::transient("the leader has no state yet"))
+    }
+}
+
+#[async_trait]
+impl VolumeExecutor for ManagerExecutor {
+    async fn call(&self, node: &NodeId, call: VolumeCall) -> Result<VolumeResponse, VolumeFailure> {
+        volume_calls::call(&self.calls, node, &call).await
+    }
+
+    fn open_channel(&self, sender: &NodeId, receiver: &NodeId) -> ChannelLease {
+        let guard = self.data.issue(sender, receiver, &*self.source.env.rand);
+        let channel = DataChannel { manager: self.control_addr(), ticket: guard.ticket().to_owned() };
+        ChannelLease { channel, guard: Box::new(guard) }
+    }
+
+    async fn back_up_state(
+        &self,
+        repository: &BackupRepository,
+        key: &str,
+        time: Timestamp,
+        create_repository: bool,
+    ) -> Result<BackupInfo, VolumeFailure> {
+        let restic = self.restic()?;
+        let BackupKey(key) = BackupKey::parse(key).map_err(|error| {
+            VolumeFailure::permanent(format!("invalid SWARM_BACKUP_KEY in the backup secret: {error}"))
+        })?;
+        let file = self.source.create_backup(&key).await.map_err(|error| VolumeFailure {
+            retryable: matches!(error, api::SwarmError::Unavailable(_)),
+            message: format!("cannot create a backup of the swarm's state: {error}"),
+        })?;
+        let swarm = self.cluster_id()?;
+        let options =
+            BackupOptions { subject: Subject::SwarmState, swarm, time, pass: BackupPass::Live, create_repository };
+        restic.backup_bytes(repository, options, &file).await
+    }
+
+    async fn expire_state_backups(
+        &self,
+        repository: &BackupRepository,
+        retention: BackupRetention,
+    ) -> Result<(), VolumeFailure> {
+        self.restic()?.expire(repository, &Subject::SwarmState, &self.cluster_id()?, retention).await
+    }
+}

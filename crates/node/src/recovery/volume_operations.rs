@@ -1,0 +1,99 @@
+//! Ends the volume operations that a recovered cluster must not resume.
+//!
+//! The old cluster may have kept running after this copy of its state was made. Resuming an operation could then
+//! activate outdated data, or delete a copy that has since become the current one.
+
+use model::{OperationKind, OperationOutcome, OperationPhase, Timestamp, VolumeOperation};
+use store::{Snapshot, Transaction};
+
+/// Adds the changes that end the unfinished operations to `tx`.
+///
+/// A backup can be of any age, so after a restore no operation sends another request. After `--force-new-cluster`,
+/// staging volumes are still removed, and an activation is completed because it may have exchanged only some volumes.
+pub(super) fn end_unfinished(state: &Snapshot, is_restored: bool, now: Timestamp, tx: &mut Transaction) {
+    for operation in state.volume_operations().filter(|operation| operation.phase != OperationPhase::Finished) {
+        if is_restored && operation.kind == OperationKind::StateBackup {
+            // A backup in the repository always contains the operation that created it, which did not fail.
+            tx.remove(operation.id.clone(), operation.meta.version);
+        } else if let Some(ended) = end(operation, is_restored, now) {
+            tx.update(ended);
+        }
+    }
+}
+
+/// Returns the ended operation, or `None` if it may continue.
+fn end(operation: &VolumeOperation, is_restored: bool, now: Timestamp) -> Option<VolumeOperation> {
+    if !is_restored && matches!(operation.phase, OperationPhase::Activating | OperationPhase::CleaningUp) {
+        return None;
+    }
+    let has_staging = matches!(operation.kind, OperationKind::Move | OperationKind::Restore { .. })
+        && operation.phase != OperationPhase::Queued;
+    let reason = match is_restored {
+        true => "the swarm was restored from a backup that was taken during this operation; check the volume's data",
+        false => "the swarm was re-created with --force-new-cluster during this operation; start it again",
+    };
+    Some(VolumeOperation {
+        phase: if has_staging && !is_restored { OperationPhase::CleaningUp } else { OperationPhase::Finished },
+        phase_since: now,
+        failures: 0,
+        last_failure: None,
+        released_at: operation.released_at.or(operation.stopped_at.map(|_| now)),
+        outcome: operation.outcome.clone().or_else(|| Some(OperationOutcome::Failed(reason.into()))),
+        ..operation.clone()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::testing::id;
+    use model::{Meta, OperationTrigger};
+    use store::Store;
+
+    /// Returns the phase of an operation after a recovery, or `None` if it was removed.
+    fn phase_after(kind: OperationKind, phase: OperationPhase, is_restored: bool) -> Option<OperationPhase> {
+        let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+        tx.create(VolumeOperation {
+            id: id(1),
+            meta: Meta::default(),
+            kind,
+            trigger: OperationTrigger::User,
+            volumes: Default::default(),
+            source: None,
+            target: None,
+            phase,
+            phase_since: Timestamp(1),
+            live_passes: 0,
+            failures: 0,
+            last_failure: None,
+            stopped_at: None,
+            released_at: None,
+            outcome: (phase == OperationPhase::CleaningUp).then_some(OperationOutcome::Succeeded),
+        });
+        store.apply(1, &tx).unwrap();
+        let mut tx = Transaction::new(Timestamp(2));
+        end_unfinished(&store.snapshot(), is_restored, Timestamp(2), &mut tx);
+        store.apply(2, &tx).unwrap();
+        let after = store.snapshot().volume_operation(&id(1))?.clone();
+        assert_eq!(after.is_in_progress(), after.phase == OperationPhase::Activating, "{after:?}");
+        Some(after.phase)
+    }
+
+    #[test]
+    fn recovered_cluster_resumes_no_copy_or_removal() {
+        use OperationKind::{Move, StateBackup};
+        use OperationPhase::{Activating, CleaningUp, Copying, Finalizing, Finished, Queued, Removing};
+        let removal = OperationKind::Remove { copies: Vec::new(), includes_current: true };
+        for (kind, phase, restored, forced) in [
+            (Move, Queued, Some(Finished), Finished),
+            (Move, Finalizing, Some(Finished), CleaningUp),
+            (Move, Activating, Some(Finished), Activating),
+            (Move, CleaningUp, Some(Finished), CleaningUp),
+            (removal, Removing, Some(Finished), Finished),
+            (StateBackup, Copying, None, Finished),
+        ] {
+            assert_eq!(phase_after(kind.clone(), phase, true), restored, "{kind:?} in {phase:?}");
+            assert_eq!(phase_after(kind.clone(), phase, false), Some(forced), "{kind:?} in {phase:?}");
+        }
+    }
+}

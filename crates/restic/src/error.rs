@@ -1,0 +1,206 @@
+//! Turns restic's error output into failures that name a cause and a remedy.
+
+use model::{BackupRepository, VolumeFailure};
+
+/// The maximum number of characters of restic's output that a message quotes.
+const DETAIL_CHARS_MAX: usize = 400;
+
+/// The cause of a failure. If restic's output indicates several causes, the first in this list is reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Cause {
+    NotInstalled,
+    SshNotInstalled,
+    InvalidSettings,
+    WrongPassword,
+    S3Credentials,
+    SshKey,
+    HostKey,
+    Certificate,
+    LocalDiskFull,
+    RepositoryFull,
+    NotWritable,
+    Locked,
+    Unreachable,
+    NoRepository,
+    Unreadable,
+    /// The volume changed during a backup for which its tasks were stopped.
+    Changed,
+    /// restic refused to save a snapshot without files.
+    Empty,
+    Other,
+}
+
+/// Lower-case phrases in the output of restic 0.14 to 0.18 and of OpenSSH. The first match counts.
+const PHRASES: &[(Cause, &[&str])] = &[
+    (Cause::WrongPassword, &["wrong password or no key found"]),
+    (Cause::SshNotInstalled, &["\"ssh\": executable file not found"]),
+    (
+        Cause::S3Credentials,
+        &["access key id", "signature we calculated", "access denied", "token has expired", "provided token"],
+    ),
+    (Cause::SshKey, &["permission denied (", "load key \""]),
+    (Cause::HostKey, &["host key verification failed"]),
+    (Cause::Certificate, &["x509:", "cannot parse root certificate"]),
+    (Cause::RepositoryFull, &["no space left on device", "quota exceeded", "minimum free d", "insufficient storage"]),
+    (Cause::Locked, &["repository is already locked"]),
+    (
+        Cause::Unreachable,
+        &[
+            "connection refused",
+            "connection reset",
+            "connection lost",
+            "connection closed",
+            "timed out",
+            "i/o timeout",
+            "no such host",
+            "dial tcp",
+            "no route to host",
+            "network is unreachable",
+            "could not resolve hostname",
+            "not responding",
+            "ssh command exited",
+        ],
+    ),
+    (Cause::NotWritable, &["read-only file system", "permission denied"]),
+    (Cause::NoRepository, &["specified bucket does not exist"]),
+    (Cause::InvalidSettings, &["bucket name cannot", "bucket name contains"]),
+    (Cause::Empty, &["snapshot is empty"]),
+];
+
+/// A failed restic command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Error {
+    pub(crate) cause: Cause,
+    /// The relevant output of restic, or a description of the problem.
+    pub(crate) detail: String,
+}
+
+// === impl Cause ===
+
+impl Cause {
+    /// Returns the cause that a line of error output indicates. `cache_dir` is restic's directory on the local disk.
+    pub(crate) fn of_line(line: &str, cache_dir: &str) -> Cause {
+        let lower = line.to_lowercase();
+        let has = |phrase: &&str| lower.contains(phrase);
+        match PHRASES.iter().find(|(_, phrases)| phrases.iter().any(has)).map(|(cause, _)| *cause) {
+            Some(Cause::RepositoryFull) if line.contains(cache_dir) => Cause::LocalDiskFull,
+            Some(Cause::NotWritable) if line.contains(cache_dir) => Cause::Other,
+            Some(cause) => cause,
+            // SFTP has no status code for a full disk, so servers report a general failure of the write.
+            None if has(&"save(") && has(&"ssh_fx_failure") => Cause::RepositoryFull,
+            None if has(&"unable to open config file") && ["no such file", "not exist"].iter().any(has) => {
+                Cause::NoRepository
+            }
+            None => Cause::Other,
+        }
+    }
+
+    /// Returns true if restic's own retries, which take up to 15 minutes, cannot help.
+    pub(crate) fn is_fatal(self) -> bool {
+        use Cause::{
+            Certificate, InvalidSettings, LocalDiskFull, NoRepository, NotWritable, RepositoryFull, S3Credentials,
+        };
+        matches!(
+            self,
+            InvalidSettings | S3Credentials | Certificate | LocalDiskFull | RepositoryFull | NotWritable | NoRepository
+        )
+    }
+}
+
+// === impl Error ===
+
+impl Error {
+    pub(crate) fn new(cause: Cause, detail: impl Into<String>) -> Error {
+        Error { cause, detail: detail.into() }
+    }
+
+    /// Returns the error for a failed system call on this node. `action` completes "failed to".
+    pub(crate) fn local(action: &str, error: impl Into<std::io::Error>) -> Error {
+        let error = error.into();
+        let cause = if error.kind() == std::io::ErrorKind::StorageFull { Cause::LocalDiskFull } else { Cause::Other };
+        Error::new(cause, format!("failed to {action}: {error}"))
+    }
+
+    /// Returns the failure to report to the user. It contains none of the repository's credentials.
+    pub(crate) fn into_failure(self, repository: &BackupRepository) -> VolumeFailure {
+        let mut detail = self.detail;
+        let keys = repository.environment.iter().filter(|(name, _)| !name.ends_with("_REGION"));
+        // restic never prints the password, but an S3 server can quote a key in its response.
+        for (_, key) in keys.filter(|(_, key)| !key.is_empty()) {
+            detail = detail.replace(key, "***");
+        }
+        let detail: String =
+            detail.trim().chars().take(DETAIL_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let at = format!("backup repository {}", repository.location);
+        let message = match self.cause {
+            Cause::NotInstalled => "restic is not installed; install the package `restic` (0.14 or later)".to_owned(),
+            Cause::SshNotInstalled => format!("{at} needs ssh, which is not installed; install the OpenSSH client"),
+            Cause::InvalidSettings => format!("cannot use the backup repository: {detail}"),
+            Cause::WrongPassword => format!("wrong password for {at}; correct RESTIC_PASSWORD in the backup secret"),
+            Cause::S3Credentials => format!(
+                "{at} rejected the S3 credentials ({detail}); check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in \
+                 the backup secret, and their permissions for the bucket"
+            ),
+            Cause::SshKey => format!(
+                "failed to log in to {at} ({detail}); check the user name, and that SSH_PRIVATE_KEY in the backup \
+                 secret is an authorized key without a passphrase"
+            ),
+            Cause::HostKey => format!(
+                "the host key of {at} is not trusted; verify the output of `ssh-keyscan -p PORT HOST`, and set it as \
+                 SSH_KNOWN_HOSTS in the backup secret"
+            ),
+            Cause::Certificate => format!(
+                "the TLS certificate of {at} is not trusted ({detail}); for a private CA, set CA_CERTIFICATE in the \
+                 backup secret"
+            ),
+            Cause::LocalDiskFull => format!("the node's disk is full ({detail}); free some space and try again"),
+            Cause::RepositoryFull => format!("{at} is full ({detail}); add space, or keep fewer backups"),
+            Cause::NotWritable => format!("cannot access {at} ({detail}); check its permissions and mount options"),
+            Cause::Locked => format!(
+                "{at} is locked by another restic process ({detail}); wait for it to finish, or run `restic unlock \
+                 --remove-all` if it no longer runs"
+            ),
+            Cause::Unreachable => format!("{at} is unreachable ({detail}); check the location, server and network"),
+            Cause::NoRepository if repository.location.starts_with('/') => format!(
+                "{at} does not exist; a directory must be shared storage that is mounted at the same path on every \
+                 node, and the first backup creates the repository in it"
+            ),
+            Cause::NoRepository => format!(
+                "{at} does not exist; the first backup creates it; if it already had backups, check the location"
+            ),
+            Cause::Unreadable => format!(
+                "the backup is incomplete because a file could not be read ({detail}); check the file and the disk"
+            ),
+            Cause::Changed => "the volume changed during the backup although its tasks were stopped; stop the other \
+                 containers and processes that write to it, and try again"
+                .to_owned(),
+            Cause::Empty | Cause::Other => format!("restic failed on {at}: {detail}"),
+        };
+        VolumeFailure { message, retryable: matches!(self.cause, Cause::Unreachable | Cause::Locked) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_classified() {
+        for (line, cause) in [
+            ("Fatal: unable to open config file: stat /r/config: no such file or directory", Cause::NoRepository),
+            ("Fatal: unable to open config file: Stat: The specified key does not exist.", Cause::NoRepository),
+            ("Fatal: unable to open config file: Stat: Access Denied.", Cause::S3Credentials),
+            ("Fatal: unable to open config file: Stat: dial tcp: lookup s3: no such host", Cause::Unreachable),
+            (
+                "Save(<data/1f>) returned error, retrying: write /r/data/1f: no space left on device",
+                Cause::RepositoryFull,
+            ),
+            ("Fatal: write /cache/tmp/restic-temp-pack-1: no space left on device", Cause::LocalDiskFull),
+            ("subprocess ssh: backup@host: Permission denied (publickey).", Cause::SshKey),
+            ("Stat(<config/>) returned error: The specified bucket does not exist", Cause::NoRepository),
+            ("Fatal: invalid data returned", Cause::Other),
+        ] {
+            assert_eq!(Cause::of_line(line, "/cache"), cause, "{line}");
+        }
+    }
+}

@@ -1,0 +1,408 @@
+//! Backups and restores with the host's `restic` program, version 0.14 or later.
+//!
+//! **Owns** the layout of the snapshots, restic's command lines and environment, and the translation of its errors.
+//! A volume's content is at the root of its snapshot, the host name is the swarm's ID, and the tags are `swarmlite` and
+//! either `volume=NAME` or `swarm-state`.
+//!
+//! **Must never** put a credential on a command line or a disk, or list an incomplete snapshot as restorable.
+
+#![forbid(unsafe_code)]
+
+mod backend;
+mod directory;
+mod error;
+mod output;
+mod process;
+mod snapshot;
+
+use backend::MemoryFile;
+use directory::Root;
+use error::{Cause, Error};
+use model::{
+    BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, Timestamp, VolumeFailure, VolumeName,
+};
+use process::{Session, Settings};
+use snapshot::{APPARENT_BYTES, BYTES, EMPTY, PRELIMINARY, SYNCED, Snapshot};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The name of the file in a snapshot of the swarm's state.
+const STATE_FILE: &str = "swarm.bak";
+/// The name of the placeholder in the snapshot of an empty volume.
+const EMPTY_FILE: &str = ".swarmlite-empty";
+/// The time for which a command waits for another process to release its lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause between attempts to take the lock.
+const LOCK_INTERVAL: Duration = Duration::from_millis(500);
+/// The idle timeout for deletions, which transfer almost no data.
+const DELETE_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// The maximum number of snapshot IDs on one command line.
+const IDS_MAX: usize = 500;
+/// The maximum size of the tags that describe a volume's root directory.
+const ROOT_TAGS_BYTES_MAX: usize = 64 << 10;
+/// The number of seconds by which a file's modification time can be behind the clock.
+const FILE_TIME_SLACK_SECONDS: i64 = 2;
+
+/// Runs restic. Dropping the future of a method stops the program.
+#[derive(Debug, Clone)]
+pub struct Restic {
+    cache_dir: PathBuf,
+}
+
+/// The data that a backup contains.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Subject {
+    /// A volume.
+    Volume(VolumeName),
+    /// The swarm's state.
+    SwarmState,
+}
+
+/// The description of a new backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupOptions {
+    /// The data that the backup contains.
+    pub subject: Subject,
+    /// The swarm that takes the backup.
+    pub swarm: ClusterId,
+    /// The time that the backup is labeled with.
+    pub time: Timestamp,
+    /// The kind of backup. A preliminary one is never listed.
+    pub pass: BackupPass,
+    /// Whether to create the repository if it does not exist.
+    pub create_repository: bool,
+}
+
+// === impl Restic ===
+
+impl Restic {
+    /// Returns a runner that keeps restic's cache and temporary files in `cache_dir`, which it creates on first use.
+    pub fn new(cache_dir: PathBuf) -> Restic {
+        // restic runs in other working directories.
+        Restic { cache_dir: std::path::absolute(&cache_dir).unwrap_or(cache_dir) }
+    }
+
+    /// Backs up the content and the metadata of `dir`, and stores the number of bytes processed in `progress`.
+    ///
+    /// A [`BackupPass::Stopped`] backup fails if anything in `dir` changes meanwhile. The other kinds omit a file that
+    /// is removed during the backup. An unreadable file fails any backup. A failed backup is never listed.
+    pub async fn backup(
+        &self,
+        repository: &BackupRepository,
+        options: BackupOptions,
+        dir: &Path,
+        progress: &AtomicU64,
+    ) -> Result<BackupInfo, VolumeFailure> {
+        let result = async { backup(&self.session(repository)?, &options, dir, progress).await };
+        result.await.map_err(|error| error.into_failure(repository))
+    }
+
+    /// Backs up `data` as the file `swarm.bak`.
+    pub async fn backup_bytes(
+        &self,
+        repository: &BackupRepository,
+        options: BackupOptions,
+        data: &[u8],
+    ) -> Result<BackupInfo, VolumeFailure> {
+        let result = async {
+            let session = self.session(repository)?;
+            open(&session, &options).await?;
+            let mut tags = vec![format!("{BYTES}{}", data.len()), format!("{APPARENT_BYTES}{}", data.len())];
+            tags.extend((options.pass == BackupPass::Preliminary).then(|| PRELIMINARY.to_owned()));
+            let id = save_file(&session, &options, &tags, STATE_FILE, data).await?;
+            Ok(find(&session, &options.subject, &id).await?.info(BYTES))
+        };
+        result.await.map_err(|error: Error| error.into_failure(repository))
+    }
+
+    /// Returns the restorable backups of `subject` from all swarms, oldest first. The size of each is the disk space
+    /// that a restore on this node needs.
+    pub async fn list(
+        &self,
+        repository: &BackupRepository,
+        subject: &Subject,
+    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
+        let result = async {
+            let session = self.session(repository)?;
+            let size = if restores_sparse_files(&session).await? { BYTES } else { APPARENT_BYTES };
+            let all = snapshots(&session, subject).await?;
+            Ok(all.iter().filter(|snapshot| !snapshot.has(PRELIMINARY)).map(|snapshot| snapshot.info(size)).collect())
+        };
+        result.await.map_err(|error: Error| error.into_failure(repository))
+    }
+
+    /// Restores a backup into `empty_dir` and writes it to disk. Stores the number of bytes written in `progress`.
+    pub async fn restore(
+        &self,
+        repository: &BackupRepository,
+        backup: &BackupInfo,
+        empty_dir: &Path,
+        progress: &AtomicU64,
+    ) -> Result<(), VolumeFailure> {
+        let result = async { restore(&self.session(repository)?, &backup.id, empty_dir, progress).await };
+        result.await.map_err(|error| {
+            // A restore takes no lock, so a concurrent prune can move data that the restore is about to read. The next
+            // attempt finds the data in its new location.
+            let may_have_moved = ["no such file", "not exist"].iter().any(|phrase| error.detail.contains(phrase));
+            let is_retryable = error.cause == Cause::Other && may_have_moved;
+            let failure = error.into_failure(repository);
+            VolumeFailure { retryable: failure.retryable || is_retryable, ..failure }
+        })
+    }
+
+    /// Deletes the preliminary backups of `subject` from `swarm`, and those that `retention` does not keep. Also
+    /// removes stale locks.
+    pub async fn expire(
+        &self,
+        repository: &BackupRepository,
+        subject: &Subject,
+        swarm: &ClusterId,
+        retention: BackupRetention,
+    ) -> Result<(), VolumeFailure> {
+        let result = async { expire(&self.session(repository)?, subject, swarm, retention).await };
+        result.await.map_err(|error| error.into_failure(repository))
+    }
+
+    fn session(&self, repository: &BackupRepository) -> Result<Session<'_>, Error> {
+        Session::new(repository, &self.cache_dir)
+    }
+}
+
+// === impl Subject ===
+
+impl Subject {
+    /// Returns the option that sets the subject's tags, or selects the snapshots that have both of them.
+    fn tag_option(&self) -> String {
+        match self {
+            Subject::Volume(name) => format!("--tag=swarmlite,volume={}", snapshot::escape(name.as_str().as_bytes())),
+            Subject::SwarmState => "--tag=swarmlite,swarm-state".to_owned(),
+        }
+    }
+}
+
+async fn backup(
+    session: &Session<'_>,
+    options: &BackupOptions,
+    dir: &Path,
+    progress: &AtomicU64,
+) -> Result<BackupInfo, Error> {
+    // restic's own choice of the parent snapshot depends on the path, which changes when a volume moves.
+    let earlier = open(session, options).await?;
+    let parent = earlier.iter().rfind(|snapshot| snapshot.hostname == options.swarm.as_str() && !snapshot.has(EMPTY));
+    let since = parent.map(|parent| parent.number(SYNCED).unwrap_or(0_i64).saturating_sub(FILE_TIME_SLACK_SECONDS));
+
+    #[expect(clippy::disallowed_methods, reason = "compared with file times, which come from the real clock")]
+    let synced = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
+    let caller = Arc::new(());
+    let weak = Arc::downgrade(&caller);
+    let (root, scan) = on_directory("read", dir, move |dir| {
+        directory::sync(dir)?;
+        Ok((Root::read(dir)?, directory::prepare(dir, since, &weak)?))
+    })
+    .await?;
+
+    let mut tags = snapshot::root_tags(&root);
+    if tags.iter().map(String::len).sum::<usize>() > ROOT_TAGS_BYTES_MAX {
+        let detail = format!("the extended attributes of {} are too large; reduce them to 20 KiB", dir.display());
+        return Err(Error::new(Cause::Other, detail));
+    }
+    tags.extend([format!("{BYTES}{}", scan.bytes), format!("{APPARENT_BYTES}{}", scan.apparent_bytes)]);
+    // restic saves a snapshot even if it cannot read some files, so every snapshot starts as a preliminary one.
+    tags.extend([format!("{SYNCED}{synced}"), PRELIMINARY.to_owned()]);
+
+    let parent =
+        parent.filter(|_| !scan.is_partial).map_or("--force".to_owned(), |parent| format!("--parent={}", parent.id));
+    let settings = Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() };
+    let id = match save(session, options, &tags, &[&parent, "."], settings).await {
+        Err(error) if error.cause == Cause::Empty => {
+            tags.push(EMPTY.to_owned());
+            save_file(session, options, &tags, EMPTY_FILE, b"The volume was empty.\n").await?
+        }
+        saved => saved?,
+    };
+    if options.pass == BackupPass::Preliminary {
+        return Ok(BackupInfo {
+            id,
+            time: options.time,
+            swarm: options.swarm.as_str().into(),
+            bytes: Some(scan.bytes),
+        });
+    }
+    if options.pass == BackupPass::Stopped {
+        let weak = Arc::downgrade(&caller);
+        let after = on_directory("read", dir, move |dir| directory::prepare(dir, None, &weak)).await?;
+        if after.version != scan.version {
+            return Err(Error::new(Cause::Changed, ""));
+        }
+    }
+    run_with_lock(session, &["tag", "--remove", PRELIMINARY, "--", &id], Settings::default()).await?;
+    let complete = find(session, &options.subject, &id).await?;
+    if complete.has(PRELIMINARY) {
+        return Err(Error::new(Cause::Other, format!("failed to mark snapshot {id} as complete; try again")));
+    }
+    Ok(complete.info(BYTES))
+}
+
+/// Returns the snapshots of the backup's subject. Creates the repository if it is missing and the options allow that.
+async fn open(session: &Session<'_>, options: &BackupOptions) -> Result<Vec<Snapshot>, Error> {
+    match snapshots(session, &options.subject).await {
+        Err(error) if error.cause == Cause::NoRepository && options.create_repository => {
+            session.run(&["init"], Settings::default()).await.map(|_| Vec::new())
+        }
+        listed => listed,
+    }
+}
+
+/// Runs `restic backup` with the arguments `source`, and returns the snapshot's ID, which restic 0.14 abbreviates.
+async fn save(
+    session: &Session<'_>,
+    options: &BackupOptions,
+    tags: &[String],
+    source: &[&str],
+    settings: Settings<'_>,
+) -> Result<String, Error> {
+    #[derive(serde::Deserialize)]
+    struct Summary {
+        snapshot_id: String,
+    }
+    let (subject, tags, time) = (options.subject.tag_option(), tags.join(","), snapshot::format_time(options.time));
+    let args = ["backup", "--json", "--host", options.swarm.as_str(), "--time", &time, &subject, "--tag", &tags];
+    let summary = run_with_lock(session, &[&args, source].concat(), settings).await?;
+    let id = serde_json::from_str::<Summary>(&summary).map_err(|error| snapshot::unexpected(&error))?.snapshot_id;
+    if id.is_empty() { Err(snapshot::unexpected(&"no snapshot ID")) } else { Ok(id) }
+}
+
+/// Saves a snapshot that contains one file.
+async fn save_file(
+    session: &Session<'_>,
+    options: &BackupOptions,
+    tags: &[String],
+    name: &str,
+    data: &[u8],
+) -> Result<String, Error> {
+    let input = MemoryFile::new(data)?;
+    let settings = Settings { input: Some(&input), ..Settings::default() };
+    save(session, options, tags, &["--stdin", "--stdin-filename", name], settings).await
+}
+
+/// Returns all snapshots of a subject, oldest first.
+async fn snapshots(session: &Session<'_>, subject: &Subject) -> Result<Vec<Snapshot>, Error> {
+    let args = ["snapshots", "--json", "--no-lock", &subject.tag_option()];
+    Snapshot::parse_list(&session.run(&args, Settings::default()).await?)
+}
+
+/// Returns the snapshot whose ID starts with `id`, or did so before its tags were changed.
+async fn find(session: &Session<'_>, subject: &Subject, id: &str) -> Result<Snapshot, Error> {
+    let matches = |snapshot: &Snapshot| snapshot.original.as_ref().unwrap_or(&snapshot.id).starts_with(id);
+    snapshots(session, subject).await?.into_iter().find(matches).ok_or_else(|| missing(id))
+}
+
+fn missing(id: &str) -> Error {
+    Error::new(Cause::Other, format!("backup {id:?} was not found; list the backups and choose another one"))
+}
+
+/// Restores without a lock, so that it works on a full or read-only repository and does not block backups.
+async fn restore(session: &Session<'_>, id: &str, dir: &Path, progress: &AtomicU64) -> Result<(), Error> {
+    if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(missing(id));
+    }
+    let listed = session.run(&["snapshots", "--json", "--no-lock", id], Settings::default()).await?;
+    let snapshot = Snapshot::parse_list(&listed)?.pop().filter(|snapshot| !snapshot.has(PRELIMINARY));
+    let snapshot = snapshot.ok_or_else(|| missing(id))?;
+    if !snapshot.has(EMPTY) {
+        let mut args = vec!["restore", "--json", "--no-lock", "--target=.", id];
+        args.extend(restores_sparse_files(session).await?.then_some("--sparse"));
+        session.run(&args, Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() }).await?;
+    }
+    progress.fetch_max(snapshot.number(BYTES).unwrap_or(0), Ordering::Relaxed);
+    let root = snapshot.root();
+    on_directory("restore the metadata of", dir, move |dir| {
+        root.map_or(Ok(()), |root| root.apply(dir))?;
+        directory::sync(dir)
+    })
+    .await
+}
+
+/// Returns true if restic has the option `--sparse`, which version 0.15 added.
+async fn restores_sparse_files(session: &Session<'_>) -> Result<bool, Error> {
+    Ok(!session.run(&["version"], Settings::default()).await?.starts_with("restic 0.14."))
+}
+
+async fn expire(
+    session: &Session<'_>,
+    subject: &Subject,
+    swarm: &ClusterId,
+    retention: BackupRetention,
+) -> Result<(), Error> {
+    #[derive(serde::Deserialize)]
+    struct Group {
+        remove: Option<Vec<serde::de::IgnoredAny>>,
+    }
+    let mut all = snapshots(session, subject).await?;
+    all.retain(|snapshot| snapshot.hostname == swarm.as_str());
+    session.run(&["unlock"], Settings::default()).await?;
+    let settings = Settings { idle_timeout: Some(DELETE_IDLE_TIMEOUT), ..Settings::default() };
+
+    // The preliminary snapshots go first, so that the retention policy cannot keep one instead of a complete one.
+    let preliminary: Vec<&str> = all.iter().filter(|s| s.has(PRELIMINARY)).map(|s| s.id.as_str()).collect();
+    for ids in preliminary.chunks(IDS_MAX) {
+        run_with_lock(session, &[&["forget", "--"], ids].concat(), settings).await?;
+    }
+    let mut has_removed = !preliminary.is_empty();
+
+    // Every policy keeps the latest snapshot.
+    if retention != BackupRetention::default() && all.len() - preliminary.len() > 1 {
+        if has_removed && snapshots(session, subject).await?.iter().any(|s| preliminary.contains(&s.id.as_str())) {
+            return Err(Error::new(Cause::Other, "failed to delete a preliminary snapshot; check the permissions"));
+        }
+        let BackupRetention { last, hourly, daily, weekly, monthly, yearly } = retention;
+        let periods = [
+            ("last", last),
+            ("hourly", hourly),
+            ("daily", daily),
+            ("weekly", weekly),
+            ("monthly", monthly),
+            ("yearly", yearly),
+        ];
+        let keep = periods.map(|(period, count)| format!("--keep-{period}={count}"));
+        let tags = subject.tag_option();
+        let mut args = vec!["forget", "--json", "--group-by=host", "--host", swarm.as_str(), &tags];
+        args.extend(keep.iter().map(String::as_str));
+        let groups = run_with_lock(session, &args, settings).await?;
+        let groups: Vec<Group> = serde_json::from_str(&groups).map_err(|error| snapshot::unexpected(&error))?;
+        has_removed |= groups.iter().any(|group| group.remove.as_ref().is_some_and(|removed| !removed.is_empty()));
+    }
+    if has_removed {
+        run_with_lock(session, &["prune", "--cleanup-cache"], settings).await?;
+    }
+    Ok(())
+}
+
+/// Runs a command that locks the repository. If it is locked, removes stale locks and waits for the others.
+async fn run_with_lock(session: &Session<'_>, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        match session.run(args, settings).await {
+            Err(error) if error.cause == Cause::Locked && Instant::now() < deadline => {
+                tokio::time::sleep(LOCK_INTERVAL).await;
+                session.run(&["unlock"], Settings::default()).await?;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Runs blocking work on a directory in another thread. `verb` describes the work in an error.
+async fn on_directory<T: Send + 'static>(
+    verb: &str,
+    dir: &Path,
+    work: impl FnOnce(&Path) -> rustix::io::Result<T> + Send + 'static,
+) -> Result<T, Error> {
+    let (action, dir) = (format!("{verb} {}", dir.display()), dir.to_owned());
+    #[expect(clippy::disallowed_methods, reason = "works on a real directory, which the simulation never backs up")]
+    let result = tokio::task::spawn_blocking(move || work(&dir)).await;
+    result.map_err(|error| Error::local(&action, error))?.map_err(|error| Error::local(&action, error))
+}

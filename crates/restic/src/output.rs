@@ -1,0 +1,153 @@
+//! Interprets the lines that a running restic command prints.
+
+use crate::error::{Cause, Error};
+use serde_json::Value;
+use std::path::Path;
+
+/// The exit code of a backup that saved a snapshot without some of the files.
+const EXIT_INCOMPLETE: i32 = 3;
+
+/// What a command has printed so far. Its size does not depend on the amount of output.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    /// The command's result: the last line of standard output that is not a progress message.
+    pub(crate) result: String,
+    /// The number of bytes of file content that the command has processed, if it reports them.
+    pub(crate) done_bytes: Option<u64>,
+    /// The most significant error.
+    pub(crate) error: Option<Error>,
+    /// Whether a file was removed before restic could read it.
+    has_vanished_files: bool,
+    /// Whether a backend error hid snapshots. restic then prints a partial list and exits with 0.
+    has_missed_snapshots: bool,
+}
+
+impl Output {
+    /// Records a line of standard output.
+    pub(crate) fn add_stdout(&mut self, line: String) {
+        if line.starts_with('{')
+            && let Ok(message) = serde_json::from_str::<Value>(&line)
+        {
+            let done = ["bytes_done", "bytes_restored", "total_bytes_processed"].map(|field| message[field].as_u64());
+            self.done_bytes = done.into_iter().fold(self.done_bytes, Option::max);
+            if message["message_type"] == "status" {
+                return;
+            }
+        }
+        self.result = line;
+    }
+
+    /// Records a line of error output. `cache_dir` is restic's directory on the local disk.
+    pub(crate) fn add_stderr(&mut self, line: &str, cache_dir: &str) {
+        let message: Value = serde_json::from_str(line).unwrap_or_default();
+        let text = message["message"].as_str().or(message["error"]["message"].as_str()).unwrap_or(line);
+        let item = message["item"].as_str().unwrap_or_default();
+        let error = match message["during"].as_str() {
+            // The scan only estimates the total size.
+            Some("scan") => return,
+            Some("archival") if has_vanished(&message["error"], item) => {
+                self.has_vanished_files = true;
+                return;
+            }
+            Some("archival") => match Cause::of_line(text, cache_dir) {
+                // restic reports a failed upload as an error of the file that it was reading.
+                cause @ (Cause::LocalDiskFull | Cause::RepositoryFull) => Error::new(cause, text),
+                _ => match message["error"]["Err"].as_i64().and_then(|code| i32::try_from(code).ok()) {
+                    Some(code) => {
+                        Error::new(Cause::Unreadable, format!("{item}: {}", std::io::Error::from_raw_os_error(code)))
+                    }
+                    None => Error::new(Cause::Unreadable, text),
+                },
+            },
+            // The message is about a file in the target of a restore, so it does not describe the repository.
+            during if during == Some("restore") || text.starts_with("ignoring error for ") => {
+                let is_full = Cause::of_line(text, cache_dir) == Cause::RepositoryFull;
+                Error::new(if is_full { Cause::LocalDiskFull } else { Cause::Other }, text)
+            }
+            _ => Error::new(Cause::of_line(text, cache_dir), text),
+        };
+        self.has_missed_snapshots |= text.contains("could not load snapshots")
+            || (text.contains("load snapshot") && error.cause == Cause::Unreachable);
+        let replaces = |old: &Error| {
+            error.cause < old.cause || (old.cause == Cause::Other && text.starts_with("Fatal:") && !is_total(text))
+        };
+        if !text.trim().is_empty() && self.error.as_ref().is_none_or(replaces) {
+            self.error = Some(error);
+        }
+    }
+
+    /// Returns the outcome of a command that has exited.
+    pub(crate) fn finish(self, status: std::process::ExitStatus) -> Result<String, Error> {
+        match (status.code(), self.error) {
+            (_, Some(error)) if error.cause == Cause::Unreadable || self.has_missed_snapshots => Err(error),
+            (Some(0), _) => Ok(self.result),
+            (Some(EXIT_INCOMPLETE), error)
+                if self.has_vanished_files && error.as_ref().is_none_or(|error| !error.cause.is_fatal()) =>
+            {
+                Ok(self.result)
+            }
+            (Some(_), Some(error)) => Err(error),
+            _ => Err(Error::new(
+                Cause::Other,
+                format!("it ended with {status}; check whether the node is out of memory"),
+            )),
+        }
+    }
+}
+
+/// Returns true for the last line of a failed restore, which only counts the errors.
+fn is_total(line: &str) -> bool {
+    line.starts_with("Fatal: There were ")
+}
+
+/// Returns true if `error` means that the file at the path `item` was removed during the backup.
+fn has_vanished(error: &Value, item: &str) -> bool {
+    // Newer versions print a message. restic 0.14 prints the error number or, for some errors, an empty object.
+    match (error["message"].as_str(), error["Err"].as_i64()) {
+        (Some(message), _) => message.ends_with("no such file or directory"),
+        (None, Some(code)) => code == i64::from(rustix::io::Errno::NOENT.raw_os_error()),
+        // restic replaces the bytes of a name that are not UTF-8, so such a path cannot be looked up.
+        (None, None) => {
+            item.starts_with('/')
+                && !item.contains(char::REPLACEMENT_CHARACTER)
+                && Path::new(item).symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::process::ExitStatusExt;
+
+    fn incomplete_backup(errors: &[&str]) -> Result<String, Cause> {
+        let mut output = Output::default();
+        for error in errors {
+            let line = format!(r#"{{"message_type":"error","error":{error},"during":"archival","item":"/"}}"#);
+            output.add_stderr(&line, "/cache");
+        }
+        output.add_stderr("Warning: at least one source file could not be read", "/cache");
+        output.add_stdout("summary".into());
+        output.add_stdout(r#"{"message_type":"status","bytes_done":3}"#.into());
+        assert_eq!(output.done_bytes, Some(3));
+        output.finish(std::process::ExitStatus::from_raw(EXIT_INCOMPLETE << 8)).map_err(|error| error.cause)
+    }
+
+    #[test]
+    fn partial_list_of_snapshots_is_an_error() {
+        let mut output = Output::default();
+        output.add_stderr("could not load snapshots: connection lost", "/cache");
+        output.add_stdout("[]".into());
+        assert_eq!(output.finish(std::process::ExitStatus::default()).unwrap_err().cause, Cause::Unreachable);
+    }
+
+    #[test]
+    fn only_vanished_files_are_tolerated() {
+        let vanished = [r#"{"Op":"lstat","Path":"a","Err":2}"#, r#"{"message":"lstat a: no such file or directory"}"#];
+        assert_eq!(incomplete_backup(&vanished), Ok("summary".into()));
+        for unreadable in [r#"{"Op":"open","Path":"a","Err":13}"#, r#"{"message":"open a: permission denied"}"#, "{}"] {
+            assert_eq!(incomplete_backup(&[vanished[0], unreadable]), Err(Cause::Unreadable), "{unreadable}");
+        }
+        assert_eq!(incomplete_backup(&[]), Err(Cause::Other));
+    }
+}

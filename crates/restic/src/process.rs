@@ -1,0 +1,224 @@
+//! Runs one restic command, and stops it when it fails, stalls or is no longer awaited.
+
+use crate::backend::{Backend, MemoryFile};
+use crate::error::{Cause, Error};
+use crate::output::Output;
+use rustix::process::{Pid, Signal};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+use tokio::time::Instant;
+
+/// The time after which a command that neither computes nor transfers data has failed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time for which a command that has reported a network error can stay idle.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which a command's activity is measured.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum I/O and CPU time (in hundredths of a second) per interval for a command to count as active. The progress
+/// messages and timers of an idle command stay below these thresholds.
+const ACTIVE_BYTES_MIN: u64 = 4096;
+const ACTIVE_TICKS_MIN: u64 = 3;
+/// The maximum length of a line of standard output. A list of snapshots is one line, with about 1 KiB for each.
+const STDOUT_LINE_BYTES_MAX: usize = 64 << 20;
+/// The length at which a line of error output is split.
+const STDERR_LINE_BYTES_MAX: usize = 64 << 10;
+
+/// The variables that restic inherits from the daemon.
+const INHERITED: [&str; 9] = [
+    "PATH",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+];
+
+/// The shell script that starts restic, in a new session. Its arguments are the input file and restic's arguments.
+///
+/// A background shell waits until the script's standard input is closed, which happens when the daemon drops the
+/// command or is killed. It then interrupts restic, which removes its lock, and later kills the whole process group,
+/// including ssh. It keeps the output pipes open for reading, because SIGPIPE would end restic before the cleanup.
+const LAUNCHER: &str = r#"
+exec 3<&0 4</proc/self/fd/1 5</proc/self/fd/2
+(read -r line <&3; kill -s INT $$; sleep 5; kill -s KILL 0) >/dev/null 2>&1 &
+{ echo 0 >/proc/self/oom_score_adj; } 2>/dev/null
+input=$1
+shift
+exec nice -n 10 restic "$@" <"$input" 3<&- 4<&- 5<&-
+"#;
+
+/// A repository, and the local directory for restic's cache and temporary files.
+pub(crate) struct Session<'a> {
+    backend: Backend,
+    cache_dir: &'a Path,
+}
+
+/// The optional settings of a command.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Settings<'a> {
+    /// The working directory.
+    pub(crate) dir: Option<&'a Path>,
+    /// The standard input.
+    pub(crate) input: Option<&'a MemoryFile>,
+    /// Receives the number of bytes processed.
+    pub(crate) progress: Option<&'a AtomicU64>,
+    /// Replaces [`IDLE_TIMEOUT`].
+    pub(crate) idle_timeout: Option<Duration>,
+}
+
+/// The resources that a process has used since it started.
+#[derive(Clone, Copy, Default)]
+struct Activity {
+    read_bytes: u64,
+    written_bytes: u64,
+    ticks: u64,
+}
+
+/// Reads lines of a limited length from a pipe.
+struct Lines<R> {
+    reader: BufReader<R>,
+    line: Vec<u8>,
+    bytes_max: usize,
+    is_open: bool,
+}
+
+// === impl Session ===
+
+impl<'a> Session<'a> {
+    pub(crate) fn new(repository: &model::BackupRepository, cache_dir: &'a Path) -> Result<Session<'a>, Error> {
+        let backend = Backend::new(repository)?;
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        if !std::env::split_paths(&path).any(|dir| dir.join("restic").is_file()) {
+            return Err(Error::new(Cause::NotInstalled, ""));
+        }
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(cache_dir.join("tmp"));
+        created.map_err(|error| Error::local(&format!("create {}", cache_dir.display()), error))?;
+        Ok(Session { backend, cache_dir })
+    }
+
+    /// Runs restic, and returns the last line of its standard output that is not a progress message.
+    pub(crate) async fn run(&self, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
+        let mut child = self.command(args, settings).spawn().map_err(|error| Error::local("run setsid", error))?;
+        // Closing this pipe stops restic. `Child::wait` would close it if it stayed in `child`.
+        let mut lifeline = child.stdin.take();
+        let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        let (Some(pid), Some(stdout), Some(stderr)) = (pid, child.stdout.take(), child.stderr.take()) else {
+            return Err(Error::new(Cause::Other, "the process did not start"));
+        };
+        let mut stdout = Lines::new(stdout, STDOUT_LINE_BYTES_MAX);
+        let mut stderr = Lines::new(stderr, STDERR_LINE_BYTES_MAX);
+        let cache_dir = self.cache_dir.to_string_lossy();
+
+        let mut output = Output::default();
+        let mut failure = None;
+        let mut samples = tokio::time::interval(SAMPLE_INTERVAL);
+        samples.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut activity, mut active_at) = (Activity::default(), Instant::now());
+        let status = loop {
+            tokio::select! {
+                biased;
+                line = stderr.next(), if stderr.is_open => output.add_stderr(&line.unwrap_or_default(), &cache_dir),
+                line = stdout.next(), if stdout.is_open => match line {
+                    Some(line) if line.len() >= STDOUT_LINE_BYTES_MAX => {
+                        failure = Some(Error::new(Cause::Other, "its output exceeds 64 MiB; keep fewer backups"));
+                    }
+                    Some(line) => output.add_stdout(line),
+                    None => {}
+                },
+                status = child.wait(), if !stdout.is_open && !stderr.is_open => break status,
+                _ = samples.tick() => {
+                    let previous = std::mem::replace(&mut activity, Activity::of(pid));
+                    if activity.exceeds(previous) {
+                        active_at = Instant::now();
+                    }
+                    let network_error = output.error.as_ref().filter(|error| error.cause == Cause::Unreachable);
+                    let usual = if network_error.is_some() { RETRY_TIMEOUT } else { IDLE_TIMEOUT };
+                    let timeout = settings.idle_timeout.unwrap_or(usual);
+                    if active_at.elapsed() >= timeout {
+                        let silence = format!("no response for {} seconds", timeout.as_secs());
+                        let detail = output.error.as_ref().map_or(silence, |error| error.detail.clone());
+                        return Err(failure.unwrap_or(Error::new(Cause::Unreachable, detail)));
+                    }
+                }
+            }
+            if let Some(progress) = settings.progress {
+                // Older versions report no progress during a restore.
+                let written = if args.first() == Some(&"restore") { activity.written_bytes } else { 0 };
+                progress.fetch_max(output.done_bytes.unwrap_or(written), Ordering::Relaxed);
+            }
+            if failure.is_none() {
+                failure = output.error.as_ref().filter(|error| error.cause.is_fatal()).cloned();
+            }
+            if failure.is_some() {
+                lifeline = None;
+            }
+        };
+        // Ends the launcher's background shell, and ssh if restic left it running.
+        let _ = rustix::process::kill_process_group(pid, Signal::KILL);
+        drop(lifeline);
+        for line in self.backend.ssh_errors().lines() {
+            output.add_stderr(line, &cache_dir);
+        }
+        match failure {
+            Some(failure) => Err(failure),
+            None => output.finish(status.map_err(|error| Error::local("wait for restic", error))?),
+        }
+    }
+
+    fn command(&self, args: &[&str], settings: Settings<'_>) -> tokio::process::Command {
+        let input = settings.input.map_or("/dev/null", |file| &file.path);
+        let mut command = tokio::process::Command::new("setsid");
+        command.args(["sh", "-c", LAUNCHER, "sh", input]).args(&self.backend.options).args(args);
+        command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        command.envs(self.backend.environment.iter().map(|(name, value)| (name, value)));
+        command.env("RESTIC_CACHE_DIR", self.cache_dir).env("TMPDIR", self.cache_dir.join("tmp"));
+        command.env("TZ", "UTC").env("RESTIC_PROGRESS_FPS", "1");
+        command.current_dir(settings.dir.unwrap_or(Path::new("/")));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+}
+
+// === impl Activity ===
+
+impl Activity {
+    #[expect(clippy::disallowed_methods, reason = "describes a real process, which the simulation never starts")]
+    fn of(pid: Pid) -> Activity {
+        let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", pid.as_raw_nonzero())).unwrap_or_default();
+        let (io, stat) = (read("io"), read("stat"));
+        let counter = |name| io.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap_or(0);
+        // The user and system times are the 12th and 13th fields after the parenthesized program name.
+        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+        let ticks = times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
+        Activity { read_bytes: counter("rchar: "), written_bytes: counter("wchar: "), ticks }
+    }
+
+    fn exceeds(self, previous: Activity) -> bool {
+        self.read_bytes + self.written_bytes >= previous.read_bytes + previous.written_bytes + ACTIVE_BYTES_MIN
+            || self.ticks >= previous.ticks + ACTIVE_TICKS_MIN
+    }
+}
+
+// === impl Lines ===
+
+impl<R: AsyncRead + Unpin> Lines<R> {
+    fn new(pipe: R, bytes_max: usize) -> Lines<R> {
+        Lines { reader: BufReader::new(pipe), line: Vec::new(), bytes_max, is_open: true }
+    }
+
+    /// Returns the next line, or its next `bytes_max` bytes. Returns `None` at the end. Canceling it loses no data.
+    async fn next(&mut self) -> Option<String> {
+        let room = self.bytes_max.saturating_sub(self.line.len()) as u64;
+        let read = (&mut self.reader).take(room).read_until(b'\n', &mut self.line).await;
+        self.is_open = read.is_ok() && !self.line.is_empty();
+        let line = std::mem::take(&mut self.line);
+        self.is_open.then(|| String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']).to_owned())
+    }
+}

@@ -1,0 +1,149 @@
+//! restic's snapshots, and the tags in which Swarmlite stores what restic does not.
+
+use crate::directory::Root;
+use crate::error::{Cause, Error};
+use model::{BackupInfo, Timestamp};
+use std::fmt::Write;
+
+/// Marks a snapshot that must not be restored. Every backup of a volume has it until it is known to be complete.
+pub(crate) const PRELIMINARY: &str = "preliminary";
+/// Marks the snapshot of an empty volume. It contains a placeholder, because restic requires at least one file.
+pub(crate) const EMPTY: &str = "empty";
+/// The prefix of the tag with the size of the data, without the holes in sparse files.
+pub(crate) const BYTES: &str = "bytes=";
+/// The prefix of the tag with the size of the data, including the holes.
+pub(crate) const APPARENT_BYTES: &str = "apparent-bytes=";
+/// The prefix of the tag with the Unix time on the node before the backup synced the file system.
+pub(crate) const SYNCED: &str = "synced=";
+/// The prefix of the tag with the root directory's `UID:GID:MODE:SECONDS:NANOSECONDS`.
+const ROOT: &str = "root=";
+/// The prefix of a tag with the escaped `NAME:VALUE` of one of the root directory's extended attributes.
+const ROOT_XATTR: &str = "root-xattr=";
+
+/// An entry in the output of `restic snapshots --json`.
+#[derive(Debug, serde::Deserialize)]
+pub(crate) struct Snapshot {
+    pub(crate) id: String,
+    time: String,
+    #[serde(default)]
+    pub(crate) hostname: String,
+    #[serde(default)]
+    tags: Vec<String>,
+    /// The ID that the snapshot had before its tags were changed.
+    pub(crate) original: Option<String>,
+}
+
+impl Snapshot {
+    /// Parses a list of snapshots, and sorts it oldest first.
+    pub(crate) fn parse_list(json: &str) -> Result<Vec<Snapshot>, Error> {
+        let list = serde_json::from_str::<Option<Vec<Snapshot>>>(json).map_err(|error| unexpected(&error))?;
+        let mut list = list.unwrap_or_default();
+        list.sort_by_cached_key(|snapshot| (snapshot.time(), snapshot.number::<i64>(SYNCED)));
+        Ok(list)
+    }
+
+    pub(crate) fn has(&self, tag: &str) -> bool {
+        self.tags.iter().any(|other| other == tag)
+    }
+
+    /// Returns the number in the tag that starts with `prefix`.
+    pub(crate) fn number<T: std::str::FromStr>(&self, prefix: &str) -> Option<T> {
+        self.values(prefix).next()?.parse().ok()
+    }
+
+    /// Returns the snapshot's description, with the size in the tag that starts with `size_prefix`.
+    pub(crate) fn info(&self, size_prefix: &str) -> BackupInfo {
+        let bytes = self.number(size_prefix);
+        BackupInfo { id: self.id.clone(), time: self.time(), swarm: self.hostname.clone(), bytes }
+    }
+
+    /// Returns the metadata of the root directory, or `None` if the tags are missing or malformed.
+    pub(crate) fn root(&self) -> Option<Root> {
+        let fields: Vec<&str> = self.values(ROOT).next()?.split(':').collect();
+        let [uid, gid, mode, seconds, nanoseconds] = fields[..] else { return None };
+        let xattr = |text: &str| text.split_once(':').and_then(|(name, value)| unescape(name).zip(unescape(value)));
+        Some(Root {
+            uid: uid.parse().ok()?,
+            gid: gid.parse().ok()?,
+            mode: u32::from_str_radix(mode, 8).ok()?,
+            mtime: (seconds.parse().ok()?, nanoseconds.parse().ok()?),
+            xattrs: self.values(ROOT_XATTR).map(xattr).collect::<Option<_>>()?,
+        })
+    }
+
+    fn values(&self, prefix: &str) -> impl Iterator<Item = &str> {
+        self.tags.iter().filter_map(move |tag| tag.strip_prefix(prefix))
+    }
+
+    fn time(&self) -> Timestamp {
+        let nanoseconds = self.time.parse::<jiff::Timestamp>().map_or(0, jiff::Timestamp::as_nanosecond);
+        Timestamp(u64::try_from(nanoseconds).unwrap_or(0))
+    }
+}
+
+/// Returns the error for output that cannot be parsed.
+pub(crate) fn unexpected(reason: &dyn std::fmt::Display) -> Error {
+    Error::new(Cause::Other, format!("unexpected output ({reason}); check that restic is version 0.14 or later"))
+}
+
+/// Formats a time in UTC for `restic backup --time`.
+pub(crate) fn format_time(time: Timestamp) -> String {
+    let time = jiff::Timestamp::from_nanosecond(time.0.into()).unwrap_or_default();
+    time.strftime("%Y-%m-%d %H:%M:%S%.9f").to_string()
+}
+
+/// Returns the tags that [`Snapshot::root`] reads.
+pub(crate) fn root_tags(root: &Root) -> Vec<String> {
+    let Root { uid, gid, mode, mtime: (seconds, nanoseconds), xattrs } = root;
+    let xattrs = xattrs.iter().map(|(name, value)| format!("{ROOT_XATTR}{}:{}", escape(name), escape(value)));
+    std::iter::once(format!("{ROOT}{uid}:{gid}:{mode:o}:{seconds}:{nanoseconds}")).chain(xattrs).collect()
+}
+
+/// Percent-encodes all bytes except those that Docker allows in a volume name. restic splits a tag at a comma.
+pub(crate) fn escape(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for &byte in bytes {
+        if byte.is_ascii_alphanumeric() || b"_.-".contains(&byte) {
+            text.push(byte.into());
+        } else {
+            let _ = write!(text, "%{byte:02X}");
+        }
+    }
+    text
+}
+
+fn unescape(text: &str) -> Option<Vec<u8>> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (code, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(code, 16).ok()?);
+        bytes.extend(rest.as_bytes());
+    }
+    Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshots_are_sorted_by_their_time_in_utc() {
+        let json = r#"[{"id":"b","time":"1970-01-01T00:00:02.000000001Z","hostname":"h","tags":["bytes=7"]},
+                       {"id":"a","time":"1970-01-01T02:00:01+02:00"}]"#;
+        let list: Vec<_> = Snapshot::parse_list(json).unwrap().iter().map(|snapshot| snapshot.info(BYTES)).collect();
+        assert_eq!((list[0].time, list[0].bytes), (Timestamp(1_000_000_000), None));
+        assert_eq!((list[1].time, list[1].bytes), (Timestamp(2_000_000_001), Some(7)));
+        assert_eq!(format_time(list[1].time), "1970-01-01 00:00:02.000000001");
+    }
+
+    #[test]
+    fn root_directory_survives_as_tags() {
+        let xattrs = vec![(b"user.a:b".to_vec(), b"\0,%\xff x".to_vec()), (b"user.empty".to_vec(), Vec::new())];
+        let root = Root { uid: 70, gid: 71, mode: 0o2750, mtime: (-5, 6), xattrs };
+        let tags = root_tags(&root);
+        assert!(!tags.concat().contains([',', ' ']));
+        let snapshot = Snapshot { id: "a".into(), time: String::new(), hostname: String::new(), tags, original: None };
+        assert_eq!(snapshot.root(), Some(root));
+    }
+}

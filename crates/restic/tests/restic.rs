@@ -1,0 +1,280 @@
+//! Tests against the `restic` program in `PATH`, with repositories in directories and on a local SSH server.
+
+#![expect(clippy::disallowed_methods, reason = "the tests use real files, sockets and processes")]
+
+use model::{BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, Timestamp, VolumeFailure};
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use swarmlite_restic::{BackupOptions, Restic, Subject};
+
+struct Fixture {
+    dir: tempfile::TempDir,
+    restic: Restic,
+    repository: BackupRepository,
+}
+
+/// Runs a cleanup when a test ends.
+struct Cleanup<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for Cleanup<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let dir = tempfile::tempdir().unwrap();
+        let repository = BackupRepository {
+            location: dir.path().join("repository").display().to_string(),
+            password: "correct horse".into(),
+            environment: [].into(),
+            ssh_key: None,
+            ssh_known_hosts: None,
+            ca_certificate: None,
+        };
+        let fixture = Fixture { restic: Restic::new(dir.path().join("cache")), dir, repository };
+        fixture.sh("mkdir data");
+        fixture
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn sh(&self, script: &str) -> String {
+        let mut command = Command::new("sh");
+        command.args(["-ec", script]).current_dir(self.dir.path()).env("RESTIC_CACHE_DIR", self.path("cache"));
+        command.env("RESTIC_REPOSITORY", &self.repository.location).env("RESTIC_PASSWORD", &self.repository.password);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    async fn backup(&self, options: BackupOptions) -> Result<BackupInfo, VolumeFailure> {
+        self.restic.backup(&self.repository, options, &self.path("data"), &AtomicU64::new(0)).await
+    }
+
+    async fn list(&self) -> Result<Vec<BackupInfo>, VolumeFailure> {
+        self.restic.list(&self.repository, &options(0).subject).await
+    }
+
+    async fn restore(&self, backup: &BackupInfo) -> Result<PathBuf, VolumeFailure> {
+        self.sh("mkdir -p restored");
+        self.restic.restore(&self.repository, backup, &self.path("restored"), &AtomicU64::new(0)).await?;
+        Ok(self.path("restored"))
+    }
+
+    fn mount_tmpfs(&self, name: &'static str) -> Cleanup<impl FnMut()> {
+        self.sh(&format!("mkdir {name}; mount -t tmpfs -o size=256k tmpfs {name}"));
+        let path = self.path(name);
+        Cleanup(move || drop(Command::new("umount").arg("-l").arg(&path).status()))
+    }
+
+    fn locks(&self) -> usize {
+        fs::read_dir(self.path("repository/locks")).map_or(0, Iterator::count)
+    }
+}
+
+fn swarm(letter: &str) -> ClusterId {
+    letter.repeat(25).parse().unwrap()
+}
+
+fn options(second: u64) -> BackupOptions {
+    BackupOptions {
+        subject: Subject::Volume("--db, data".parse().unwrap()),
+        swarm: swarm("a"),
+        time: Timestamp((1_700_000_000 + second) * 1_000_000_000 + 123_456_789),
+        pass: BackupPass::Stopped,
+        create_repository: true,
+    }
+}
+
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, VolumeFailure>, expected: &str) {
+    let message = result.unwrap_err().message;
+    assert!(message.contains(expected), "{message}");
+}
+
+fn metadata(path: &Path) -> (u32, u32, u32, i64, i64) {
+    let metadata = path.symlink_metadata().unwrap();
+    (metadata.uid(), metadata.gid(), metadata.mode(), metadata.mtime(), metadata.mtime_nsec())
+}
+
+fn free_port() -> u16 {
+    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = tokio::time::Instant::now() + Duration::from_mins(2);
+    while !condition() {
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn restore_returns_the_content_and_the_root_directory() {
+    let f = Fixture::new();
+    f.sh("cd data; mkdir sub; echo one >sub/file; ln sub/file hard; ln -s sub link; mkfifo pipe; echo x >./--help
+          truncate -s 8M sparse; chown -R 70:71 .; chmod 2750 .");
+    rustix::fs::setxattr(f.path("data"), "user.a", b"\0,b", rustix::fs::XattrFlags::empty()).unwrap();
+    let progress = AtomicU64::new(0);
+    let backup = f.restic.backup(&f.repository, options(1), &f.path("data"), &progress).await.unwrap();
+    assert_eq!((backup.time, backup.bytes), (options(1).time, Some(6)));
+    assert!(progress.load(Ordering::Relaxed) >= 8 << 20);
+
+    let listed = f.list().await.unwrap();
+    assert_eq!(listed.iter().map(|backup| &backup.id).collect::<Vec<_>>(), [&backup.id]);
+    let restored = f.restore(&backup).await.unwrap();
+    for name in ["", "sub", "sub/file", "pipe", "--help", "sparse"] {
+        assert_eq!(metadata(&restored.join(name)), metadata(&f.path("data").join(name)), "{name}");
+    }
+    assert_eq!(fs::read(restored.join("link/file")).unwrap(), b"one\n");
+    assert_eq!(restored.join("hard").metadata().unwrap().nlink(), 2);
+    assert!(restored.join("sparse").metadata().unwrap().blocks() * 512 <= listed[0].bytes.unwrap() + 65536);
+    let mut value = [0; 3];
+    rustix::fs::getxattr(&restored, "user.a", &mut value).unwrap();
+    assert_eq!(&value, b"\0,b");
+}
+
+#[tokio::test]
+#[ignore = "requires restic"]
+async fn empty_volume_is_restored_and_wrong_settings_are_explained() {
+    let mut f = Fixture::new();
+    assert_fails(f.backup(BackupOptions { create_repository: false, ..options(1) }).await, "must be shared storage");
+    fs::set_permissions(f.path("data"), fs::Permissions::from_mode(0o710)).unwrap();
+    let restored = f.restore(&f.backup(options(1)).await.unwrap()).await.unwrap();
+    assert_eq!(fs::read_dir(&restored).unwrap().count(), 0);
+    assert_eq!(metadata(&restored), metadata(&f.path("data")));
+    f.repository.password = "wrong".into();
+    assert_fails(f.backup(options(2)).await, "wrong password");
+}
+
+#[tokio::test]
+#[ignore = "requires restic"]
+async fn backups_are_incremental_and_expire_for_one_subject_and_swarm() {
+    let f = Fixture::new();
+    f.sh("echo old >data/old; touch -d 2020-01-01 data/old; echo new >data/new");
+    let state = BackupOptions { subject: Subject::SwarmState, ..options(0) };
+    let state = f.restic.backup_bytes(&f.repository, state, b"state").await.unwrap();
+    let foreign = f.backup(BackupOptions { swarm: swarm("b"), ..options(1) }).await.unwrap();
+    f.backup(options(2)).await.unwrap();
+
+    // Only the recently modified file can have changes that its times do not show.
+    let changed = |name| f.path(name).metadata().map(|file| (file.ctime(), file.ctime_nsec())).unwrap();
+    f.sh("touch -d tomorrow data/new");
+    let preliminary = f.backup(BackupOptions { pass: BackupPass::Preliminary, ..options(3) }).await.unwrap();
+    let before = (changed("data/old"), changed("data/new"));
+    f.sh("mv data moved");
+    let last = f.restic.backup(&f.repository, options(3), &f.path("moved"), &AtomicU64::new(0)).await.unwrap();
+    assert!(changed("moved/old") == before.0 && changed("moved/new") > before.1);
+    let stored = f.sh(&format!("restic snapshots --no-lock --json {}", last.id));
+    assert!(stored.contains(&format!(r#""parent":"{}"#, preliminary.id)), "{stored}");
+    assert_fails(f.restore(&preliminary).await, "was not found");
+
+    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention).await.unwrap();
+    assert_eq!(f.list().await.unwrap(), [foreign, last]);
+    assert_eq!(fs::read_dir(f.path("repository/snapshots")).unwrap().count(), 3);
+    assert_eq!(f.sh(&format!("restic dump --no-lock {} /swarm.bak", state.id)), "state");
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn incomplete_backup_is_not_listed() {
+    let f = Fixture::new();
+    // Reading this file fails even for root, because nothing is mapped at the address 0.
+    f.sh(&format!("echo a >data/good; touch data/bad; mount --bind /proc/{}/mem data/bad", std::process::id()));
+    let _mount = Cleanup(|| drop(f.sh("umount -l data/bad")));
+    assert_fails(f.backup(options(1)).await, "could not be read");
+    assert_eq!(f.list().await.unwrap(), []);
+}
+
+#[tokio::test]
+#[ignore = "requires restic"]
+async fn stopped_backup_of_a_changing_volume_is_not_listed() {
+    let f = Fixture::new();
+    f.sh("echo a >data/file");
+    // restic locks the repository after the volume's first scan, and the second scan cannot start during `sh`.
+    let change = async {
+        wait_until("restic locks the repository", || f.locks() > 0).await;
+        f.sh("echo b >data/file");
+    };
+    assert_fails(tokio::join!(f.backup(options(1)), change).0, "the volume changed during the backup");
+    assert_eq!(f.list().await.unwrap(), []);
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn full_repository_is_reported() {
+    let f = Fixture::new();
+    let _mount = f.mount_tmpfs("repository");
+    f.sh("head -c 1M /dev/urandom >data/file");
+    assert_fails(f.backup(options(1)).await, "repository is full");
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn full_local_disk_is_reported() {
+    let f = Fixture::new();
+    let _mount = f.mount_tmpfs("restored");
+    f.sh("head -c 1M /dev/urandom >data/file");
+    assert_fails(f.restore(&f.backup(options(1)).await.unwrap()).await, "the node's disk is full");
+}
+
+#[tokio::test]
+#[ignore = "requires restic"]
+async fn unreachable_repository_is_reported() {
+    let mut f = Fixture::new();
+    f.repository.location = format!("s3:http://127.0.0.1:{}/bucket", free_port());
+    f.repository.environment =
+        ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name.into(), "test-key".into())).into();
+    assert_fails(tokio::time::timeout(Duration::from_secs(55), f.list()).await.unwrap(), "is unreachable");
+}
+
+#[tokio::test]
+#[ignore = "requires restic, sshd and root"]
+async fn sftp_checks_keys_and_a_dropped_backup_removes_its_lock() {
+    let mut f = Fixture::new();
+    let port = free_port();
+    f.sh(
+        "mkdir -p /run/sshd; for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key; done; echo a >data/file",
+    );
+    let dir = f.dir.path().display().to_string();
+    let config = format!(
+        "ListenAddress 127.0.0.1:{port}\nHostKey {dir}/host\nAuthorizedKeysFile {dir}/user.pub\nStrictModes no\n\
+         PidFile none\nPasswordAuthentication no\nUsePAM yes\nSubsystem sftp internal-sftp\n"
+    );
+    fs::write(f.path("config"), config).unwrap();
+    let mut server = tokio::process::Command::new("/usr/sbin/sshd");
+    let _server = server.arg("-Df").arg(f.path("config")).kill_on_drop(true).spawn().unwrap();
+    wait_until("sshd listens", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()).await;
+
+    let read = |name: &str| fs::read_to_string(Path::new(&dir).join(name)).unwrap();
+    f.repository.location = format!("sftp://root@127.0.0.1:{port}/{dir}/repository");
+    f.repository.ssh_key = Some(read("host"));
+    f.repository.ssh_known_hosts = Some(format!("[127.0.0.1]:{port} {}", read("user.pub")));
+    assert_fails(f.list().await, "host key");
+    f.repository.ssh_known_hosts = Some(format!("[127.0.0.1]:{port} {}", read("host.pub")));
+    assert_fails(f.list().await, "failed to log in");
+    f.repository.ssh_key = Some(read("user").trim().replace('\n', "\r\n"));
+    assert_fails(f.list().await, "does not exist");
+    assert_fails(f.list().await, "the first backup creates");
+    let restored = f.restore(&f.backup(options(1)).await.unwrap()).await.unwrap();
+    assert_eq!(fs::read(restored.join("file")).unwrap(), b"a\n");
+
+    f.sh("truncate -s 1T data/large");
+    let (data, progress) = (f.path("data"), AtomicU64::new(0));
+    tokio::select! {
+        biased;
+        result = f.restic.backup(&f.repository, options(2), &data, &progress) => panic!("finished: {result:?}"),
+        () = wait_until("restic reads", || progress.load(Ordering::Relaxed) > 0) => assert_eq!(f.locks(), 1),
+    }
+    wait_until("the lock is removed", || f.locks() == 0).await;
+}

@@ -1,0 +1,87 @@
+//! The error of a pass, and whether another pass can succeed.
+
+use std::{fmt, io};
+
+use rustix::io::Errno;
+
+/// The result of the functions of this crate.
+pub type Result<T, E = SyncError> = std::result::Result<T, E>;
+
+/// The longest path in an error message, in bytes. A longer one loses its beginning.
+const MAX_SHOWN_PATH: usize = 300;
+
+/// Why a pass failed, at this end or at the peer.
+#[derive(Debug, Clone)]
+pub struct SyncError {
+    message: String,
+    path: Option<String>,
+    retryable: bool,
+}
+
+impl SyncError {
+    /// Returns whether another pass can succeed without action by the user.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        self.retryable
+    }
+
+    pub(crate) fn new(message: impl Into<String>, retryable: bool) -> Self {
+        Self { message: message.into(), path: None, retryable }
+    }
+
+    pub(crate) fn permanent(message: impl Into<String>) -> Self {
+        Self::new(message, false)
+    }
+
+    pub(crate) fn invalid(what: &str) -> Self {
+        Self::new(format!("the transfer contains invalid data ({what}); try again"), true)
+    }
+
+    pub(crate) fn source_changed() -> Self {
+        Self::new("the volume changed during the final pass; stop the processes that write to it and try again", true)
+    }
+
+    pub(crate) fn copy_differs() -> Self {
+        Self::new("the copy on the target node differs from the data that was sent; try again", true)
+    }
+
+    /// Names the file that the error is about, unless the error names one already.
+    pub(crate) fn at(mut self, path: &[u8]) -> Self {
+        let start = path.len().saturating_sub(MAX_SHOWN_PATH);
+        let prefix = if start > 0 { "..." } else { "" };
+        self.path.get_or_insert_with(|| format!("{prefix}{}", String::from_utf8_lossy(&path[start..]).escape_debug()));
+        self
+    }
+}
+
+impl fmt::Display for SyncError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.path {
+            Some(path) => write!(f, "\"{path}\": {}", self.message),
+            None => f.write_str(&self.message),
+        }
+    }
+}
+
+impl std::error::Error for SyncError {}
+
+/// Converts the error of a file system call.
+pub(crate) trait Context<T> {
+    /// `action` completes the sentence "cannot ...".
+    fn cannot(self, action: &str) -> Result<T>;
+}
+
+impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
+    fn cannot(self, action: &str) -> Result<T> {
+        self.map_err(|error| {
+            let error = error.into();
+            let (advice, retryable) = match Errno::from_io_error(&error) {
+                Some(Errno::NOSPC | Errno::DQUOT) => ("; free disk space on the node and try again", false),
+                Some(Errno::NOTSUP) => ("; use a node whose file system supports this", false),
+                Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::INTR | Errno::AGAIN) => ("; try again", true),
+                _ => ("", false),
+            };
+            SyncError::new(format!("cannot {action}: {error}{advice}"), retryable)
+        })
+    }
+}

@@ -1,0 +1,46 @@
+//! Recognizes the further names of a file that has hard links.
+
+use std::collections::BTreeMap;
+
+use crate::error::{Result, SyncError};
+use crate::metadata::Stat;
+
+/// A full table takes about 16 MB.
+const MAX_FILES: usize = if cfg!(test) { 500 } else { 250_000 };
+
+/// The files of which a walk has seen some names but not all.
+#[derive(Default)]
+pub(crate) struct LinkTable {
+    /// By device and inode number: the caller's value, and the number of names still to come.
+    files: BTreeMap<(u64, u64), (u64, u32)>,
+}
+
+impl LinkTable {
+    /// Counts a name of the file, and returns the value that was inserted for its first name.
+    pub(crate) fn find(&mut self, stat: &Stat) -> Option<u64> {
+        if stat.links < 2 {
+            return None;
+        }
+        let (value, remaining) = self.files.get_mut(&stat.id)?;
+        let value = *value;
+        *remaining -= 1;
+        if *remaining == 0 {
+            self.files.remove(&stat.id);
+        }
+        Some(value)
+    }
+
+    /// Records the first name of a file, if the file has others.
+    pub(crate) fn insert(&mut self, stat: &Stat, value: u64) -> Result<()> {
+        if stat.links < 2 {
+            return Ok(());
+        }
+        if self.files.len() >= MAX_FILES {
+            return Err(SyncError::permanent(format!(
+                "the volume has more than {MAX_FILES} files with hard links; remove some, or use a backup and a restore"
+            )));
+        }
+        self.files.insert(stat.id, (value, stat.links - 1));
+        Ok(())
+    }
+}

@@ -1,0 +1,219 @@
+//! The receiver's state directory, which holds the index between passes.
+//!
+//! The entry file exists only while it describes the copy exactly. A pass removes it, durably, before it changes the
+//! copy, and puts a new one in place after the copy is on disk. After an interruption or a crash there is thus no
+//! index, and the next pass builds one by reading the copy.
+
+use std::fs::{DirBuilder, File};
+use std::io::{BufWriter, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::path::Path;
+
+use rustix::fs::{self, AtFlags, FlockOperation, Mode, OFlags};
+use rustix::io::Errno;
+
+use crate::error::{Context as _, Result, SyncError};
+use crate::index::{BLOCK_RECORD, BlockList, HEADER, Kind, PAGE, Pages, Part, Record, encode_block};
+use crate::links::LinkTable;
+use crate::message::VERSION;
+use crate::metadata::{BLOCK, DataReader, Handle, Stat, open_root, read_at};
+use crate::progress::Progress;
+use crate::walk::{MAX_DEPTH, Step, Walk};
+use crate::wire::{Encode as _, hash};
+
+const ENTRIES: &str = "entries";
+const NEW_ENTRIES: &str = "entries.new";
+const BLOCKS: &str = "blocks";
+const LINK_TARGETS: &str = "link-targets";
+const WRITE_BUFFER: usize = 64 << 10;
+/// The number of entries and reads between two heartbeats while an index is built.
+const HEARTBEAT_INTERVAL: u64 = 256;
+const READ: &str = "read the index of the copy";
+const WRITE: &str = "write the index of the copy";
+
+type Heartbeat<'a> = &'a mut dyn FnMut() -> Result<()>;
+
+/// The index from before this pass, and the one that this pass writes.
+pub(crate) struct State {
+    /// Locked for the duration of the pass.
+    dir: File,
+    old_entries: File,
+    new_entries: BufWriter<File>,
+    /// Both indexes share this file. A pass appends the lists of the files that changed.
+    blocks: BufWriter<File>,
+    blocks_length: u64,
+    link_targets: File,
+    buffer: Vec<u8>,
+}
+
+fn open(dir: &File, name: &str, flags: OFlags) -> Result<File, Errno> {
+    let flags = flags | OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    fs::openat(dir, name, flags, Mode::RUSR | Mode::WUSR).map(File::from)
+}
+
+fn unlink(dir: &File, name: &str) -> Result<()> {
+    match fs::unlinkat(dir, name, AtFlags::empty()) {
+        Err(Errno::NOENT) => Ok(()),
+        result => result.cannot(WRITE),
+    }
+}
+
+/// Starts a new entry file. An earlier one stays readable through its descriptor.
+fn create_entries(dir: &File) -> Result<File> {
+    unlink(dir, NEW_ENTRIES)?;
+    let mut file = open(dir, NEW_ENTRIES, OFlags::CREATE | OFlags::EXCL).cannot(WRITE)?;
+    file.write_all(&[0; HEADER]).cannot(WRITE)?;
+    Ok(file)
+}
+
+/// Returns the header of the entry file. It ties the index to its format, to the block file, and to the root as the
+/// last pass left it, so that an index is not used for a directory that was emptied or replaced.
+fn header(root: &File, blocks_length: u64) -> Result<[u8; HEADER]> {
+    Ok(hash(Vec::new().u32(VERSION).u64(blocks_length).u128(Stat::of(root)?.version())).to_le_bytes())
+}
+
+impl State {
+    /// Takes the index out of the directory, or builds one if there is no valid one. Building reads the whole copy, and
+    /// calls `heartbeat` regularly.
+    pub(crate) fn take(path: &Path, root: &File, progress: &Progress, heartbeat: Heartbeat<'_>) -> Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(path).cannot("create the directory for the index")?;
+        let dir = open_root(path)?;
+        match fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => {
+                return Err(SyncError::new("another pass is writing to the copy; try again", true));
+            }
+            result => result.cannot("lock the index of the copy")?,
+        }
+        let blocks = open(&dir, BLOCKS, OFlags::CREATE | OFlags::APPEND).cannot(WRITE)?;
+        let blocks_length = Stat::of(&blocks)?.metadata.size;
+        let (expected, mut found) = (header(root, blocks_length)?, [0; HEADER]);
+        let stored = open(&dir, ENTRIES, OFlags::empty()).ok();
+        let stored = stored.filter(|file| file.read_exact_at(&mut found, 0).is_ok() && found == expected);
+        unlink(&dir, ENTRIES)?;
+        dir.sync_all().cannot(WRITE)?;
+        let valid = stored.is_some();
+        let mut state = Self {
+            old_entries: stored.map_or_else(|| create_entries(&dir), Ok)?,
+            new_entries: BufWriter::with_capacity(WRITE_BUFFER, create_entries(&dir)?),
+            blocks: BufWriter::with_capacity(WRITE_BUFFER, blocks),
+            blocks_length,
+            link_targets: open(&dir, LINK_TARGETS, OFlags::CREATE | OFlags::TRUNC).cannot(WRITE)?,
+            buffer: Vec::new(),
+            dir,
+        };
+        if !valid {
+            state.rebuild(root, progress, heartbeat)?;
+        }
+        Ok(state)
+    }
+
+    /// Builds the old index from the copy. It has no source versions, so the sender compares every file.
+    fn rebuild(&mut self, root: &File, progress: &Progress, heartbeat: Heartbeat<'_>) -> Result<()> {
+        self.blocks.get_ref().set_len(0).cannot(WRITE)?;
+        self.blocks_length = 0;
+        let (mut walk, mut links, mut buffer) = (Walk::new(root, progress)?, LinkTable::default(), Vec::new());
+        let mut steps = 0_u64;
+        let mut count_step = || {
+            steps += 1;
+            if steps.is_multiple_of(HEARTBEAT_INTERVAL) { heartbeat() } else { progress.check() }
+        };
+        while let Some(step) = walk.next()? {
+            count_step()?;
+            let (Step::Entry(name, stat) | Step::Enter(name, stat)) = step else { continue };
+            let mut record = Record { depth: walk.depth(), fingerprint: stat.fingerprint(), ..Record::default() };
+            if stat.metadata.is_dir() {
+                (record.kind, record.depth) = (Kind::Directory, walk.depth() - 1);
+            } else if stat.metadata.is_file() && links.find(&stat).is_none() {
+                links.insert(&stat, 0)?;
+                (record.kind, record.blocks) = (Kind::File, self.new_list());
+                let handle = Handle::pin(walk.dir(), &name).cannot("open a file of the copy")?;
+                if Stat::of(&handle.file)?.fingerprint() != record.fingerprint {
+                    return Err(SyncError::copy_differs().at(&walk.path(&name)));
+                }
+                let handle = handle.open(OFlags::RDONLY)?;
+                let mut reader = DataReader::new(&handle.file, stat.metadata.size);
+                while let Some(first) = reader.read(&mut buffer).map_err(|error| error.at(&walk.path(&name)))? {
+                    count_step()?;
+                    for (number, block) in (first..).zip(buffer.chunks(BLOCK)) {
+                        self.add_block(&mut record.blocks, number, hash(block))?;
+                    }
+                }
+            }
+            record.name = name.into();
+            self.add_record(&record)?;
+        }
+        self.blocks.flush().and_then(|()| self.new_entries.flush()).cannot(WRITE)?;
+        self.old_entries = std::mem::replace(self.new_entries.get_mut(), create_entries(&self.dir)?);
+        Ok(())
+    }
+
+    /// Returns the size of the old index's entry file.
+    pub(crate) fn old_length(&self) -> Result<u64> {
+        Ok(Stat::of(&self.old_entries)?.metadata.size)
+    }
+
+    pub(crate) fn add_record(&mut self, record: &Record) -> Result<()> {
+        self.buffer.clear();
+        record.encode(&mut self.buffer);
+        self.new_entries.write_all(&self.buffer).cannot(WRITE)
+    }
+
+    /// Starts a block list. Only the latest list can be extended.
+    pub(crate) fn new_list(&self) -> BlockList {
+        BlockList { offset: self.blocks_length, count: 0 }
+    }
+
+    pub(crate) fn add_block(&mut self, list: &mut BlockList, number: u64, block_hash: u128) -> Result<()> {
+        list.count += 1;
+        self.blocks_length += BLOCK_RECORD as u64;
+        self.blocks.write_all(&encode_block(number, block_hash)).cannot(WRITE)
+    }
+
+    pub(crate) fn add_link_target(&mut self, path: &[u8]) -> Result<()> {
+        self.link_targets.write_all(Vec::new().bytes(path)).cannot(WRITE)
+    }
+
+    /// Returns the path at an offset that the peer chose. The caller must validate the names in it.
+    pub(crate) fn link_target(&self, offset: u64) -> Result<Vec<u8>> {
+        let invalid = || SyncError::invalid("a hard link to an unknown file");
+        let mut length = [0; 4];
+        self.link_targets.read_exact_at(&mut length, offset).map_err(|_| invalid())?;
+        let length = u32::from_le_bytes(length) as usize;
+        if length > (MAX_DEPTH + 1) * 256 {
+            return Err(invalid());
+        }
+        let mut path = vec![0; length];
+        self.link_targets.read_exact_at(&mut path, offset + 4).map_err(|_| invalid())?;
+        Ok(path)
+    }
+
+    /// Makes the copy durable, and then the new index.
+    pub(crate) fn commit(&mut self, root: &File) -> Result<()> {
+        self.blocks.flush().and_then(|()| self.new_entries.flush()).cannot(WRITE)?;
+        let entries = self.new_entries.get_ref();
+        entries.write_all_at(&header(root, self.blocks_length)?, 0).cannot(WRITE)?;
+        fs::syncfs(root).cannot("flush the copy to disk")?;
+        self.blocks.get_ref().sync_all().and_then(|()| entries.sync_all()).cannot(WRITE)?;
+        fs::renameat(&self.dir, NEW_ENTRIES, &self.dir, ENTRIES).cannot(WRITE)?;
+        self.dir.sync_all().cannot(WRITE)
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        // The next pass must not get the lock while buffered blocks can still be appended.
+        let _ = self.blocks.flush();
+        // A child process that is being started shares the descriptor, so closing it might not release the lock.
+        let _ = fs::flock(&self.dir, FlockOperation::Unlock);
+    }
+}
+
+impl Pages for State {
+    fn page(&mut self, part: Part, number: u64) -> Result<Vec<u8>> {
+        let file = if part == Part::Entries { &self.old_entries } else { self.blocks.get_ref() };
+        let mut page = vec![0; PAGE];
+        let length = read_at(file, &mut page, number.saturating_mul(PAGE as u64)).cannot(READ)?;
+        page.truncate(length);
+        Ok(page)
+    }
+}

@@ -1,0 +1,215 @@
+//! A simulated user with a database. It moves, backs up and restores the database's volumes, cancels those operations,
+//! drains nodes and removes stale copies. It also varies the speed, the disk space and the backup repository that the
+//! operations encounter.
+
+use super::host::SimHost;
+use super::http::{ApiResponse, send_request};
+use super::user::{Phase, RunState, request_with_retry};
+use crate::event;
+use crate::rng::SeededRand;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use engine::embedded::{BackupStorage, RepositoryFault};
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use seams::RandExt as _;
+use serde_json::{Value, json};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The database, and the service that shares its first volume in some runs.
+pub(super) const SERVICES: [&str; 2] = ["the-store", "the-indexer"];
+/// The database's volumes. Some runs use only the first.
+pub(super) const VOLUMES: [&str; 2] = ["data", "journal"];
+/// The location of the backup repository.
+pub(super) const REPOSITORY: &str = "/mnt/backups";
+/// The route of the first volume. An operation on it includes the second.
+const VOLUME_PATH: &str = "/swarmlite/volumes/data";
+const AMPLE_FREE_BYTES: u64 = 100 << 30;
+
+pub(super) struct VolumeUser {
+    pub rand: SeededRand,
+    pub hosts: Vec<Arc<SimHost>>,
+    pub managers: Vec<IpAddr>,
+    pub backups: BackupStorage,
+    pub run_state: Arc<Mutex<RunState>>,
+}
+
+// === impl VolumeUser ===
+
+impl VolumeUser {
+    /// Configures backups, starts the database and takes its first backup.
+    ///
+    /// # Errors
+    /// Fails if a request is rejected or the backup fails.
+    pub(super) async fn set_up(&self) -> Result<(), String> {
+        let get = async |path: &str| request_with_retry(self.managers[0], Method::GET, path, None).await;
+        let post = async |path: &str, body: Option<Value>| {
+            request_with_retry(self.managers[0], Method::POST, path, body.as_ref()).await
+        };
+        let secret = json!({ "Name": "backups", "Data": STANDARD.encode("RESTIC_PASSWORD=simulated\n") });
+        post("/v1.44/secrets/create", Some(secret)).await?;
+        let mut swarm = get("/v1.44/swarm").await?;
+        swarm["Spec"]["Labels"]["swarmlite.policy.backup-repository"] = json!(REPOSITORY);
+        swarm["Spec"]["Labels"]["swarmlite.policy.backup-secret"] = json!("backups");
+        post(&format!("/v1.44/swarm/update?version={}", swarm["Version"]["Index"]), Some(swarm["Spec"].take())).await?;
+
+        let labels = json!({
+            "swarmlite.volume.on-node-loss": if self.rand.chance(300) { "restore" } else { "wait" },
+            "swarmlite.volume.restore-after": "3s",
+            "swarmlite.backup.method": if self.rand.chance(300) { "live" } else { "stop" },
+            "swarmlite.backup.keep": "all",
+        });
+        let volumes = if self.rand.chance(400) { &VOLUMES[..] } else { &VOLUMES[..1] };
+        post("/v1.44/services/create", Some(self.spec(SERVICES[0], volumes, &labels))).await?;
+        if self.rand.chance(300) {
+            post("/v1.44/services/create", Some(self.spec(SERVICES[1], &VOLUMES[..1], &labels))).await?;
+        }
+        let is_running = |task: &Value| task["Status"]["State"] == "running";
+        while !get("/v1.44/tasks").await?.as_array().is_some_and(|all| !all.is_empty() && all.iter().all(is_running)) {
+            sleep(Duration::from_millis(100)).await;
+        }
+
+        let mut backup = post(&format!("{VOLUME_PATH}/backup"), None).await?;
+        while backup["Phase"] != "finished" {
+            sleep(Duration::from_millis(100)).await;
+            backup = get(&format!("/swarmlite/volume-operations/{}", text(&backup["ID"]))).await?;
+        }
+        if backup["Outcome"] == "succeeded" { Ok(()) } else { Err(format!("the first backup failed: {backup}")) }
+    }
+
+    fn spec(&self, name: &str, volumes: &[&str], labels: &Value) -> Value {
+        let mount = |name: &&str| json!({ "Type": "volume", "Source": name, "Target": format!("/{name}") });
+        json!({
+            "Name": name,
+            "Labels": labels,
+            "TaskTemplate": {
+                "ContainerSpec": {
+                    // A stubborn container keeps writing until its grace period ends.
+                    "Image": if self.rand.chance(400) { "stubborn" } else { "db:1" },
+                    "StopGracePeriod": 700_000_000_u64,
+                    "Mounts": volumes.iter().map(mount).collect::<Vec<_>>(),
+                },
+                "RestartPolicy": { "Condition": "any", "Delay": 500_000_000_u64 },
+            },
+            "Mode": { "Replicated": { "Replicas": 1 } },
+        })
+    }
+
+    /// Performs random operations during the fault phase, and then does what is needed for the database to run.
+    pub(super) async fn run(self: Arc<Self>) -> turmoil::Result {
+        while self.phase() == Phase::Bootstrap {
+            sleep(Duration::from_millis(100)).await;
+        }
+        while self.phase() == Phase::Faults {
+            if let Some(volume) = self.get(VOLUME_PATH).await {
+                self.vary_environment();
+                self.random_operation(&volume).await;
+            }
+            sleep(self.rand.millis(200, 1500)).await;
+        }
+        self.backups.set_fault(None);
+        for host in &self.hosts {
+            host.engine.set_transfer_time(Duration::from_millis(50));
+            host.engine.set_free_bytes(AMPLE_FREE_BYTES);
+        }
+        while self.phase() == Phase::Recovery {
+            self.activate_nodes().await;
+            if self.get(VOLUME_PATH).await.is_some_and(|volume| is_on_lost_node(&volume)) {
+                self.post("restores", &format!("{VOLUME_PATH}/restore"), &json!({})).await;
+            }
+            sleep(Duration::from_millis(500)).await;
+        }
+        Ok(())
+    }
+
+    fn vary_environment(&self) {
+        for host in &self.hosts {
+            host.engine.set_transfer_time(self.rand.millis(20, 700));
+            host.engine.set_free_bytes(if self.rand.chance(30) { 0 } else { AMPLE_FREE_BYTES });
+        }
+        let faults = [RepositoryFault::Unreachable, RepositoryFault::Full, RepositoryFault::WrongPassword];
+        self.backups.set_fault(self.rand.pick(&faults).copied().filter(|_| self.rand.chance(60)));
+    }
+
+    async fn random_operation(&self, volume: &Value) {
+        let operation = &volume["Operation"];
+        if operation["Outcome"] == "" {
+            match self.rand.below(10) {
+                0 => {
+                    let path = format!("/swarmlite/volume-operations/{}/cancel", text(&operation["ID"]));
+                    return self.post("cancels", &path, &json!({})).await;
+                }
+                // Request a second operation, which the swarm must refuse unless the first has just ended.
+                1 => {}
+                _ => return,
+            }
+        }
+        let host = self.rand.pick(&self.hosts).filter(|_| self.rand.chance(600));
+        let target = host.map_or(json!({}), |host| json!({ "Node": host.name }));
+        match if is_on_lost_node(volume) { 0 } else { self.rand.below(14) } {
+            0..=1 => self.post("restores", &format!("{VOLUME_PATH}/restore"), &target).await,
+            2..=3 => self.post("backs up", &format!("{VOLUME_PATH}/backup"), &json!({})).await,
+            4..=5 => {
+                self.activate_nodes().await;
+                let path = format!("/v1.44/nodes/{}", text(&volume["Copies"][0]["Node"]["ID"]));
+                if let Some(node) = self.get(&path).await {
+                    self.set_availability(&node, "drain").await;
+                }
+            }
+            6 => self.activate_nodes().await,
+            7 => {
+                let name = self.rand.pick(&VOLUMES).expect("the list is not empty");
+                let path = format!("/swarmlite/volumes/{name}?stale=1&force={}", self.rand.below(2));
+                let response = self.request(Method::DELETE, &path, None).await;
+                event!("dba", "removes the stale copies of {name}: {}", response.summary());
+            }
+            _ => self.post("moves", &format!("{VOLUME_PATH}/move"), &target).await,
+        }
+    }
+
+    async fn activate_nodes(&self) {
+        let Some(Value::Array(nodes)) = self.get("/v1.44/nodes").await else { return };
+        for node in nodes.iter().filter(|node| node["Spec"]["Availability"] == "drain") {
+            self.set_availability(node, "active").await;
+        }
+    }
+
+    async fn set_availability(&self, node: &Value, availability: &str) {
+        let mut spec = node["Spec"].clone();
+        spec["Availability"] = json!(availability);
+        let path = format!("/v1.44/nodes/{}/update?version={}", text(&node["ID"]), node["Version"]["Index"]);
+        self.post(&format!("sets {} to {availability}", text(&node["Description"]["Hostname"])), &path, &spec).await;
+    }
+
+    fn phase(&self) -> Phase {
+        self.run_state.lock().phase
+    }
+
+    async fn get(&self, path: &str) -> Option<Value> {
+        match self.request(Method::GET, path, None).await {
+            ApiResponse::Received(StatusCode::OK, body) => Some(body),
+            _ => None,
+        }
+    }
+
+    async fn post(&self, action: &str, path: &str, body: &Value) {
+        let response = self.request(Method::POST, path, Some(body)).await;
+        event!("dba", "{action}: {}", response.summary());
+    }
+
+    async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> ApiResponse {
+        let to = *self.rand.pick(&self.managers).expect("a cluster has a manager");
+        send_request(to, method, path, body).await
+    }
+}
+
+fn is_on_lost_node(volume: &Value) -> bool {
+    matches!(text(&volume["Copies"][0]["Node"]["State"]), "down" | "removed")
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

@@ -1,0 +1,95 @@
+//! A real `sshd` on the loopback interface, with its own keys and configuration. It requires root.
+
+use crate::node::binary;
+use crate::programs::{self, BackgroundProcess};
+use crate::{Outcome, wait};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, io};
+
+/// An `sshd`, and the home directory of its client. The client's configuration has these hosts: `good`, `down` (a closed
+/// port), `stranger` (an unknown host key), `changed` (a different host key) and `refused` (an unauthorized key).
+pub struct SshServer {
+    _sshd: BackgroundProcess,
+    home: tempfile::TempDir,
+}
+
+impl SshServer {
+    /// Starts the server, and waits until it listens.
+    pub async fn start() -> Outcome<SshServer> {
+        let home = tempfile::tempdir().map_err(|error| error.to_string())?;
+        for key in ["host", "user"] {
+            let arguments = ["-q", "-t", "ed25519", "-N", "", "-f", key];
+            programs::run(Command::new("ssh-keygen").args(arguments).current_dir(home.path()))?;
+        }
+        let port = configure(home.path()).map_err(|error| format!("failed to configure sshd: {error}"))?;
+        let mut command = Command::new("/usr/sbin/sshd");
+        command.arg("-Def").arg(home.path().join("sshd_config"));
+        let sshd = BackgroundProcess::start("sshd", home.path(), &mut command)?;
+        wait::until_sync("sshd listens", Duration::from_secs(30), || {
+            TcpStream::connect(("127.0.0.1", port)).map(drop).map_err(|_| sshd.log_tail())
+        })
+        .await?;
+        Ok(SshServer { _sshd: sshd, home })
+    }
+
+    /// Returns the client's home directory, which also has the server's log, `sshd.log`.
+    pub fn home(&self) -> &Path {
+        self.home.path()
+    }
+
+    /// Returns a command that runs as the client. `line` has the program and its arguments, separated by spaces.
+    pub fn command(&self, line: &str) -> Command {
+        let mut words = line.split(' ');
+        let mut command = Command::new(words.next().unwrap_or_default());
+        command.args(words).env_clear().env("PATH", search_path(self.home())).env("HOME", self.home());
+        command
+    }
+}
+
+/// Returns a `PATH` that begins with `home`, which has `swarmlite` and a wrapper of `ssh`.
+fn search_path(home: &Path) -> String {
+    format!("{}:{}", home.display(), std::env::var("PATH").unwrap_or_default())
+}
+
+/// Writes the configuration of the server and the client, and returns the server's port.
+fn configure(home: &Path) -> io::Result<u16> {
+    let dir = home.display();
+    let write = |name: &str, text: String| fs::write(home.join(name), text);
+    let public = |key: &str| fs::read_to_string(home.join(format!("{key}.pub")));
+    write("known_hosts", format!("good {}changed {}", public("host")?, public("user")?))?;
+    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    write(
+        "ssh_config",
+        format!(
+            "Host down\nPort 1\nHost refused\nHostKeyAlias good\nIdentityFile {dir}/host\n\
+             Host good\nHostKeyAlias good\nIdentityFile {dir}/user\nHost changed\nHostKeyAlias changed\n\
+             Host *\nHostName 127.0.0.1\nPort {port}\nUser root\nBatchMode yes\nIdentityAgent none\n\
+             UserKnownHostsFile {dir}/known_hosts\nGlobalKnownHostsFile /dev/null\n"
+        ),
+    )?;
+    // `ssh` ignores HOME, so a wrapper passes the configuration.
+    write("ssh", format!("#!/bin/sh\nexec /usr/bin/ssh -F {dir}/ssh_config \"$@\"\n"))?;
+    fs::set_permissions(home.join("ssh"), fs::Permissions::from_mode(0o755))?;
+    symlink(binary(), home.join("swarmlite"))?;
+    // Stands in for a login script that prints text. It is silent for `docker`, which fails on such text.
+    let script = format!(
+        "case $SSH_ORIGINAL_COMMAND in docker*) ;; *) printf 'Welcome\\nno newline' ;; esac\n\
+         PATH='{}'\neval \"exec $SSH_ORIGINAL_COMMAND\"\n",
+        search_path(home)
+    );
+    write("login", script)?;
+    write(
+        "sshd_config",
+        format!(
+            "ListenAddress 127.0.0.1:{port}\nHostKey {dir}/host\nAuthorizedKeysFile {dir}/user.pub\nStrictModes no\n\
+             PidFile none\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM yes\n\
+             SetEnv HOME={dir}\nForceCommand sh {dir}/login\n"
+        ),
+    )?;
+    fs::create_dir_all("/run/sshd")?;
+    Ok(port)
+}
