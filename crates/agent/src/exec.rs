@@ -24,8 +24,8 @@ use tonic::Streaming;
 
 /// Maximum number of concurrent calls.
 const MAX_CALLS: usize = 64;
-/// Maximum number of calls beyond `MAX_CALLS` that can be sent an error response concurrently. Further calls are
-/// ignored.
+/// Maximum number of concurrent rejections. A call that exceeds `MAX_CALLS` gets an error response, or no response if
+/// this limit is also reached.
 const MAX_REJECTIONS: usize = 16;
 /// Messages buffered between the engine and the manager. A slow manager applies backpressure to the engine's stream.
 const MESSAGE_BUFFER: usize = 4;

@@ -174,7 +174,7 @@ async fn node_without_session_goes_down_despite_skew() {
 async fn guard_holds_while_majority_is_unresponsive() {
     let led = Duration::from_secs(60);
     let gone = |silent| case(NodeState::Ready, Some(silent), false, true);
-    // Three of five fail. When the first expires, the other two are about to.
+    // Three of five fail. When the first node's session expires, the other two sessions are close to expiring.
     let (written, guard, _) =
         evaluate(&[GOOD, GOOD, gone(3000), gone(2400), gone(2001)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));

@@ -1,10 +1,10 @@
 //! Disaster recovery on the disk of a stopped member: reading its state, and turning it into a new single-member group
 //! after the old one has lost its majority.
 //!
-//! [`OfflineStorage::force_new_group`] orders its writes so that every prefix leaves a consistent disk. It first writes
-//! a vote for itself in a far later term, with which the member can still return to its old group. It then writes the
-//! snapshot, whose membership is this member alone; this atomic write is the commit point. Purging the old log is only
-//! cleanup, which openraft completes at the next start if necessary.
+//! [`OfflineStorage::force_new_group`] orders its writes so that every prefix leaves a consistent disk. The first write
+//! is the member's vote for itself in a much later term. At that point the member can still return to its old group.
+//! The second write is the snapshot, whose membership is this member alone; this atomic write is the commit point.
+//! Purging the old log is only cleanup, which openraft completes at the next start if necessary.
 
 use crate::log::{LogAdapter, LogStore};
 use crate::snapshot_file::SnapshotFiles;
@@ -95,9 +95,9 @@ pub struct OfflineStorage {
 // === impl LogPosition ===
 
 impl LogPosition {
-    /// Returns the starting position of a group that replaces the one last known at this position. It is ahead of
-    /// anything that the old group, or another replacement created before `now` (since the Unix epoch), can have
-    /// reached.
+    /// Returns the starting position of a replacement group. `self` is the old group's last known position, and `now`
+    /// is the time since the Unix epoch. The result is ahead of any position that the old group or an earlier
+    /// replacement can have reached.
     #[must_use]
     pub fn of_next_group(self, now: Duration) -> LogPosition {
         let ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);

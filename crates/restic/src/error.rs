@@ -114,7 +114,7 @@ impl Error {
         Error { cause, detail: detail.into() }
     }
 
-    /// Returns the error for a failed system call on this node. `action` completes "failed to".
+    /// Returns the error for a failed system call on this node. The detail reads `failed to {action}: {error}`.
     pub(crate) fn local(action: &str, error: impl Into<std::io::Error>) -> Error {
         let error = error.into();
         let cause = if error.kind() == std::io::ErrorKind::StorageFull { Cause::LocalDiskFull } else { Cause::Other };

@@ -43,8 +43,9 @@ const INHERITED: [&str; 9] = [
 /// The shell script that starts restic, in a new session. Its arguments are the input file and restic's arguments.
 ///
 /// A background shell waits until the script's standard input is closed, which happens when the daemon drops the
-/// command or is killed. It then interrupts restic, which removes its lock, and later kills the whole process group,
-/// including ssh. It keeps the output pipes open for reading, because SIGPIPE would end restic before the cleanup.
+/// command or is killed. The shell then sends SIGINT, so that restic can remove its repository lock. Five seconds
+/// later, the shell kills the whole process group, including ssh. The shell also keeps the output pipes open for
+/// reading, because SIGPIPE would end restic before the cleanup.
 const LAUNCHER: &str = r#"
 exec 3<&0 4</proc/self/fd/1 5</proc/self/fd/2
 (read -r line <&3; kill -s INT $$; sleep 5; kill -s KILL 0) >/dev/null 2>&1 &
@@ -106,7 +107,7 @@ impl<'a> Session<'a> {
     /// Runs restic, and returns the last line of its standard output that is not a progress message.
     pub(crate) async fn run(&self, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
         let mut child = self.command(args, settings).spawn().map_err(|error| Error::local("run setsid", error))?;
-        // Closing this pipe stops restic. `Child::wait` would close it if it stayed in `child`.
+        // Closing this pipe stops restic. Take the pipe out of `child`, because `Child::wait` closes the child's stdin.
         let mut lifeline = child.stdin.take();
         let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let (Some(pid), Some(stdout), Some(stderr)) = (pid, child.stdout.take(), child.stderr.take()) else {

@@ -247,7 +247,7 @@ fn port(p: &model::PortConfig) -> PortConfig {
         target_port: p.target_port.into(),
         published_port: p.published_port.into(),
         publish_mode: mode.into(),
-        // A spec carries the host IPs in its label.
+        // In a service spec, host IPs appear only in the label `swarmlite.publish.host-ip`.
         host_ips: Vec::new(),
     }
 }

@@ -78,7 +78,7 @@ pub(crate) struct ChangeGroup {
     pub(crate) remove: Vec<Arc<Task>>,
     /// The nodes that may run a task of the slot. The changes may depend on these nodes being down.
     pub(crate) nodes: BTreeSet<NodeId>,
-    /// The node that the slot belongs to, whose properties the changes depend on.
+    /// For a global service, the node of the slot. The changes are committed only if this node is unchanged.
     pub(crate) owner_node: Option<NodeId>,
 }
 
@@ -223,7 +223,7 @@ impl<'a> Planner<'a> {
         self.transaction.remove(id, version);
     }
 
-    /// Replaces a service. This always fits, but later changes may not.
+    /// Replaces a service. The change is added even if it exceeds the budget, and reduces the budget for later changes.
     pub(crate) fn update(&mut self, service: Service) {
         self.check(Check::Unchanged { id: (&service.id).into(), version: service.meta.version });
         let service = Object::from(service);
@@ -232,7 +232,8 @@ impl<'a> Planner<'a> {
         self.transaction.changes.push(Change::Put(service));
     }
 
-    /// Creates or replaces the record of a volume. Groups that follow have to fit the remaining budget.
+    /// Creates or replaces the record of a volume. This is treated as a change group, so [`Self::add`] no longer
+    /// exempts the next group from the budget.
     pub(crate) fn put_volume(&mut self, volume: Volume) {
         let id = ObjectId::from(&volume.id);
         self.check(match self.snapshot.volume(&volume.id) {
@@ -306,8 +307,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Checks that no operation has begun to hold or has moved the volumes of a task that this plan assigns or starts.
-    /// A new operation changes the records of its volumes, and an existing one changes when it begins to hold them.
+    /// Adds checks for a task that this plan assigns or starts, so that the commit fails if a volume operation has
+    /// meanwhile moved one of the task's volumes or begun to hold it (keep its tasks from running). The version of the
+    /// volume's record reveals a new operation. The version of an existing operation reveals the start of its hold.
     fn check_volumes(&mut self, task: &Task) {
         let snapshot = self.snapshot;
         let is_unchanged = |before: &Arc<Task>| before.node_id.is_some() && before.desired == task.desired;

@@ -11,7 +11,7 @@
 
 use crate::overlay::CONTAINER_LINKS;
 
-/// The top byte of the mark of a packet that must not reach a container on a bridge.
+/// The firewall mark for packets that must not reach a container on a bridge. Only the top byte is used.
 const ISOLATED: u32 = 0x5600_0000;
 const MASK: u32 = 0xff00_0000;
 /// The bridges of Proxmox, LXC, LXD and Incus. Their guests are also attached through `veth*` ports, but are not
