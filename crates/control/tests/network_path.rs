@@ -114,8 +114,8 @@ fn trace_reports_failure_and_remedy() {
     let cache = swarm.world.create_service("cache", 0, on(&[(&front, "")]));
     swarm.world.settle();
     let (part, line, end) = swarm.failure(&shop, &cache, "cache");
-    assert_eq!((part, line.as_str()), (TraceStage::Tasks, "no task accepts connections; cache has no tasks"));
-    assert_eq!(end, "the connection is refused: no task accepts connections");
+    assert_eq!((part, line.as_str()), (TraceStage::Tasks, "no task is ready; cache has no tasks"));
+    assert_eq!(end, "the connection is refused: the destination has no ready task");
 
     // The client has no tasks.
     let (part, line, _) = swarm.failure(&cache, &shop, "shop");

@@ -84,7 +84,7 @@ pub fn trace_to_service(state: &Snapshot, from: &Service, to: &Service, name: &s
     let end = end.unwrap_or_else(|()| match steps.last().map(|s| s.part) {
         Some(TraceStage::Network) | None => "the connection fails: the services share no network".into(),
         Some(TraceStage::Name) => "the connection fails: the name does not resolve".into(),
-        Some(TraceStage::Tasks) => "the connection is refused: no task accepts connections".into(),
+        Some(TraceStage::Tasks) => "the connection is refused: the destination has no ready task".into(),
         Some(TraceStage::Nodes) => {
             "no connection is made: the client has no running task, or a node has no data path address".into()
         }
@@ -260,7 +260,7 @@ impl<'a> Tracer<'a> {
         let problem = problem.map(|t| format!("{}: {}", t.name, t.line));
         if ready.is_empty() {
             let why = problem.unwrap_or_else(|| format!("{} has no tasks", self.to.spec.name));
-            return Err(format!("no task accepts connections; {why}"));
+            return Err(format!("no task is ready; {why}"));
         }
         let describe = |task: &&Arc<Task>| {
             let at = task.attachments.iter().filter(|a| a.network == network.id).flat_map(|a| &a.addresses);

@@ -126,7 +126,7 @@ impl Member {
                 tracing::info!("the root certificates that this node trusts have changed");
             }
             Err(e) => {
-                tracing::debug!(error = %e, "the swarm's root certificates will be applied with the next certificate")
+                tracing::debug!(error = %e, "this node will trust the new root CAs after renewing its certificate")
             }
         }
     }
