@@ -282,8 +282,8 @@ impl SigningRequest<'_> {
     /// Fails unless the response holds the requested certificate.
     pub fn validate_response(&self, status: u16, body: &[u8], now: Duration) -> Result<String, ExternalCaError> {
         let returned = certificates(&parse_response(status, body)?).map_err(|e| unusable(e.to_string()))?;
-        // Ignore any intermediates. The root must sign the node certificate directly, or the node would renew it
-        // endlessly.
+        // Ignore any intermediates. The root must sign the node certificate directly, because a node keeps renewing a
+        // certificate that has any other issuer.
         let leaf = &returned[0];
         self.validate_leaf(leaf, now)?;
         Ok(format!("{}{}", pem_text("CERTIFICATE", leaf), self.ca.chain_pem))

@@ -28,7 +28,7 @@ const CROSS_SIGN_PROFILE: &str = "CA";
 /// protocol read it, so it is sent as in SwarmKit.
 const IS_CA: Extension = Extension { id: "2.5.29.19", critical: true, value: "30030101ff" };
 
-/// An error from validating a new root CA. The messages match SwarmKit's where it has one.
+/// An error from validating a new root CA. Where SwarmKit has the same error, the message matches SwarmKit's.
 #[derive(Debug, thiserror::Error)]
 pub enum RejectedRoot {
     /// The text has more than one certificate.

@@ -12,8 +12,8 @@ use std::time::Duration;
 const SOURCE_LIMIT: RateLimit = RateLimit { interval: Duration::from_secs(6), burst: 10 };
 /// The limit across all sources.
 const TOTAL_LIMIT: RateLimit = RateLimit { interval: Duration::from_millis(20), burst: 500 };
-/// The maximum number of tracked sources. Beyond it, the source closest to full recovery is evicted. The global limit
-/// still applies.
+/// The maximum number of tracked sources. Beyond this number, the source that will regain its full burst soonest is
+/// evicted. The global limit still applies.
 const SOURCES_MAX: usize = 4096;
 
 /// Rate-limits invalid join tokens, per source and globally. Each manager has one.

@@ -19,7 +19,7 @@ use x509_parser::extensions::GeneralName;
 
 /// The ALPN protocol of the TLS-ALPN-01 challenge (RFC 8737, 6.2).
 pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
-/// The suffix that is appended to a host name to form the key of its TLS-ALPN-01 challenge response.
+/// The suffix for looking up a TLS-ALPN-01 challenge response, which is stored under the host name plus this suffix.
 pub const ACME_PORT_SUFFIX: &str = ":443";
 /// The validity of a self-signed certificate, which no client trusts anyway.
 const SELF_SIGNED_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);

@@ -143,7 +143,7 @@ impl FastHeartbeat {
 
 /// Returns the timestamp for the heartbeat that follows one stamped `last`. Receivers treat a timestamp that does not
 /// increase as a replay, so a clock that was set back would silence this node. Until the clock catches up, each
-/// heartbeat therefore adds one millisecond.
+/// timestamp is therefore one millisecond later than the previous one.
 fn next_timestamp(last: u64, now: u64) -> u64 {
     // If `last` is ahead by more than the skew limit, receivers never accepted it, so it is safe to go back to `now`.
     if last.saturating_sub(now) > SKEW_MS_MAX { now } else { now.max(last.saturating_add(1)) }

@@ -39,8 +39,8 @@ impl ReplayWindow {
         }
         let newest = now_ms.saturating_add(SKEW_MS_MAX);
         if self.floor_ms > newest {
-            // The clock jumped back by more than the window. The floor would reject everything until the clock catches
-            // up.
+            // The clock jumped back by more than the window. Reset `floor_ms`, which would otherwise reject every
+            // datagram until the clock catches up.
             self.floor_ms = 0;
         }
         if sent_ms < oldest || sent_ms < self.floor_ms || sent_ms > newest {

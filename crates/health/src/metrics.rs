@@ -46,13 +46,15 @@ pub struct ManagerMetrics {
 pub struct VolumeMetrics {
     /// Volumes by the health of their backups.
     pub by_backup_health: Vec<(&'static str, u64)>,
-    /// The age of the oldest last backup among the volumes with a schedule. `None` if none of them has a backup.
+    /// The longest time since the last successful backup, across all volumes with a backup schedule. `None` if none of
+    /// them has a backup.
     pub oldest_backup_age: Option<Duration>,
     /// The copies that a failover, a move or a restore left behind.
     pub stale_copies: u64,
     /// Operations in progress by kind.
     pub operations: Vec<(&'static str, u64)>,
-    /// 1 for the current health of the backups of the swarm's state, and 0 for the other values.
+    /// The health of swarm state backups, with one entry per possible status: 1 for the current status, 0 for the
+    /// others.
     pub state_backup_health: Vec<(&'static str, u64)>,
     /// The time of the last successful backup of the swarm's state, since the Unix epoch.
     pub state_backup_time: Option<Duration>,

@@ -65,8 +65,8 @@ fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     !has_applied(state, issued_from) || current_role(state, node, issued_from) == Some(Role::Manager)
 }
 
-/// Returns true if this state is at least as recent as the one that approved a certificate. A state without a cluster
-/// never is.
+/// Returns true if this state is at least as recent as the one that approved a certificate. Always returns false for a
+/// state without a cluster object.
 fn has_applied(state: &Snapshot, issued_from: u64) -> bool {
     state.cluster().is_some() && issued_from <= state.index()
 }

@@ -194,7 +194,8 @@ impl RenewalSchedule {
         let (begins, ends, clock) = (ca::format_utc(from), ca::format_utc(until), ca::format_utc(now));
         let text = "by this node's clock; compare it with the managers'";
         tracing::warn!(from = begins, until = ends, clock, "a new certificate is {problem} {text}");
-        // An external CA may backdate a lot, so the delay must not outlast the remaining validity.
+        // An external CA may backdate a certificate so far that little of its validity remains. Limit the delay, so
+        // that the certificate does not expire in the meantime.
         let left = until.saturating_sub(now) / 2;
         let left = if left.is_zero() { CLOCK_SKEW_DELAY_MAX } else { left.max(RENEWAL_CHECK_INTERVAL) };
         let delay = (identity.expiry() / 20).min(CLOCK_SKEW_DELAY_MAX).min(left);

@@ -46,9 +46,9 @@ struct PendingNode {
 enum MissingItem {
     /// The node has not reported its TLS information.
     Report,
-    /// A certificate from the new root.
+    /// The node has no certificate from the new root.
     Certificate,
-    /// Trust in the new root.
+    /// The node does not trust the new root.
     Trust,
 }
 

@@ -124,8 +124,8 @@ impl CaService {
         let (store, seams) = (self.store.clone(), self.seams.clone());
         let rollback = AdmissionRollback { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
         let guard = AdmissionGuard { rollback: Some(rollback), tasks: self.tasks.clone() };
-        // Issue at the index that created the node, so that any replica at or past it knows the node. The transaction's
-        // check guarantees that the cluster is unchanged.
+        // Put the log index that created the node into the certificate, so that any replica that has applied this index
+        // knows the node. The transaction's check guarantees that the cluster is unchanged.
         let certificate_pem = match sign(&self.signers, cluster, index, &csr, &id, grant.role).await {
             Ok(chain) => chain,
             Err(e) => {

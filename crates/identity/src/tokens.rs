@@ -38,8 +38,8 @@ impl JoinTokenVerifier {
     }
 
     /// Validates a token and returns what it grants. The lock makes the rate check and the recording of a failure
-    /// atomic. `existing` is the node that an earlier attempt of this join created. That attempt consumed a use, so a
-    /// used-up token is accepted.
+    /// atomic. `existing` is the node that an earlier attempt of this join created. If it is set, a token with no uses
+    /// left is accepted, because the earlier attempt already consumed a use.
     pub(crate) fn admit(
         &self,
         remote: IpAddr,
@@ -102,8 +102,8 @@ pub(crate) fn source<T>(request: &tonic::Request<T>) -> IpAddr {
     rpc::remote_addr(request).map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |addr| addr.ip())
 }
 
-/// Builds the transaction that creates a node from a grant. It takes a use of the token in the same transaction, so
-/// that two nodes cannot share one. It commits only if the cluster object is unchanged, so that a token that was
+/// Builds the transaction that creates a node from a grant. The same transaction consumes one use of the token, so that
+/// two nodes cannot join on a single use. It commits only if the cluster object is unchanged, so that a token that was
 /// revoked or rotated in the meantime admits no node.
 pub(crate) fn admission_transaction(
     state: &Snapshot,
@@ -124,8 +124,8 @@ pub(crate) fn admission_transaction(
         None => tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version }),
         Some(token) => {
             let mut cluster = cluster.clone();
-            // Prune before consuming the use. If this join uses up the token, the next join is then told that it is
-            // used up, not that it is unknown.
+            // Prune old tokens before consuming the use. If this join uses up the token, the token then stays in the
+            // list, and the next join fails with "no uses left" instead of the error for an unknown token.
             cluster.security.prune_tokens(now);
             if let Some(left) = cluster.security.tokens.get_mut(token).and_then(|t| t.uses_left.as_mut()) {
                 *left = left.saturating_sub(1);

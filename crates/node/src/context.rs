@@ -57,8 +57,8 @@ pub struct NodeConfig {
     pub data_path_port: u16,
     /// Overrides the engine's host name, for running several nodes on one host.
     pub hostname: Option<String>,
-    /// The path of this node's API socket, for containers that mount Docker's socket. With `None`, they get the
-    /// engine's.
+    /// The path of this node's API socket, for containers that mount Docker's socket. With `None`, those containers get
+    /// the engine's socket.
     pub api_socket: Option<PathBuf>,
     /// Raft's timings.
     pub raft: RaftConfig,

@@ -389,7 +389,7 @@ fn channel_generations(
     receiver
 }
 
-/// Watches the term of the newest known leader, which never decreases, and counts its changes in `elections`.
+/// Watches the term of the newest known leader. The value never decreases, and `elections` counts each increase.
 fn leader_terms(
     mut views: watch::Receiver<RaftView>,
     elections: Arc<AtomicU64>,

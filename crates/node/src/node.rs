@@ -193,8 +193,8 @@ impl Node {
         listen.or(advertise).is_some()
     }
 
-    /// Warns about changed address settings, which have no effect because other nodes know this one by the values it
-    /// joined with.
+    /// Warns about changed address settings, which have no effect because other nodes know this node by the addresses
+    /// that it joined with.
     fn warn_about_changed_settings(&self, membership: &Membership) {
         let config = &self.inner.config;
         let Ok((listen, advertise)) = join::addresses(config, &self.inner.context, &config.listen_addr, "") else {
@@ -380,7 +380,8 @@ impl Node {
     /// Stores the membership that a manager has granted, and starts the member.
     async fn start_admitted(&self, admitted: join::JoinGrant) -> Result<Arc<Member>, SwarmError> {
         let join::JoinGrant { membership, identity, unlock_key, .. } = admitted;
-        // Checked before the agent opens a session, after which the join can no longer be withdrawn.
+        // Check that the control port is free now, because the join cannot be withdrawn once the agent has opened a
+        // session.
         if identity.role == Role::Manager {
             let addr = membership.listen_addr;
             drop(self.inner.context.env.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);

@@ -9,8 +9,8 @@ use rpc::proto::exec::{AgentMessage, Call, Failure};
 use std::time::Duration;
 use tonic::Status;
 
-/// How long an agent may be silent during a request. It reports progress every second. The timeout is short because
-/// tasks may be stopped until the request ends.
+/// How long an agent may be silent during a request. It reports progress every second. The timeout is short because the
+/// tasks that use the volume may have to stay stopped until the request ends.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a request on a node and returns its result. Dropping the future abandons the request.
@@ -57,7 +57,8 @@ async fn read_result(
 /// Converts the failure of a call that did not reach the agent's volume handler.
 fn convert_failure(failure: Failure) -> VolumeFailure {
     match failure.status {
-        // An earlier release does not know the request. If a manager of that release relays it, it arrives empty.
+        // An agent of an earlier release does not support volume requests. A manager of such a release relays them as
+        // empty requests, which has the same result.
         501 => VolumeFailure::permanent(
             "the node, or the manager that it is connected to, runs a release that cannot move or back up volumes; upgrade Swarmlite there",
         ),

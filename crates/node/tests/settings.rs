@@ -372,7 +372,8 @@ async fn init_is_ready_immediately_with_its_address() {
     let mut worker = Host::start(net, 2).await;
     worker.join(&manager, &token).await.expect("join");
     support::all_ready(&manager, 2).await;
-    // By now the leader has processed the first manager's session, because it has processed the worker's later one.
+    // By now the leader has processed the first manager's session, because it has processed the worker's session, which
+    // started later.
     let nodes = state(&manager).await;
     assert_eq!(nodes.node(&manager.id()).expect("a node").meta.version, initial.meta.version);
     assert_eq!(nodes.node(&worker.id()).expect("a node").status.addr, worker.ip);

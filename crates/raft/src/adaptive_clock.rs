@@ -1,8 +1,8 @@
 //! Adaptive Raft timeouts.
 //!
 //! openraft's timeouts (for heartbeats, responses and votes) are fixed at startup. On hosts that are short of CPU, no
-//! fixed value works: short timeouts depose every leader, and long ones tolerate a dead one. This module therefore
-//! leaves the timeouts alone and gives openraft a virtual clock:
+//! fixed value works: short timeouts depose every leader, and long timeouts delay the replacement of a dead leader.
+//! This module therefore leaves the timeouts alone and gives openraft a virtual clock:
 //!
 //! * The clock pauses while the process is stalled. A process that was suspended or starved of CPU does not know what
 //!   its peers did meanwhile. Their messages are in its socket buffers, and are read before any timeout fires.
@@ -22,7 +22,7 @@ const MAX_SLOWDOWN: f64 = 8.0;
 const MAX_SILENCE_SLOWDOWN: f64 = 4.0;
 /// The running time over which the slowdown factor decays by one.
 const DECAY_TIME: Duration = Duration::from_secs(4);
-/// A leader that was unresponsive for more than this many leases was down, not late.
+/// A leader that was unresponsive for more than this many lease periods is treated as down rather than late.
 const MAX_LATE_LEASES: u32 = 5;
 
 /// An instant on a member's adaptive clock. openraft measures durations with `adaptive`.

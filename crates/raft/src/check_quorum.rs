@@ -26,8 +26,8 @@ const GRACE_LEASES: u32 = 5;
 /// the follower's clock. By the time the leader pauses, that clock is at most twice as slow as the leader's (see
 /// `adaptive_clock`).
 const PAUSE_LEASES: u32 = 4;
-/// The time between two pauses, in leases. The leader sends appends again during it, to regain its majority or learn of
-/// its successor.
+/// The time between two pauses, in leases. During this time the leader sends appends again, to regain its majority or
+/// learn of its successor.
 const PROBE_LEASES: u32 = 2;
 
 /// The two kinds of append. Over gRPC, each has its own connection.
@@ -68,8 +68,9 @@ impl CheckQuorum {
         CheckQuorum { lease: config.election_max, leadership: Mutex::default() }
     }
 
-    /// Starts or ends a pause. `term` is set while this member leads and needs others; `confirmed` is when it sent the last append that a
-    /// majority acknowledged. Returns true during a pause.
+    /// Starts or ends a pause. `term` is set while this member is the leader and needs other members for a majority.
+    /// `confirmed` is the time at which this member sent the last append that a majority acknowledged. Returns true
+    /// during a pause.
     pub(crate) fn update(&self, now: AdaptiveInstant, term: Option<u64>, confirmed: Option<AdaptiveInstant>) -> bool {
         let mut leadership = self.leadership.lock();
         leadership.take_if(|known| Some(known.term) != term);

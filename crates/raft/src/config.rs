@@ -10,9 +10,9 @@ pub struct RaftConfig {
     pub heartbeat: Duration,
     /// The minimum random delay before a follower starts an election after the leader's lease has expired.
     pub election_min: Duration,
-    /// The maximum of that delay, and also the leader's lease: a follower that heard from its leader within
-    /// `election_max` neither campaigns nor votes. An election therefore starts between `election_max + election_min`
-    /// and `2 * election_max` after the last heartbeat arrived.
+    /// The maximum random delay before an election. It is also the length of the leader's lease: a follower that heard
+    /// from its leader within `election_max` neither campaigns nor votes. An election therefore starts between
+    /// `election_max + election_min` and `2 * election_max` after the last heartbeat arrived.
     pub election_max: Duration,
     /// The number of applied entries between snapshots.
     pub snapshot_every: u64,
@@ -103,12 +103,13 @@ impl RaftConfig {
             election_timeout_min: ms(self.election_min),
             election_timeout_max: ms(self.election_max),
             install_snapshot_timeout: ms(self.snapshot_timeout),
-            // The log reader limits the bytes, so a high entry limit lets small entries travel in large batches.
+            // The log reader already limits the size of a batch in bytes. The limit on entries can therefore be high,
+            // which lets small entries be sent in large batches.
             max_payload_entries: 1024,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             replication_lag_threshold: self.snapshot_every.saturating_add(self.keep_behind_snapshot),
-            // Disables openraft's automatic purging, which does not expect a manual purge to go further than its own
-            // policy would. `purge_due` replaces it.
+            // Disables openraft's automatic purging in favor of `purge_due`. The automatic purging assumes that no
+            // manual purge removes more entries than openraft's own policy would.
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
             // A removed leader hands over as soon as its removal has reached the followers.

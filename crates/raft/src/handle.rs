@@ -192,7 +192,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         if command.len() > crate::COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len() });
         }
-        // A stop detected here means that nothing was sent. If it is detected later, the command may have been sent.
+        // If Raft has already stopped at this point, the command was certainly not sent. If the stop is detected later,
+        // the command may have been sent.
         if let Some(reason) = self.stop_reason() {
             return Err(ProposeError::Stopped(reason));
         }
@@ -242,8 +243,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Returns the leader named in an error, unless it is this member, which has just reported that it is not the
-    /// leader.
+    /// Returns the leader that an error names. Returns `None` if the error names this member, because this member has
+    /// just reported that it is not the leader.
     pub(crate) fn leader_hint(&self, to: &ForwardToLeader<TypeConfig<RT>>) -> Option<(u64, Member)> {
         to.leader_id.zip(to.leader_node.clone()).filter(|(id, _)| *id != self.raft_id())
     }
@@ -492,8 +493,9 @@ async fn run_maintenance<RT: AsyncRuntime>(
     }
 }
 
-/// Checks the disk before openraft does. openraft's error hides why a snapshot is damaged, and it may not notice that
-/// the newest snapshot is missing, in which case it would start from an older one with a gap in its state.
+/// Checks the disk before openraft does. openraft's own error does not say why a snapshot is damaged. openraft may also
+/// not notice that the newest snapshot is missing, and would then start from an older snapshot, with a gap in the
+/// state.
 async fn check_storage<RT: AsyncRuntime>(files: &SnapshotFiles, mut log: LogAdapter<RT>) -> Result<(), StartError> {
     let storage = |e: std::io::Error| StartError::Storage(e.to_string());
     let newest = files.newest::<RT>().await.map_err(storage)?;

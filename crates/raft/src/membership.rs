@@ -16,8 +16,8 @@ type ChangeResult<RT> =
 
 /// The interval for polling the progress of a learner or of another change.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long to wait for a committed change to appear in the metrics. A stopped member publishes none, but the change is
-/// still committed.
+/// How long to wait for a committed change to appear in the metrics. A stopped member publishes no metrics, but the
+/// change is still committed.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 // === impl Raft (membership) ===
@@ -219,8 +219,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         if !self.view().voters.contains(&self.raft_id()) {
             return Err(MembershipError::InProgress);
         }
-        // A joint configuration means that an earlier leader failed in the middle of a change. That change is completed
-        // first; otherwise the first step of this one might exclude the leader that makes it.
+        // A joint configuration means that an earlier leader failed in the middle of a change. Complete that change
+        // first. Otherwise, the first step of the new change might remove the current leader from the voters.
         if self.is_joint() {
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
             let _rechecked_by_caller = RT::timeout(limit, self.inner.change_membership(nothing, false)).await;

@@ -29,7 +29,7 @@ type RT = TokioRuntime;
 const TERMS_AHEAD: u64 = 1 << 20;
 /// The minimum number of log indexes by which a new group is ahead of the old one. Agents compare positions and must
 /// never consider the new group older, however long the old one kept running after this disk was written. At 1,000
-/// writes per second, this lasts two years.
+/// writes per second, the old group would need two years to catch up.
 const INDEXES_AHEAD: u64 = 1 << 36;
 /// A new group's term is at least this value times the Unix time in milliseconds. A group created later therefore
 /// starts ahead of any earlier one, even from an older copy of the disk, because no group holds a thousand elections
@@ -162,8 +162,8 @@ impl OfflineStorage {
     async fn restore(&self, machine: &dyn StateMachine) -> Result<u64, OfflineError> {
         let newest = self.files.newest::<RT>().await.map_err(OfflineError::Read)?;
         let covered = newest.as_ref().and_then(|s| s.meta.last_log_id).map_or(0, |id| id.index);
-        // The snapshot must cover every purged entry. If it does not, a newer snapshot is missing, and this one must
-        // not be used in its place, even if no log entry remains to reveal the gap.
+        // The snapshot must cover every purged entry. Otherwise, a newer snapshot is missing. The older snapshot must
+        // not be used instead, even if no log entry remains to reveal the gap.
         let purged = self.log.clone().get_log_state().await.map_err(OfflineError::Read)?.last_purged_log_id;
         if let Some(purged) = purged.filter(|purged| purged.index > covered) {
             return Err(OfflineError::Gap { first: purged.index + 1, snapshot: covered });

@@ -34,8 +34,8 @@ pub trait StateMachine: Send + Sync + 'static {
     fn old_snapshots_kept(&self) -> usize {
         0
     }
-    /// Returns the runtime that creates, reads and restores snapshots. For a large state, that takes longer than
-    /// followers wait for a heartbeat.
+    /// Returns the runtime that creates, reads and restores snapshots. For a large state, this work takes longer than
+    /// the followers' heartbeat timeout, so it must not block Raft's runtime.
     fn snapshot_threads(&self) -> DedicatedRuntime {
         DedicatedRuntime::default()
     }

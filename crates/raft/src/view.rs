@@ -66,7 +66,7 @@ pub struct RaftView {
     pub snapshot: Option<u64>,
     /// The last entry purged from the local log.
     pub purged: Option<u64>,
-    /// The voters, of both configurations during a membership change.
+    /// The voters. During a membership change, this includes the voters of both the old and the new configuration.
     pub voters: BTreeSet<u64>,
     /// The non-voting members.
     pub learners: BTreeSet<u64>,

@@ -290,7 +290,8 @@ async fn writes_complete_after_a_link_recovers() {
 #[tokio::test(start_paused = true)]
 async fn snapshot_transfer_has_no_overall_timeout() {
     let config = RaftConfig { snapshot_every: 20, keep_behind_snapshot: 2, ..RaftConfig::default() };
-    // Without receipts, a full HTTP/2 window is in flight, and a ping must get through behind it.
+    // The previous release needs a faster link. It sends no receipts, so a full HTTP/2 window is in flight, and a ping
+    // that queues behind that data must still arrive in time.
     for (release, link) in [(Release::Current, MBIT / 2), (Release::Previous, MBIT)] {
         let group = Group::new(&config, release).await;
         group.net.cut_off(2);

@@ -76,9 +76,9 @@ pub const TABLE: &[AccessRule] = &[
 /// Looks up a node's *current* role in the cluster state. Certificates are valid for months, so this check is what
 /// makes a removal or demotion take effect immediately.
 ///
-/// `issued` holds the index of the cluster state from which the caller's certificate was issued. If the local state has
-/// reached that index, it is at least as current as the certificate. Otherwise it may not yet contain the node or its
-/// role. The implementation must verify the claim before it relies on the index ([`IssuanceClaim::from_state`]).
+/// `issued` holds the index of the cluster state from which the caller's certificate was issued. A local state that has
+/// reached that index is at least as current as the certificate. An older state may not yet contain the node or its
+/// role. The implementation must verify the claim before it relies on the index ([`IssuanceClaim::verified_index`]).
 pub trait Admission: Send + Sync + 'static {
     /// Returns the node's role in the applied state, or `None` if it is not, or no longer, a member.
     fn current_role(&self, node: &NodeId, issued: &IssuanceClaim) -> Option<Role>;
@@ -86,9 +86,9 @@ pub trait Admission: Send + Sync + 'static {
     /// Returns whether a node with a manager certificate may make Raft calls to this node.
     ///
     /// Defaults to [`Admission::current_role`]. A manager whose state is empty or behind does not know a manager that
-    /// joined later. If that manager is elected and rejected here, this one can never catch up. An implementation
-    /// should therefore reject nodes that it *knows* to be removed or demoted, and accept unknown nodes while its state
-    /// may be stale.
+    /// joined later. If the newer manager becomes the leader and its calls are rejected, the lagging manager can never
+    /// catch up. An implementation should therefore reject nodes that it *knows* to be removed or demoted, and accept
+    /// unknown nodes while its state may be stale.
     fn is_raft_peer(&self, node: &NodeId, issued: &IssuanceClaim) -> bool {
         self.current_role(node, issued) == Some(Role::Manager)
     }

@@ -101,8 +101,8 @@ const FIRST_BYTES_MAX: usize = 1024;
 
 impl EstablishedStream {
     /// Waits for the first bytes from the server, which sends its HTTP/2 settings unprompted. In TLS 1.3 the client
-    /// finishes its handshake before the server has verified the client certificate, so only these bytes, or an alert
-    /// instead, reveal the result.
+    /// finishes its handshake before the server has verified the client certificate, so the client learns the result
+    /// only when it receives these bytes (accepted) or a TLS alert (rejected).
     async fn new(mut tls: TlsStream<BoxStream>) -> io::Result<EstablishedStream> {
         let mut first = BytesMut::with_capacity(FIRST_BYTES_MAX);
         if tls.read_buf(&mut first).await? == 0 {

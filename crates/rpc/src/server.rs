@@ -135,7 +135,7 @@ struct Server {
     connections: Arc<Semaphore>,
     anonymous: ConnectionLimiter,
     /// A separate quota for managers' addresses. When a manager fails, all its workers reconnect to the other managers
-    /// at the same time. When it comes back, it must not have to compete with those workers for a slot.
+    /// at the same time. When the failed manager comes back, it must not have to compete with those workers for a slot.
     from_managers: ConnectionLimiter,
     /// The cached TLS acceptor and the identity that it was built from.
     tls_acceptor: Mutex<Option<(Arc<Identity>, TlsAcceptor)>>,

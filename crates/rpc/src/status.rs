@@ -41,8 +41,8 @@ pub fn describe(status: &Status) -> String {
 }
 
 /// Returns true if the call certainly had no effect: the connection was never established, or the server denied the
-/// caller before any handler ran. An oversized message does not count, because it may have been the response. Any other
-/// transport failure is an unknown outcome.
+/// caller before any handler ran. Returns false for a message size error, because the oversized message may have been
+/// the response. Any other transport failure is an unknown outcome.
 pub fn not_sent(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) || find_connect_error(status).is_some()
 }

@@ -181,8 +181,8 @@ impl KeyStore {
     /// Locks the file with another key, or unlocks it for `None`. Returns true if anything changed.
     ///
     /// A new lock also adds a new data key in the same write, because anyone who could read the file before may know
-    /// the old one. The new key encrypts from now on. Older keys only decrypt, until [`KeyStore::retire_older`] removes
-    /// them.
+    /// the old data key. The new key encrypts from now on. Older keys only decrypt, until [`KeyStore::retire_older`]
+    /// removes them.
     ///
     /// # Errors
     /// Fails if the file cannot be written. The change then has no effect, or takes full effect after a restart.

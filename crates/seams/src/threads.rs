@@ -30,7 +30,7 @@ impl ThreadPerCore {
         for _ in 1..count {
             let (stop, (ready, started)) = (threads.stop.clone(), mpsc::sync_channel(1));
             // The simulation never spawns threads, so it never gets here. The runtime is built on the new thread,
-            // because a failed spawn would otherwise drop it inside another runtime, which tokio forbids.
+            // because a failed spawn would otherwise drop the new runtime inside another runtime, which tokio forbids.
             Builder::new().name(name.to_owned()).spawn(move || {
                 match runtime::Builder::new_current_thread().enable_all().build() {
                     Ok(runtime) => {

@@ -17,7 +17,7 @@ pub fn set_elapsed(elapsed: Duration) {
     ELAPSED.set(elapsed);
     crate::trace::set_now(elapsed);
     let ns = |d: Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
-    // Start the monotonic clock far from zero, where subtracting from an instant would panic.
+    // Start the monotonic clock far from zero, because subtracting from an instant near zero would panic.
     interpose::set_clocks(ns(elapsed + Duration::from_secs(86_400)), ns(EPOCH + elapsed));
 }
 

@@ -114,7 +114,7 @@ impl Intruder {
             .collect();
         let Some((path, access)) = self.rand.pick(&rows).copied() else { return };
         let probe_call = Probe { path, access, stolen, addr: format!("{}:2377", host.ip) };
-        // The call is checked against the state that the manager had applied before it arrived.
+        // The call is checked against the state that the manager had applied before the call arrived.
         let state = || host.node().and_then(|n| n.watch_manager()).map(|m| m.store.local());
         let Some(before) = state() else { return };
         let Some(without_claims) = probe_call.call(false).await else { return };

@@ -121,8 +121,8 @@ impl NetworkChecker {
         if plugs != attached {
             report(format!("has {plugs} container interfaces for {attached} attachments"));
         }
-        // Tasks keep their ingress addresses after the last published port is removed. A node without such a task then
-        // needs no routes to them.
+        // Tasks keep their ingress addresses after the last published port is removed. A node that runs none of those
+        // tasks then needs no routes to those addresses.
         let needs_ingress = !ingress.containers.is_empty() || snapshot.services().any(|s| s.needs_ingress());
         let remote = received.endpoints.values().filter(|e| e.is_ready && e.data_path != received.data_path);
         for endpoint in remote.filter(|e| needs_ingress || is_overlay(&&e.network)) {

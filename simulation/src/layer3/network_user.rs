@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The networks and their subnets. The first is small, so its addresses are reused soon, but it has enough for all
-/// tasks that can exist at one time.
+/// The networks and their subnets. The first is small, so its addresses are reused soon, but it has enough addresses
+/// for all tasks that can exist at one time.
 const NETWORKS: [(&str, Option<&str>); 3] =
     [("the-front", Some("10.99.0.0/27")), ("the-back", None), ("the-side", None)];
 /// This network is attachable, so every node is a member.

@@ -39,7 +39,7 @@ const STABLE_PERIOD: Duration = Duration::from_secs(2);
 const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between runs of the expensive checks.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval between the writes of each of the database's containers, in milliseconds.
+/// The interval at which each database container writes, in milliseconds.
 const WRITE_INTERVAL_MS: u128 = 50;
 
 /// The step counter, which the watchdog thread reads.
@@ -524,7 +524,7 @@ impl SimRun {
     }
 }
 
-/// Creates the cluster and the database, and checks at the end of the run that it accepts a write.
+/// Creates the cluster and the database, and checks at the end of the run that the cluster accepts a write.
 // Promise: L3
 async fn set_up(
     ips: Vec<IpAddr>,

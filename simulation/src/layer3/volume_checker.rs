@@ -159,7 +159,8 @@ impl VolumeChecker {
             let mut writes = self.acknowledged.get(&volume).cloned().unwrap_or_default();
             if is_restore(operation) {
                 self.acknowledged.insert(volume.clone(), self.backup_content(progress).unwrap_or_default());
-                // An interrupted restore in place may have replaced the data on a node that was then removed.
+                // Read the stale copy's content from the engine. It can differ from the acknowledged writes if an
+                // interrupted in-place restore replaced the data on a node that was then removed.
                 if operation.source != operation.target {
                     writes = self.hosts[host].engine.volume_content(&volume).unwrap_or_default();
                 }
@@ -201,7 +202,8 @@ impl VolumeChecker {
     // Promise: S42
     fn check_current_copies(&self, state: &Snapshot, found: &mut Vec<Violation>) {
         let Some(current) = self.current else { return };
-        // A restore in place exchanges the data before it succeeds, and never learns the result from a removed node.
+        // Skip the check while the expected data is unknown. An in-place restore replaces the data before it reports
+        // success, and if the node is removed in between, the result is never reported.
         let is_removed = self.host_of.iter().any(|(id, host)| *host == current && state.node(id).is_none());
         if is_removed || self.operations.values().any(|operation| is_replacing_in_place(operation)) {
             return;

@@ -25,7 +25,7 @@ pub(super) const SERVICES: [&str; 2] = ["the-store", "the-indexer"];
 pub(super) const VOLUMES: [&str; 2] = ["data", "journal"];
 /// The location of the backup repository.
 pub(super) const REPOSITORY: &str = "/mnt/backups";
-/// The route of the first volume. An operation on it includes the second.
+/// The API path of the first volume. An operation on that volume also includes the second volume.
 const VOLUME_PATH: &str = "/swarmlite/volumes/data";
 const AMPLE_FREE_BYTES: u64 = 100 << 30;
 
@@ -87,7 +87,8 @@ impl VolumeUser {
             "Labels": labels,
             "TaskTemplate": {
                 "ContainerSpec": {
-                    // A stubborn container keeps writing until its grace period ends.
+                    // The `stubborn` image ignores the stop signal, so its container keeps writing until its grace
+                    // period ends.
                     "Image": if self.rand.chance(400) { "stubborn" } else { "db:1" },
                     "StopGracePeriod": 700_000_000_u64,
                     "Mounts": volumes.iter().map(mount).collect::<Vec<_>>(),

@@ -18,7 +18,7 @@ use store::{Snapshot, StoreClient as _};
 
 /// How long responses in flight may take when the port closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The label values of the metrics for the health of backups.
+/// The label values of the backup health metrics.
 const BACKUP_HEALTH: &[&str] = &["not-configured", "pending", "ok", "overdue", "failed"];
 /// The label values of the metric for volume operations.
 const OPERATION_KINDS: &[&str] = &["move", "backup", "restore", "state-backup", "remove"];

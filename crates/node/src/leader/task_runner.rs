@@ -15,8 +15,8 @@ use store::{Changes, Event, Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The minimum interval between two passes of most tasks. It limits CPU use in a large cluster, where a pass may visit
-/// all nodes and every node's report is a separate commit that would trigger one.
+/// The minimum interval between two passes of most tasks. It limits CPU use in a large cluster. A pass may visit all
+/// nodes, and each node's report is a separate commit that would otherwise trigger another pass.
 pub(crate) const DEFAULT_MIN_INTERVAL: Duration = Duration::from_millis(250);
 /// The backoff after a failed proposal.
 const RETRY_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Duration::from_secs(2) };
@@ -106,7 +106,7 @@ impl<'a> TaskRunner<'a> {
             earliest = Instant::now() + self.task.min_interval;
             tokio::select! {
                 biased;
-                // No leader task depends on swarm tasks, so changes to those are skipped. A closed store needs no
+                // Changes to service tasks are skipped, because no leader task reads them. A closed store needs no
                 // handling, because the manager then stops and drops this loop.
                 () = self.changes.next_non_task_change() => {}
                 Ok(()) = self.gossip.changed() => {}

@@ -29,7 +29,8 @@ impl ManagerThreads {
             workers: DedicatedRuntime::new("workers", processors),
             control: DedicatedRuntime::new("control", 1),
             snapshots: DedicatedRuntime::new("snapshots", 2),
-            // A leader that is also one end of a transfer has three connections for it.
+            // A leader that is also the sender or receiver of a transfer handles three connections: its own as a
+            // client, and two as the relay.
             transfers: DedicatedRuntime::new("transfers", processors.min(3)),
         }
     }

@@ -67,9 +67,9 @@ impl Node {
         Err(SwarmError::Internal(text))
     }
 
-    /// Tries again to start the member after a failure that cannot be rolled back, because the new group may already be
-    /// on disk with a new Raft ID. If this fails too, the next daemon start produces a running cluster, whether or not
-    /// the saved intent was already carried out.
+    /// Retries starting the member after a failure. A rollback is not possible at this point, because the new group may
+    /// already be on disk with a new Raft ID. If this fails too, the next daemon start produces a running cluster,
+    /// whether or not the saved intent was already carried out.
     async fn finish(&self, keys: DiskKeys, failed: &OpenError) -> Result<NodeId, SwarmError> {
         match self.resume_with(keys).await {
             Ok(member) => {

@@ -9,11 +9,13 @@ use store::{Snapshot, Transaction};
 /// Adds the changes that end the unfinished operations to `tx`.
 ///
 /// A backup can be of any age, so after a restore no operation sends another request. After `--force-new-cluster`,
-/// staging volumes are still removed, and an activation is completed because it may have exchanged only some volumes.
+/// staging volumes are still removed, and an operation in the `Activating` phase runs to completion, because it may
+/// have replaced the data of only some of its volumes.
 pub(super) fn end_unfinished(state: &Snapshot, is_restored: bool, now: Timestamp, tx: &mut Transaction) {
     for operation in state.volume_operations().filter(|operation| operation.phase != OperationPhase::Finished) {
         if is_restored && operation.kind == OperationKind::StateBackup {
-            // A backup in the repository always contains the operation that created it, which did not fail.
+            // A state backup in the repository always shows the operation that created it as unfinished. That operation
+            // did not fail, so remove it instead of recording a failure.
             tx.remove(operation.id.clone(), operation.meta.version);
         } else if let Some(ended) = end(operation, is_restored, now) {
             tx.update(ended);

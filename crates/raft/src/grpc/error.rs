@@ -14,8 +14,9 @@ pub(super) fn network_error(e: &std::io::Error) -> RpcError {
     RPCError::Network(NetworkError::new(e))
 }
 
-/// Always returns `Unreachable`, for which openraft backs off, whereas it retries a `Network` error immediately. A call
-/// on a broken connection also fails immediately, whatever its code, and would be retried in a busy loop.
+/// Converts every status to `Unreachable`, because openraft backs off after that error but retries a `Network` error
+/// immediately. A call on a broken connection fails immediately, whatever its status code, so without the backoff it
+/// would be retried in a busy loop.
 pub(super) fn status_error(status: Status) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&status))
 }

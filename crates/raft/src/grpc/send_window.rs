@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The minimum window. On the slowest links, a heartbeat waits behind this many bytes.
 const WINDOW_MIN: u64 = 8 << 10;
-/// The maximum window. HTTP/2 flow control allows no more unread data.
+/// The maximum window. HTTP/2 flow control does not allow more unread data than this.
 const WINDOW_MAX: u64 = 512 << 10;
 /// A chunk whose round trip exceeds the minimum by this much has waited in a queue.
 const MAX_QUEUE_DELAY: Duration = Duration::from_millis(30);

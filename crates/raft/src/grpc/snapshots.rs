@@ -18,8 +18,8 @@ use tonic::{Request, Status, Streaming};
 
 type Chunks = mpsc::Receiver<proto::SnapshotChunk>;
 
-/// A member that supports receipts accepts the call immediately. One that has not accepted by this time does not
-/// support them, and responds only at the end.
+/// How long to wait for the peer to accept the call. A peer that supports receipts accepts immediately. A peer that
+/// takes longer is assumed not to support receipts, and to respond only at the end of the transfer.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The chunk size for a peer without receipts.

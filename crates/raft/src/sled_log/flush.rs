@@ -35,7 +35,8 @@ pub(super) struct Flusher {
     writer: Writer,
     fence_file: FenceFile,
     fence: Fence,
-    /// The durable state, which the fence follows when the thread is idle. A lagging fence is only less strict.
+    /// The durable state, which the thread writes to the fence file when it is idle. A fence that lags behind is
+    /// harmless: it only makes the check at startup less strict.
     durable: Fence,
     /// Whether the fence file exists. It must be created before the first acknowledgment.
     fence_exists: bool,

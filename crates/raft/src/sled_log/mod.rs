@@ -28,7 +28,7 @@
 //! A segment's header depends on the previous segment, and segments are reused two segments later. The rule is
 //! therefore: **no segment is ever filled without an `fdatasync`**, whatever is written. Removing rows also counts as
 //! writing. [`writer::Writer`] estimates the cost of each row and syncs in time. It also syncs after the last removal,
-//! because no later write may follow.
+//! because there might be no later write to trigger a sync.
 #![allow(clippy::disallowed_methods)] // this implements the I/O trait; the simulation has its own `LogStore`
 
 mod db;

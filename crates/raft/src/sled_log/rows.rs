@@ -1,8 +1,8 @@
 //! The layout of an entry in sled. The entry is prefixed with its length and checksum, and split into rows of less than
 //! 6.5 KiB that are keyed by (index, piece).
 //!
-//! sled stores up to 17 rows on a page and merges it with a neighbor that has at most 3. A page that exceeds 128 KiB
-//! goes to a "blob" file, which sled never syncs. No row may therefore exceed 128 KiB / 20.
+//! sled stores up to 17 rows on a page and merges that page with a neighboring page that has at most 3 rows. A page
+//! that exceeds 128 KiB goes to a "blob" file, which sled never syncs. No row may therefore exceed 128 KiB / 20.
 
 use bytes::{Bytes, BytesMut};
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 /// The maximum estimated bytes that sled may write to its log between two syncs.
 const MAX_UNSYNCED_BYTES: usize = 256 << 10;
-/// The estimated cost in sled's log of each byte of a row. The byte is written once itself, again with its page after
-/// every tenth change, and again when the page is moved.
+/// The estimated number of bytes that sled writes to its log for each byte of a row. The byte is written once with the
+/// row, again with its page after every tenth change, and again when the page is moved.
 const COST_PER_BYTE: usize = 4;
 /// The estimated fixed cost of a row.
 const COST_PER_ROW: usize = 256;

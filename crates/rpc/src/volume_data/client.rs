@@ -28,7 +28,7 @@ const QUEUE_LENGTH: usize = 4;
 const CONNECT_TIMEOUT: Duration = PEER_TIMEOUT.saturating_add(Duration::from_secs(10));
 /// How long the connection stays open after the stream is dropped, so that the other node can read the last bytes.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The reason for the end of a transfer whose response ended without an error.
+/// The end reason that is reported when the response stream ends without an error.
 const PEER_CLOSED: &str = "the other node closed the data connection";
 
 /// The byte stream to the other node.
@@ -45,8 +45,8 @@ struct DataStream {
     end_reason: Arc<OnceLock<String>>,
 }
 
-/// Opens a new connection to the channel's manager, and returns a stream to the other node once that has connected too.
-/// The connection's tasks run on the caller's runtime.
+/// Opens a new connection to the channel's manager, and returns a stream to the other node once that node has connected
+/// too. The connection's tasks run on the caller's runtime.
 ///
 /// Shutting the stream down closes only the writing direction, and the other node then reads the end of the stream. If
 /// the stream is dropped without a shutdown, the other node reads all written bytes and then an error.
@@ -162,7 +162,8 @@ impl AsyncWrite for DataStream {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_write_closed {
             let sent = ready!(self.poll_send(cx, || Body::End(DataEnd {})));
-            // A node that has read everything it expects may close its stream before this one is shut down.
+            // The other node may close its stream first, once it has read everything that it expects. That is not an
+            // error.
             if self.end_reason.get().is_none_or(|reason| reason != PEER_CLOSED) {
                 sent?;
             }

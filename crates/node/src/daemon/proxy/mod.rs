@@ -235,7 +235,7 @@ impl ProxySupervisor {
             else {
                 return frames::write(&mut stream, &ProxyCommand::Leave).await;
             };
-            // Sends nothing until the managers have provided the data.
+            // Sends nothing until the managers have provided both the networks and the secret data.
             let (desired, payloads) =
                 (self.desired.borrow_and_update().clone(), self.payloads.borrow_and_update().clone());
             let Some((desired, payloads)) = desired.zip(payloads) else { continue };

@@ -31,7 +31,7 @@ pub struct ProxyOptions {
 // === impl ProxyOptions ===
 
 impl ProxyOptions {
-    /// Returns a string that identifies the proxy's build and ports. A proxy with a different one is replaced.
+    /// Returns a string that identifies the proxy's build and ports. A running proxy whose string differs is replaced.
     pub(super) fn name(&self) -> String {
         format!("{} {} {}", ipc::build_id(), self.http_port, self.https_port)
     }
