@@ -176,7 +176,7 @@ impl RowWriter {
         .await
     }
 
-    /// Returns the longest time between two acknowledgments, of which the second came after `since`.
+    /// Returns the longest gap between consecutive acknowledgments, among the gaps that ended after `since`.
     pub fn longest_pause(&self, since: Instant) -> Duration {
         let log = self.log();
         log.windows(2).filter(|pair| pair[1].1 > since).map(|pair| pair[1].1 - pair[0].1).max().unwrap_or_default()

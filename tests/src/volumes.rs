@@ -60,7 +60,8 @@ impl Operation {
         Ok(self.api.get(&format!("/swarmlite/volume-operations/{}", self.id)).await?)
     }
 
-    /// Waits until `condition` holds, and returns the operation. Fails at once if the operation finishes without it.
+    /// Waits until `condition` holds, and returns the operation. Fails immediately if the operation finishes and the
+    /// condition does not hold.
     pub async fn until(&self, expectation: &str, condition: impl Fn(&Value) -> bool) -> Outcome<Value> {
         let state = wait::until(expectation, OPERATION_TIMEOUT, || async {
             let state = self.get().await?;

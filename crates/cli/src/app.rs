@@ -191,7 +191,8 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let Cli { global, command } = cli;
     let target = global.target.clone().or_env(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()));
     match &command {
-        // Only flags count for these two, so that they work in a shell that is set up for a remote swarm.
+        // `daemon` and `dev` check only the flags for a remote target, so that they work in a shell whose environment
+        // variables select a remote swarm.
         Command::Daemon(_) => global.target.require_local("daemon")?,
         Command::Dev(_) => global.target.require_local("dev")?,
         Command::Restore(_) => target.require_local("restore")?,

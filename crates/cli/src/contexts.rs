@@ -75,7 +75,8 @@ impl Store {
         let urls = context["Metadata"][MANAGERS_FIELD].as_array().into_iter().flatten();
         let managers: Result<Vec<Destination>, _> = urls.map(|url| url.as_str().unwrap_or_default().parse()).collect();
         let mut fallbacks = managers.map_err(|error| cannot_read(&path, error))?;
-        // After `docker context update` has set an unlisted address, the list may belong to a different swarm.
+        // Discard the fallback managers if the context's address is not among them. `docker context update` has then
+        // changed the address, so the managers may belong to a different swarm.
         match fallbacks.iter().position(|manager| host.parse::<Destination>().as_ref() == Ok(manager)) {
             Some(index) => drop(fallbacks.remove(index)),
             None => fallbacks.clear(),

@@ -71,7 +71,7 @@ impl TargetArgs {
                     }
                     name.clone()
                 }
-                // This is not an error, because some commands need no daemon.
+                // Having several contexts and selecting none is not an error, because some commands need no daemon.
                 names => {
                     eprintln!(
                         "No context is selected. Set --context or SWARMLITE_CONTEXT to one of: {}",

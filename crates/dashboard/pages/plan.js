@@ -97,8 +97,8 @@ export async function previewChange(title, pendingChange, callbacks = {}) {
 }
 
 /**
- * Reports a failed change in a new dialog. A dialog that was removed with its page still counts as open, and cannot be
- * shown again.
+ * Reports a failed change in a new dialog. The original dialog cannot be shown again if it was removed with its page,
+ * because the browser still treats it as open.
  * @param {string} title
  * @param {HTMLElement} errorText
  * @param {() => void} [back]

@@ -138,7 +138,8 @@ export function volumes(main) {
 
   function draw() {
     if (!all) return;
-    // A row depends on the time, the sizes and the services, so compare the rendered rows.
+    // Detect changes by comparing the rendered HTML, because a row also depends on the current time, the sizes and the
+    // services.
     const rows = all.map((volume) => ({ name: volume.Name, node: render(volume) }));
     list(body, rows, ({ name }) => name, ({ node }) => node.outerHTML, ({ node }) => node, "No service has used a named local volume yet.");
   }

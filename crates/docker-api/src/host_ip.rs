@@ -81,7 +81,7 @@ fn parse_entry(entry: &str) -> Result<(IpAddr, PortKey, u32), String> {
     }
 }
 
-/// Adds an entry's address to all of its ports, or to none.
+/// Adds an entry's address to every port that the entry names. On an error, no port is changed.
 fn apply_entry(entry: &str, addresses: &mut BTreeMap<PortKey, Vec<IpAddr>>) -> Result<(), String> {
     let (address, first, last) = parse_entry(entry)?;
     for number in first.number..=last {
@@ -105,7 +105,8 @@ fn apply_entry(entry: &str, addresses: &mut BTreeMap<PortKey, Vec<IpAddr>>) -> R
 fn normalize(addresses: &mut Vec<IpAddr>) {
     addresses.sort_unstable();
     addresses.dedup();
-    // A wildcard covers the other addresses of its family, and an engine cannot bind both.
+    // A wildcard (`0.0.0.0` or `::`) covers all addresses of its IP family. Drop the specific addresses of that family,
+    // because an engine cannot bind them in addition to the wildcard.
     for wildcard in ALL_ADDRESSES {
         if addresses.contains(&wildcard) {
             addresses.retain(|address| *address == wildcard || address.is_ipv4() != wildcard.is_ipv4());

@@ -45,7 +45,8 @@ bodies! {
         "Backup" backup: BackupSummary;
         /// The unfinished operation, or `null`.
         "Operation" operation: Option<VolumeOperation>;
-        /// The most recent finished operations, newest first. A list of volumes has only the newest one.
+        /// The most recent finished operations, newest first. In a list of volumes, only the newest operation is
+        /// included.
         "RecentOperations" recent_operations: Vec<VolumeOperation>;
     }
 
@@ -59,7 +60,7 @@ bodies! {
         "Size" size: Option<u64>;
         /// The services whose current data is in this copy, including removed ones. Empty for a stale copy.
         "Services" services: Vec<String>;
-        /// Whether this is data that a move or a restore to the node replaced.
+        /// Whether this copy holds the node's previous data, which was replaced by a move or a restore to that node.
         "Replaced" replaced: bool;
         /// The time at which the copy was first used or, for replaced data, at which it was replaced.
         "Since" since: GoTime;
@@ -132,8 +133,9 @@ bodies! {
         "Removes" removes: Vec<RemovedCopy>, "omit";
         /// The size of all volumes in bytes, or `null` while it is unknown.
         "TotalBytes" total_bytes: Option<u64>;
-        /// The bytes that the running pass has processed, including unchanged ones. Each pass starts at 0. `null` if
-        /// no pass is running or the node did not report it in time, and in a list of operations.
+        /// The bytes that the current copy pass has processed, including unchanged ones. Each pass starts at 0. `null`
+        /// if no pass is running or the node did not report its progress in time. Always `null` in a list of
+        /// operations.
         "DoneBytes" done_bytes: Option<u64>;
         /// The bytes that all completed passes have transferred.
         "TransferredBytes" transferred_bytes: u64;
@@ -143,13 +145,15 @@ bodies! {
         "HoldsTasks" holds_tasks: bool;
         /// How long the operation has kept tasks from running, in nanoseconds. `null` if it has not stopped them.
         "HoldDuration" hold_duration: Option<GoDuration>;
-        /// `succeeded`, `failed` or `canceled`. Empty until it is decided, which is before the phase `cleaning-up`.
+        /// `succeeded`, `failed` or `canceled`. Empty until the outcome is decided, which happens before the phase
+        /// `cleaning-up` begins.
         "Outcome" outcome: String;
         /// The reason, if the outcome is `failed`.
         "Error" error: String, "omit";
         /// The last failed attempt in the current phase, or `null`.
         "LastFailure" last_failure: Option<FailedAttempt>;
-        /// The time of the backup that was created or is restored, or `null`. With several volumes, it is the oldest.
+        /// The time of the backup that the operation created or restores, or `null`. With several volumes, this is the
+        /// time of the oldest backup.
         "BackupTime" backup_time: Option<GoTime>;
     }
 

@@ -74,8 +74,8 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
     }
 }
 
-/// Inlines the values of variables that an included file's services, secrets and configs reference only by name. They
-/// would otherwise be resolved later, with the defaults of the including file, which may differ or be missing.
+/// Inlines the value of each variable that an included file references only by name in a service, secret or config.
+/// Otherwise the variable would be resolved later, with the including file's default, which may differ or be missing.
 pub(crate) fn inline_variables(tree: &mut Node, loader: &mut Loader<'_>) {
     for kind in ["secrets", "configs"] {
         let Some(Value::Map(objects)) = tree.get_mut(kind).map(|node| &mut node.value) else { continue };

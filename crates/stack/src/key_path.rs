@@ -6,7 +6,8 @@ use std::fmt;
 /// The most characters of a key that messages show.
 const MAX_KEY_CHARS: usize = 80;
 
-/// Shortens a key for messages. The path to every value below the key repeats it, so its length must be bounded.
+/// Shortens a key for messages. The length must be bounded, because the key is repeated in the path of every value
+/// nested under it.
 pub(crate) fn shortened(key: &str) -> Cow<'_, str> {
     match key.char_indices().nth(MAX_KEY_CHARS) {
         Some((end, _)) => Cow::Owned(format!("{}…", &key[..end])),

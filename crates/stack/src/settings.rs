@@ -53,8 +53,8 @@ pub(crate) fn read_defaults(loader: &mut Loader<'_>) {
     loader.variables.defaults = defaults;
 }
 
-/// Reads `.env` from the directory of the first file, unless a variable turns that off. Defaults that are already set
-/// win.
+/// Reads variable defaults from the `.env` in the first Compose file's directory, unless `COMPOSE_ENV_FILES` is set or
+/// `COMPOSE_DISABLE_ENV_FILE` is true. Defaults that are already set take precedence.
 pub(crate) fn read_dot_env(loader: &mut Loader<'_>) {
     let is_true = |value: String| ["1", "t", "true"].contains(&value.to_ascii_lowercase().as_str());
     if from_environment(loader, ENV_FILES).is_some() || from_environment(loader, DISABLE_ENV_FILE).is_some_and(is_true)

@@ -55,7 +55,8 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     }
     check_no_failures(client, "crash of every manager's daemon in turn").await?;
 
-    // Start a proxy from another binary, as after an upgrade. The daemon then replaces it with its own.
+    // Start a proxy from another binary, as after an upgrade. The daemon then replaces it with a proxy that runs the
+    // daemon's binary.
     let client = start_client(cluster, &[0, 1, 2])?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let other = directory.path().join("another-swarmlite");

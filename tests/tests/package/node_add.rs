@@ -9,7 +9,7 @@ use swarmlite_tests::cluster::log_step;
 
 const ONE: &str = "10.98.78.1";
 const TWO: &str = "10.98.78.2";
-/// Prints what changes when the daemon restarts or the machine joins again.
+/// A command that prints the daemon's PID and the node ID, to detect a daemon restart or a repeated join.
 const IDENTITY: &str = "systemctl show --property MainPID swarmlite; swarmlite info --format '{{.Swarm.NodeID}}'";
 
 /// Connects the machines, and creates the user `laptop` on the first. That user can log in to both as `root`, as

@@ -103,7 +103,7 @@ async fn restore_with_restic(cluster: &Cluster, s3: &S3Server, rows: &BTreeSet<u
     log_step("restoring with the unmodified restic");
     let (dir, tag) = (s3.scratch_dir().join("restored"), format!("volume={VOLUME}"));
     programs::run(s3.restic(cluster).args(["restore", "latest", "--tag", &tag, "--target"]).arg(&dir))?;
-    // restic creates the target for its own user only, but the database has another user.
+    // restic makes the target directory accessible only to its owner, but the database runs as a different user.
     programs::run(Command::new("chmod").arg("755").arg(&dir))?;
     let (engine, mount) = (cluster.private_engines[0].address(), format!("{}:/data", dir.display()));
     let docker = async |args: &[&str]| {
@@ -265,7 +265,7 @@ async fn set_repository(manager: &Node, location: &str, secret: &str) -> Outcome
     swarmlite(manager, &["swarm", "update", "--policy", &location, "--policy", &secret]).await.map(drop)
 }
 
-/// Replaces the service's labels, except that all backups are still kept.
+/// Replaces the service's labels with `labels`, plus the label that retains all backups.
 async fn set_labels(manager: &Node, mut labels: Value) -> Outcome<()> {
     labels["swarmlite.backup.keep"] = "all".into();
     Ok(update_service(&manager.api(), SERVICE, |spec| spec["Labels"] = labels.clone()).await?)

@@ -114,14 +114,15 @@ async fn current_node(cluster: &Cluster) -> Outcome<usize> {
     volumes::current_node(cluster, &cluster.nodes[0].api(), VOLUME).await
 }
 
-/// Moves the volume away from the leader if necessary, so that a fault affects only one role.
+/// Returns three different nodes as the leader, source and target, so that a fault affects only one of these roles. If
+/// the volume is on the leader, moves it to another node first.
 async fn separate_roles(cluster: &Cluster) -> Outcome<Roles> {
     let (leader, mut source) = (cluster.leader().await?, current_node(cluster).await?);
     if source == leader {
         swarmlite(&cluster.nodes[0], &["volume", "move", VOLUME, &cluster.nodes[(leader + 1) % 3].name()]).await?;
         source = current_node(cluster).await?;
     }
-    // The three indexes add up to 3.
+    // The node indexes 0, 1 and 2 add up to 3, so the subtraction yields the remaining node.
     Ok(Roles { leader, source, target: 3 - leader - source })
 }
 

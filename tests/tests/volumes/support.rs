@@ -1,4 +1,4 @@
-//! Checks that the tests of moves and of backups share.
+//! Helpers shared by the move tests and the backup tests.
 
 use std::path::PathBuf;
 use swarmlite_tests::postgres::{SERVICE, VOLUME};

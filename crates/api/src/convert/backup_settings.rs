@@ -12,7 +12,7 @@ use store::{Check, Kind, Snapshot, Transaction};
 
 type LabelMap = BTreeMap<String, String>;
 
-/// Checks that every manager supports the backup settings that a new or updated service gains.
+/// Checks that every manager supports the backup settings that a new or updated service adds or changes.
 pub(super) fn check_service_settings(state: &Snapshot, name: &ServiceName, labels: &LabelMap) -> Result<(), Failure> {
     let before = state.service_named(name).map(|service| &service.spec.labels);
     check_managers(state, new_setting(before, labels, &SERVICE_LABELS, OnNodeLoss::LABEL))
@@ -71,7 +71,8 @@ fn is_new(before: Option<&LabelMap>, labels: &LabelMap, label: &str) -> bool {
     labels.get(label).is_some_and(|value| before.and_then(|before| before.get(label)) != Some(value))
 }
 
-/// Returns a backup setting that `labels` adds or changes: one of `backup_labels`, or the policy `restore`.
+/// Returns a backup setting that `labels` adds or changes, compared with `before`. A backup setting is one of
+/// `backup_labels`, or `node_loss_label` with the value `restore`.
 fn new_setting(
     before: Option<&LabelMap>,
     labels: &LabelMap,

@@ -45,8 +45,8 @@ pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
     })
 }
 
-/// Normalizes bind options. If other options are set, the API returns an omitted propagation as `rprivate`. That
-/// default is cleared here, so that a spec that a client sends back equals the stored one.
+/// Normalizes bind options. If a mount has other bind options but no propagation, the API returns the default,
+/// `rprivate`. This function clears that default, so that the spec is unchanged when a client sends it back.
 fn normalize_bind_options(bind: docker_api::BindOptions) -> docker_api::BindOptions {
     let without_propagation = docker_api::BindOptions { propagation: String::new(), ..bind.clone() };
     let has_other_options = without_propagation != docker_api::BindOptions::default();

@@ -90,8 +90,8 @@ impl Api {
         info
     }
 
-    /// Returns the engine information after checking that the engine's version has not changed. With systemd socket
-    /// activation, the engine can be upgraded without any connection being refused.
+    /// Returns the engine information, and refreshes it first if the engine's API version has changed. Connection
+    /// errors may not reveal an engine upgrade, because no connection is refused with systemd socket activation.
     pub(crate) async fn fresh_engine_info(&self) -> Option<EngineApiInfo> {
         let info = self.engine_info().await?;
         let headers = tokio::time::timeout(QUERY_TIMEOUT, self.ping_engine()).await.ok().flatten().unwrap_or_default();

@@ -221,8 +221,8 @@ pub(crate) fn build_update(
     if let Some(data) = data.as_ref().filter(|data| current != Some(data)) {
         convert::check_backup_secret(state, old, data)?;
     }
-    // Skip the `keep_https` check if the certificate label is removed: that is how a user deliberately stops serving a
-    // certificate.
+    // `keep_https` rejects an update that leaves a host without a certificate. Skip that check if the certificate label
+    // is removed, because that is how a user deliberately stops serving a certificate.
     let new = data.clone().filter(|_| labels.contains_key(DependencySpec::CERTIFICATE));
     let tx = secret::update(state, old, SecretUpdate { version, labels, data }, now)?;
     match new {

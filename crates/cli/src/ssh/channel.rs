@@ -14,9 +14,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The limit on concurrent connections in a tunnel. Further connections wait.
 pub(super) const MAX_STREAMS: u32 = 256;
-/// The amount of data in flight on one stream.
+/// The limit on data in flight on one stream.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// The amount of data in flight in a tunnel. It covers all streams, so that stalled ones do not block the others.
+/// The limit on data in flight in a tunnel. It is the sum of all stream windows, so that stalled streams do not block
+/// the others.
 pub(super) const TUNNEL_WINDOW_BYTES: u32 = MAX_STREAMS * STREAM_WINDOW_BYTES;
 
 /// The receiving direction of a stream.

@@ -83,7 +83,8 @@ async fn relay(mut from_cli: Reader, mut to_cli: Writer, daemon: BoxStream) {
     let (mut from_daemon, mut to_daemon) = tokio::io::split(daemon);
     let input = async {
         if tokio::io::copy(&mut from_cli, &mut to_daemon).await.is_err() {
-            // The daemon may stop reading before it has sent all of its output, which must still arrive.
+            // The daemon may stop reading before it has sent all of its output. Discard the remaining input instead of
+            // failing, so that the output still reaches the CLI.
             tokio::io::copy(&mut from_cli, &mut tokio::io::sink()).await?;
         }
         let _ = to_daemon.shutdown().await;

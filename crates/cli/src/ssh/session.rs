@@ -65,7 +65,7 @@ impl Session {
     async fn run_to_end(&self, words: &[&str], input: &[u8]) -> Result<Output, SshError> {
         let destination = &self.destination;
         let path = control_option(&self.control_socket);
-        // If the shared connection is gone, `ssh` would log in again. The failing proxy command prevents that.
+        // If the shared connection is gone, `ssh` would log in again. `ProxyCommand=false` makes it fail instead.
         let options = ["ControlMaster=no", "ProxyCommand=false", &path];
         let script = format!("echo {0} >&2; echo {0}; exec \"$@\"", READY_LINE.trim_end());
         let words = [&["sh", "-c", script.as_str(), "sh"][..], words].concat();

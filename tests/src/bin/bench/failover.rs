@@ -43,8 +43,8 @@ pub(crate) async fn measure_pauses<H: BenchCluster>(
     Ok(pauses)
 }
 
-/// Returns the longest gap between acknowledgments, from the loss of the leader until a write succeeds without it. Only
-/// writes that are sent to the other managers after the loss count.
+/// Returns the longest gap between acknowledgments, from the loss of the leader until a write succeeds without that
+/// leader. Counts only the writes sent to the other managers after the loss.
 async fn measure_pause<H: BenchCluster>(hosts: &mut H, loss: LeaderLoss) -> Outcome<Duration> {
     let leader = hosts::leader(hosts).await?;
     let others: Vec<ApiClient> = (0..MANAGERS).filter(|host| *host != leader).map(|host| hosts.api(host)).collect();

@@ -42,7 +42,8 @@ const FILE_SETS: [FileSet; 2] = [
     FileSet { name: "copy-small", files: 100_000, file_bytes: 1024 },
 ];
 
-/// Measures the selected rows on one cluster. The memory row alone runs the moves of the throughput row.
+/// Measures the selected rows on one cluster. If only the memory row is selected, the moves of the throughput row still
+/// run, so that there is a workload to measure.
 pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     let rows = plan.selected(ROWS);
     if rows.is_empty() {
@@ -60,7 +61,7 @@ pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
 }
 
 async fn measure_rows(cluster: &Cluster, rows: &[u8], plan: &BenchPlan, table: &mut ResultTable) -> Outcome<()> {
-    // The baseline precedes all moves, because an allocator may keep the memory of an earlier one.
+    // Measure the baseline before any move, because the allocator may retain memory after a move.
     let mut baselines = Vec::new();
     for node in &cluster.nodes {
         let pid = node.pid().ok_or("a daemon is not running")?;
@@ -91,8 +92,8 @@ async fn measure_rows(cluster: &Cluster, rows: &[u8], plan: &BenchPlan, table: &
     Ok(())
 }
 
-/// Copies the same files alternately with rsync and with a move. Both times include flushing the data to disk, and
-/// that of the move also includes stopping the task and the final pass.
+/// Copies the same files alternately with rsync and with a move. Both measurements include flushing the data to disk.
+/// The move's measurement also includes stopping the task and the final copy pass.
 async fn measure_throughput(
     cluster: &Cluster,
     set: &FileSet,
@@ -182,7 +183,7 @@ async fn measure_downtime(cluster: &Cluster, rounds: usize, table: &mut ResultTa
     Ok(())
 }
 
-/// Moves the database, and changes every hundredth page when the first pass has copied about two thirds of them.
+/// Moves the database, and changes every hundredth page when the first pass has copied about two thirds of the data.
 async fn move_changing_database(cluster: &Cluster, database: &Database, round: usize) -> Outcome<()> {
     let (source, target) = source_and_target(cluster, postgres::VOLUME).await?;
     cluster.network().limit_bandwidth(source, DATABASE_MEGABITS_PER_SECOND)?;

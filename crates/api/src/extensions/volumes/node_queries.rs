@@ -78,7 +78,7 @@ pub(super) async fn sizes(api: &Api, state: &Snapshot, volumes: &[&Arc<Volume>])
     sizes
 }
 
-/// Sets `DoneBytes` in those of the operations that are copying data. An operation may occur several times.
+/// Sets `DoneBytes` in each operation that is copying data. The same operation may be passed in several times.
 pub(super) async fn add_progress(api: &Api, state: &Snapshot, shown: Vec<&mut docker_api::VolumeOperation>) {
     let mut calls = BTreeMap::new();
     for id in shown.iter().filter_map(|operation| operation.id.parse::<VolumeOperationId>().ok()) {
@@ -93,7 +93,7 @@ pub(super) async fn add_progress(api: &Api, state: &Snapshot, shown: Vec<&mut do
     }
 }
 
-/// Returns the operation's ID, and the bytes of all its volumes that the running pass has processed.
+/// Returns the operation's ID, and how many bytes its current copy pass has processed across all volumes.
 async fn done_bytes(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Option<(String, u64)> {
     if !matches!(operation.phase, OperationPhase::Copying | OperationPhase::Finalizing) {
         return None;
@@ -106,7 +106,8 @@ async fn done_bytes(api: &Api, state: &Snapshot, operation: &VolumeOperation) ->
     else {
         return None;
     };
-    // A pass handles the volumes one after another, in the order of their names. A restore reports the staging volume.
+    // A pass handles the volumes one after another, in the order of their names. During a restore, the node reports the
+    // name of the staging volume, which is the temporary volume that receives the data.
     let current = progress.volume.as_ref();
     let position = operation.volumes.iter().position(|(name, volume)| {
         current == Some(name) || volume.staging.as_ref().is_some_and(|staging| current == Some(&staging.name))

@@ -48,7 +48,7 @@ pub(crate) async fn measure_all(api: &Api, state: &Snapshot, moves: &[VolumeOper
     plans.into_iter().flatten().collect()
 }
 
-/// Asks the source and the target for the cost of a move. Returns `None` for an operation that lacks either.
+/// Queries the source and target nodes for the cost of a move. Returns `None` if there is no source or no target.
 async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Option<VolumeMovePlan> {
     let (source, target) = (operation.source.as_ref()?, operation.target.as_ref()?);
     let names: Vec<VolumeName> = operation.volumes.keys().cloned().collect();
@@ -97,7 +97,8 @@ fn obstacles(names: &[VolumeName], usage: &BTreeMap<VolumeName, VolumeUsage>, so
     names.iter().filter_map(obstacle).collect()
 }
 
-/// Returns the services that run a task with one of the volumes on one of the nodes. Jobs are awaited, not stopped.
+/// Returns the services that a move stops: those with a task that mounts one of `volumes` on one of `nodes`. Jobs are
+/// excluded, because a move waits for them to finish.
 fn stopped_services(state: &Snapshot, volumes: &[VolumeName], nodes: [&NodeId; 2]) -> Vec<String> {
     let tasks = volumes.iter().flat_map(|name| state.tasks_mounting(name));
     let stopped = tasks.filter(|task| {

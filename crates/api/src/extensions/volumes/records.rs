@@ -71,8 +71,8 @@ pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<
     Err(failure(502, &format!("node {}: {reason}", node_queries::hostname(&state, &node))))
 }
 
-/// Selects the node that reads the repository. It prefers a node with a current copy, which needs restic and access to
-/// the repository in any case, and then this node.
+/// Selects the node that reads the repository. The first choice is a node with a current copy of the volume, because
+/// such a node needs restic and repository access anyway. The next choices are this node, and then any available node.
 fn listing_node(api: &Api, state: &Snapshot, volume: &VolumeName) -> Option<NodeId> {
     let copies = state.volume(volume).into_iter().flat_map(|volume| &volume.copies);
     let current = copies.filter(|copy| !copy.services.is_empty()).map(|copy| copy.node.clone());

@@ -64,7 +64,8 @@ struct Job<'a> {
     machine: &'a Machine,
     facts: &'a Facts,
     setup: Setup<'a>,
-    /// The address to advertise. It is `None` for a member, and if the daemon's configuration file sets it.
+    /// The address to advertise. `None` if the machine is already a swarm member, or if the daemon's configuration file
+    /// sets the address.
     address: Option<IpAddr>,
     creates_swarm: bool,
     is_manager: bool,
@@ -244,7 +245,7 @@ async fn apply(ctx: &Context, jobs: &[Job<'_>], target: &Target, name: &str, tas
             names.extend(managers_of(&name).await.is_some_and(|managers| managers.contains(&current)).then_some(name));
         }
     }
-    // Each new manager changes the quorum, so the next one waits until it is reachable.
+    // Each new manager changes the quorum, so wait until it is reachable before adding the next one.
     for job in jobs.iter().filter(|job| job.is_manager) {
         job.enter_swarm(ctx).await?;
         for name in &names {
@@ -329,7 +330,7 @@ impl Job<'_> {
         let arguments = ["join", "--token-stdin", address.as_str(), manager.as_str()];
         let joined = self.machine.swarmlite("join the swarm", &arguments, &token.token.0).await;
         if joined.is_err() {
-            // If this fails too, the token expires.
+            // Revoke the join token. An error can be ignored, because the token expires after `TOKEN_TTL`.
             let _ = ctx.client.delete(&format!("/swarmlite/tokens/{}", escape(&token.id)), &[]).await;
         }
         joined.map(drop)

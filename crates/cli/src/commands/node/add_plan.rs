@@ -10,7 +10,8 @@ use std::net::SocketAddr;
 pub(super) enum Target {
     /// The swarm that the CLI is connected to, with its nodes.
     Selected(Vec<Node>),
-    /// The swarm of which the machine with this index is a manager. An interrupted command may have created it.
+    /// An existing swarm, with the index of a machine that is one of its managers. An interrupted `node add` may have
+    /// created this swarm.
     Found(usize, Box<SwarmInfo>),
     /// A swarm that the first machine creates.
     New,
@@ -39,7 +40,8 @@ impl Target {
         }
     }
 
-    /// Returns the index of the machine through which the swarm is managed, unless the CLI is connected to it already.
+    /// Returns the index of the machine through which to manage the swarm, or `None` if the CLI is already connected to
+    /// the swarm.
     pub(super) fn first_manager(&self) -> Option<usize> {
         match self {
             Target::Selected(_) => None,
@@ -90,7 +92,8 @@ impl<'a> Setup<'a> {
             );
         }
         let has_usable_package = facts.has("package") && facts.has("token-stdin") && facts.swarm.is_some();
-        // Only `node upgrade` replaces the software of a member, because the order of the nodes matters.
+        // Only `node upgrade` replaces the software of a swarm member, because nodes must be upgraded in a specific
+        // order.
         let keeps_software = member.is_some() || facts.runs(software) || (has_usable_package && !is_explicit);
         let chosen = if keeps_software { Ok(None) } else { facts.choose(software).map(Some) };
         let software = chosen.unwrap_or_else(|problem| {

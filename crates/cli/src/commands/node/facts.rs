@@ -95,7 +95,7 @@ impl Facts {
         self.engine.is_some() && self.has("nft")
     }
 
-    /// Returns whether the daemon already runs one of the files.
+    /// Returns whether the running daemon was installed from one of the binaries or packages in `software`.
     pub(super) fn runs(&self, software: &[Software]) -> bool {
         software.iter().any(|software| self.running.contains(&software.checksum))
     }

@@ -64,7 +64,7 @@ pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliErro
         // The leader may have changed, or another node may have failed.
         let nodes = healthy_nodes(ctx).await.map_err(&stopped)?;
         let next = nodes.iter().find_map(|node| Some((node, pending.remove(node.id.as_str())?)));
-        // If there is none, the remaining nodes have been removed from the swarm.
+        // If no pending node is in the list, the remaining ones have been removed from the swarm.
         let Some((node, job)) = next else { break };
         upgrade(ctx, node, &job).await.map_err(&stopped)?;
     }

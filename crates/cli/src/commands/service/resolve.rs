@@ -141,8 +141,8 @@ impl UnpinnedImage {
         existing: &ServiceSpec,
     ) -> Option<String> {
         // If this command sent no credentials, leave the image unpinned: nodes may still pull a newer image with the
-        // credentials of an earlier deployment. If it sent credentials that were rejected, the nodes' pulls would fail
-        // too.
+        // credentials of an earlier deployment. If the registry rejected this command's credentials, keep the digest,
+        // because the nodes' pulls would fail too.
         if self.is_unauthorized && !auth.iter().any(|(_, header)| is_login(header)) {
             return None;
         }

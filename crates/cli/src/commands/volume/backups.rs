@@ -85,8 +85,8 @@ fn selecting_time(time: GoTime, next: Option<GoTime>) -> String {
     if is_ambiguous { format!("{:.9}", time.timestamp()) } else { whole_seconds(time) }
 }
 
-/// Parses the value of `--at`. A time without a fraction includes its whole second, because `volume backups` usually
-/// omits the fraction.
+/// Parses the value of `--at`. A time without fractional seconds means the end of that second, because `volume backups`
+/// usually prints times without the fraction.
 fn parse_time(text: &str, now: Duration) -> Result<GoTime, String> {
     let seconds = opts::timestamp("at", text, now)?;
     let since_epoch = format!("{seconds}s").parse::<GoDuration>().ok().and_then(|time| u64::try_from(time.0).ok());

@@ -201,8 +201,8 @@ async fn wait_for_service(ctx: &Context, name: &str, operation: &VolumeOperation
     }
 }
 
-/// Returns true if all replicas run, or if one has started on the node of the volumes. The second condition ignores the
-/// failures of replicas that have other volumes.
+/// Returns true if all replicas are running, or if one has started on the node that holds the operation's volumes. With
+/// the second condition, a failing replica that uses other volumes does not keep the command waiting.
 fn has_resumed(tasks: &[Task], replicas: u64, operation: &VolumeOperation) -> bool {
     let running = || tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running");
     let is_on_node = |task: &Task| node_of_tasks(operation).is_some_and(|node| node.id == task.node_id);

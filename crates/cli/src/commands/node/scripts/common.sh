@@ -31,7 +31,8 @@ package_tool() {
 # Completes an interrupted installation, and updates the package lists.
 prepare_apt() {
     package_tool dpkg --force-confdef --force-confold --configure --pending || fail "dpkg --configure failed"
-    # One broken repository fails the update. The installation reports it if a package is unavailable as a result.
+    # Ignore errors, because one broken repository makes the whole update fail. If a required package is unavailable as
+    # a result, apt_install reports that.
     package_tool apt-get update -q 2>/dev/null || true
 }
 

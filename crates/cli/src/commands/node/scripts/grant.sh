@@ -2,6 +2,6 @@
 # Gives a user access to the API socket. Argument: the user's name.
 
 groupadd --system --force swarmlite
-# A daemon that started before the group existed has left the socket to root.
+# If the daemon started before the swarmlite group existed, its socket belongs to the root group.
 [ "$(stat -c %G /run/swarmlite.sock)" != root ] || chgrp swarmlite /run/swarmlite.sock
 usermod --append --groups swarmlite -- "$1"

@@ -36,7 +36,7 @@ else
     systemctl daemon-reload
     systemctl --quiet enable swarmlite.socket swarmlite-network.service swarmlite.service
     if ! systemctl --quiet is-active swarmlite.socket; then
-        # The socket unit cannot start while a daemon that created the socket itself is running.
+        # Stop the daemon first. If it created the socket itself, the socket unit cannot start while the daemon runs.
         systemctl stop swarmlite.service
         systemctl start swarmlite.socket
     fi

@@ -4,7 +4,8 @@
 prepare_apt
 set --
 if ! command -v dockerd >/dev/null; then
-    # The package only recommends these two, but the engine needs them to pull images and to start containers.
+    # docker.io only recommends ca-certificates and apparmor, but the engine needs them to pull images and to start
+    # containers.
     set -- docker.io ca-certificates
     ! grep -qs Y /sys/module/apparmor/parameters/enabled || set -- "$@" apparmor
 fi
