@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// How often the disks are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
-/// The lower limit of a disk's [`reserve`]. If a fifth of the disk's size is smaller, that is the lower limit instead.
+/// The lower limit of a disk's [`reserve`]. On a small disk, this limit is capped at a fifth of the disk's size.
 const MIN_RESERVE_BYTES: u64 = 512 << 20;
 /// The upper limit of a disk's [`reserve`].
 const MAX_RESERVE_BYTES: u64 = 5 << 30;

@@ -71,8 +71,8 @@ impl WorkerHandle {
 
     /// Publishes the current position, payload IDs and plugins.
     pub(crate) fn publish(&self, set: &AssignmentSet, plugins: &OwnedPlugins) {
-        // Publish the payloads first. A session that resumes from this position must not claim to have a payload that
-        // was revoked before it.
+        // Publish the payload IDs before the position. Otherwise a session could resume from the new position and still
+        // claim to have a revoked payload.
         *self.payload_ids.lock() = set.payloads().into_keys().collect();
         *self.position.lock() = set.position;
         self.plugins.lock().clone_from(plugins);

@@ -93,7 +93,8 @@ pub(crate) async fn pull(context: &AgentContext, reference: &str, auth: Option<&
         Err(error) if error.is_unavailable() => return Err(error),
         // The pull reports an invalid reference itself.
         Err(_) => None,
-        // The swarm did not create this name, so it must keep whichever image the name refers to after the pull.
+        // The swarm did not pull the image that has this name. Do not record the result, so that cleanup never removes
+        // the image that has the name after the pull.
         Ok(Some(image)) if !images.records.lock().contains(&image.id) => None,
         // Pulling a digest always yields the same image, so there is no need to list the others.
         Ok(Some(image)) if reference.contains('@') => Some([(image.id, image.references)].into()),
@@ -188,7 +189,7 @@ async fn remove(context: &AgentContext, worker: &WorkerHandle, id: &str) -> Resu
     if engine.list(names::NODE_LABEL).await?.iter().any(is_of_other_node) {
         return Err(EngineError::Conflict("the engine also has containers of another node".into()));
     }
-    // A task that has arrived since the manager responded may be between its pull and its container's creation.
+    // A task assigned after the manager responded may have pulled the image but not yet created its container.
     images.records.lock().mark_used(&worker.image_keys());
     if !images.records.lock().may_remove(&image) {
         return Ok(false);

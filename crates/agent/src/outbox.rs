@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 /// bytes, so a full request stays far below the message size limit.
 pub(crate) const MAX_BATCH: usize = 500;
 
-/// The unacknowledged statuses. There is one entry per task, which bounds its size. A superseded status is never sent,
-/// because task states only move forward.
+/// The unacknowledged statuses. There is one entry per task, which bounds the queue's size. A superseded status is
+/// never sent, because task states only move forward.
 #[derive(Default)]
 pub(crate) struct Outbox {
     pending: Mutex<Pending>,

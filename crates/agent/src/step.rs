@@ -175,7 +175,7 @@ pub fn step(input: StepInput<'_>, now: Timestamp) -> NextStep {
 }
 
 /// Adds the OOM cause to a failed task's status. The kernel may report the exit and the OOM kill separately, so the
-/// engine can learn of the latter a moment later.
+/// engine can learn of the OOM kill shortly after the exit.
 fn late_oom_status(input: StepInput<'_>) -> Option<TaskStatus> {
     let ObservedContainer::Present(container) = input.observed else { return None };
     let is_failed = |status: &TaskStatus| status.state == TaskState::Failed;

@@ -26,7 +26,8 @@ use tokio::sync::Semaphore;
 const MAX_CALLS: usize = 64;
 /// Maximum number of calls beyond `MAX_CALLS` that can be sent an error response concurrently.
 const MAX_REJECTIONS: usize = 16;
-/// Maximum number of concurrent calls that are not part of an operation, so that they cannot keep operations waiting.
+/// Maximum number of concurrent queries (calls that are not part of a volume operation). The limit keeps queries from
+/// delaying operations.
 const MAX_QUERIES: usize = 32;
 /// The interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

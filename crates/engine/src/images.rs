@@ -29,8 +29,9 @@ pub trait Images {
     async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError>;
     /// Returns the references of all images, by image ID.
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError>;
-    /// Removes the listed references, without force. The engine deletes the image with its last reference, so a name
-    /// that was added meanwhile keeps it. Fails with [`EngineError::Conflict`] if a container uses the image.
+    /// Removes the listed references, without force. The engine deletes the image only when its last reference is
+    /// removed, so the image stays if a name was added meanwhile. Fails with [`EngineError::Conflict`] if a container
+    /// uses the image.
     async fn image_remove(&self, image: &ImageState) -> Result<(), EngineError>;
     /// Measures the file systems that hold images and containers. Empty if this process cannot see them.
     async fn disk_space(&self) -> Result<Vec<DiskSpace>, EngineError>;

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 
 /// The label of a staging volume. Its value is the name of the volume that the staged data is for.
 pub const STAGING_LABEL: &str = "com.swarmlite.staging-for";
-/// A staging volume stores the labels for the volume under this prefix, so that label filters do not match it.
+/// The prefix under which a staging volume stores the labels of the target volume. The prefix keeps label filters from
+/// matching the staging volume.
 const VOLUME_LABEL_PREFIX: &str = "com.swarmlite.staging-label.";
 /// The space that must remain free after staging, in addition to [`MARGIN_PERCENT`].
 const MARGIN_BYTES: u64 = 64 << 20;
@@ -32,7 +33,7 @@ pub fn space_needed(bytes: u64) -> u64 {
     bytes.saturating_add(MARGIN_BYTES + bytes / 100 * MARGIN_PERCENT)
 }
 
-/// Creates `staging` unless it exists. [`activate`] gives `volume` the `labels` if it has to create that volume.
+/// Creates `staging` unless it exists. If [`activate`] later has to create `volume`, it applies `labels` to `volume`.
 ///
 /// # Errors
 /// Fails if the disk has no room for `required_bytes`, or if `volume` could not be activated later.
@@ -150,7 +151,7 @@ async fn finish_activation(
     Ok(StagingOutcome { activated: true, has_replaced_data: previous.is_some_and(|directory| !directory.is_empty) })
 }
 
-/// Removes a staging volume, unless it holds data other than the staged data. Returns true if it remains.
+/// Removes a staging volume, unless it holds data other than the staged data. Returns true if the volume was kept.
 async fn remove_unless_replaced(
     engine: &dyn Volumes,
     volume: &VolumeName,

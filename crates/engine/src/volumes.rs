@@ -75,7 +75,8 @@ pub struct NewBackup {
 /// Tracks the work of one request. Clones share their state.
 ///
 /// Dropping the future of a call cancels the call, but its thread needs a moment to stop. The thread keeps a clone of
-/// this value until then, so the guard is released only when nothing touches the volume any more.
+/// this value until then, so the guard passed to [`VolumeWork::new`] is released only when nothing touches the volume
+/// any more.
 #[derive(Clone)]
 pub struct VolumeWork {
     done_bytes: Arc<AtomicU64>,
@@ -111,8 +112,8 @@ pub trait Volumes: Send + Sync + 'static {
         staging: &VolumeName,
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure>;
-    /// Makes an exchange durable, and deletes what [`Volumes::volume_receive`] stored for later passes. The staging
-    /// volume may have been removed.
+    /// Makes an exchange durable, and deletes the index that [`Volumes::volume_receive`] stored for later passes. The
+    /// staging volume may have been removed.
     async fn volume_finish_exchange(
         &self,
         volume: &VolumeName,

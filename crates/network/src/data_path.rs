@@ -526,8 +526,8 @@ impl DataPath {
         Ok(())
     }
 
-    /// Attaches a container to the ingress network. The rules come first, because they protect the host's loopback
-    /// services from it.
+    /// Attaches a container to the ingress network. The host's rules are applied first, because they keep the container
+    /// from reaching the host's loopback services.
     async fn join_ingress(
         &self,
         known: &mut ObservedState,

@@ -46,12 +46,12 @@ pub trait Fabric: Send + Sync + 'static {
     async fn change_ingress(&self, changes: &[IngressChange]) -> Result<(), FabricError>;
     /// Replaces the host's rules for published ports and tunnels.
     async fn publish(&self, rules: HostRules) -> Result<(), FabricError>;
-    /// Returns the first of these ports on which another process listens, so that it must not be forwarded to a
+    /// Returns the first of these ports on which another process listens. Such a port must not be forwarded to a
     /// container.
     async fn find_taken_port(&self, _ports: Vec<PortBinding>) -> Result<Option<u16>, FabricError> {
         Ok(None)
     }
-    /// Waits until another process changes the host's rules. A firewall reload removes Swarmlite's.
+    /// Waits until another process changes the host's rules. For example, a firewall reload removes Swarmlite's rules.
     async fn wait_for_external_change(&self) {
         std::future::pending().await
     }

@@ -79,7 +79,8 @@ impl ClientContext {
         ClientId { connection: self.pinned.client_connection, address: self.client.address }
     }
 
-    /// Removes the client's newest pinned connection to the task. The receiver fails if the connection has become unusable.
+    /// Removes the client's newest pinned connection to the task. The returned channel yields an error if the
+    /// connection has become unusable.
     pub(crate) fn take<B>(&self, task_id: usize, request: &Request<B>) -> Option<oneshot::Receiver<BackendSender>> {
         let mut all = self.pinned.idle.lock();
         let index = all.iter().rposition(|pinned| pinned.task_id == task_id && self.may_use(pinned, request))?;
@@ -87,7 +88,7 @@ impl ClientContext {
     }
 
     /// Pins a connection to the task for the client's next request. The caller passes the connection through the
-    /// returned channel once it can accept that request.
+    /// returned channel once the connection can accept that request.
     pub(crate) fn pin(&self, task_id: usize, is_http2: bool) -> oneshot::Sender<BackendSender> {
         let (ready, sender) = oneshot::channel();
         let mut all = self.pinned.idle.lock();

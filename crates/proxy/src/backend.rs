@@ -32,9 +32,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an idle connection stays reusable. Many servers close theirs after 2 s or 5 s, and a request that races
 /// with the close is lost. Under load, requests follow each other faster than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the rest of an upload may take after the response has ended. A backend that stops reading would otherwise
-/// block the connection, and any client that reads only after sending. nginx closes immediately, and Go's
-/// `ReverseProxy` after 50 ms.
+/// How long the rest of an upload may take after the response has ended. Without this limit, a backend that stops
+/// reading would block the connection. It would also block a client that reads the response only after sending the
+/// whole request. nginx closes immediately, and Go's `ReverseProxy` after 50 ms.
 const UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_IDLE_CONNECTIONS: usize = 1024;
 /// The length of the backend ID in a sticky-session cookie.

@@ -137,7 +137,8 @@ impl Forwarder {
         let route_request = RouteRequest { host: target.host(), path: &target.path, method: method.as_str() };
         let Some(found) = snapshot.find_for(client, &route_request) else {
             if !client.with_tls && snapshot.find(true, &route_request).is_some() {
-                // Traefik is usually configured globally to redirect all of port 80.
+                // Only an HTTPS route matches. Redirect, because most Traefik setups redirect all requests on port 80
+                // to HTTPS.
                 return self.redirect_to_https(&target, Redirect::Temporary);
             }
             return text_response(StatusCode::NOT_FOUND, "no service has a route for this address");

@@ -61,7 +61,8 @@ pub(crate) struct Client {
 
 impl Client {
     /// Returns the original client if this peer is a trusted proxy, and the peer itself otherwise. The original client
-    /// is the last untrusted address in `X-Forwarded-For`; it may have forged the earlier entries.
+    /// is the last untrusted address in `X-Forwarded-For`. Earlier entries are ignored, because that client may have
+    /// forged them.
     pub(crate) fn resolve_forwarded(self, trusted: &[IpNet], headers: &HeaderMap) -> Client {
         let is_trusted = |address: IpAddr| trusted.iter().any(|known| known.contains(&address.to_canonical()));
         if !is_trusted(self.address) {
@@ -106,8 +107,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
         .filter_map(|name| name.trim().parse().ok())
         .collect();
     let upgrade = named.contains(&UPGRADE).then(|| headers.get(UPGRADE).cloned()).flatten();
-    // An h2c upgrade would let the client send any path and header to the task, bypassing the routes. The header
-    // is a list, and backends differ in how they split it, so any mention of h2c drops it.
+    // An h2c upgrade would let the client send any path and header to the task, bypassing the routes. `Upgrade` is a
+    // list, and backends differ in how they split it, so the whole header is dropped if it contains `h2c` anywhere.
     let mentions_h2c = |list: &HeaderValue| list.as_bytes().windows(3).any(|text| text.eq_ignore_ascii_case(b"h2c"));
     let upgrade = upgrade.filter(|list| !mentions_h2c(list));
     let accepts_trailers = headers.get_all(TE).iter().any(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));

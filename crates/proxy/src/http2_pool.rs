@@ -1,8 +1,8 @@
 //! HTTP/2 connections to one task, shared so that no client can stall another through flow control.
 //!
-//! For responses, the proxy chooses the windows: the connection window is larger than all stream windows together. For request bodies,
-//! the task chooses them, and one body that it does not read can fill its connection window. A connection therefore carries the request
-//! bodies of only one client at a time.
+//! For responses, the proxy chooses the windows: the connection window is larger than all stream windows together. For
+//! request bodies, the task chooses the windows, and one unread body can fill the task's connection window. A
+//! connection therefore carries the request bodies of only one client at a time.
 
 use crate::upload::Upload;
 use hyper::client::conn::http2::SendRequest;
@@ -52,8 +52,8 @@ struct PooledConnection {
     stream_limit: Arc<AtomicUsize>,
     /// Each request in flight holds a clone.
     streams: Arc<()>,
-    /// The only client that may currently send request bodies on this connection. It expires when that client's uploads
-    /// have ended.
+    /// The only client that may currently send request bodies on this connection. The reference expires when that
+    /// client's uploads have ended.
     uploader: Weak<ClientId>,
     /// The runtime that drives the connection.
     runtime: runtime::Id,

@@ -297,7 +297,8 @@ impl ConnectionContext {
             () = handler.requests.idle_for(IDLE_TIMEOUT) => false,
         };
         if is_stopped {
-            // hyper would close a connection that has not sent a request yet, without a response.
+            // Wait for the first request. If none has arrived yet, hyper's graceful shutdown closes the connection
+            // without a response.
             tokio::select! {
                 biased;
                 ended = &mut connection => return ended,

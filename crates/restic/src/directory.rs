@@ -93,10 +93,11 @@ pub(crate) fn sync(path: &Path) -> Result<()> {
 /// Measures a volume, and makes restic read the files that were modified at or after the Unix time `since`.
 ///
 /// restic skips a file whose times are the same as in the parent snapshot. A write through `mmap` updates the times
-/// only if the page was clean, so a file that was written after the parent's [`sync`] may have changed again without
-/// a trace. Setting its access time updates its change time, which restic compares.
+/// only if the page was clean, so a file that was written after the parent backup called [`sync`] may have changed
+/// again without new times. The scan sets the access time of such a file. That updates the file's change time, which
+/// restic compares.
 ///
-/// The scan never follows a symbolic link. It is canceled when the caller drops the `Arc` of `caller`.
+/// The scan never follows a symbolic link. It is canceled when the last strong reference to `caller` is dropped.
 pub(crate) fn prepare(path: &Path, since: Option<i64>, caller: &Weak<()>) -> Result<Scan> {
     let mut scan = Scan::default();
     let mut linked = BTreeSet::new();

@@ -189,7 +189,7 @@ async fn backup(
     dir: &Path,
     progress: &AtomicU64,
 ) -> Result<BackupInfo, Error> {
-    // restic's own choice of the parent snapshot depends on the path, which changes when a volume moves.
+    // Choose the parent snapshot explicitly. restic would choose by path, and the path changes when a volume moves.
     let earlier = open(session, options).await?;
     let parent = earlier.iter().rfind(|snapshot| snapshot.hostname == options.swarm.as_str() && !snapshot.has(EMPTY));
     let since = parent.map(|parent| parent.number(SYNCED).unwrap_or(0_i64).saturating_sub(FILE_TIME_SLACK_SECONDS));
@@ -294,7 +294,7 @@ async fn snapshots(session: &Session<'_>, subject: &Subject) -> Result<Vec<Snaps
     Snapshot::parse_list(&session.run(&args, Settings::default()).await?)
 }
 
-/// Returns the snapshot whose ID starts with `id`, or did so before its tags were changed.
+/// Returns the snapshot whose original ID starts with `id`. Changing a snapshot's tags gives the snapshot a new ID.
 async fn find(session: &Session<'_>, subject: &Subject, id: &str) -> Result<Snapshot, Error> {
     let matches = |snapshot: &Snapshot| snapshot.original.as_ref().unwrap_or(&snapshot.id).starts_with(id);
     snapshots(session, subject).await?.into_iter().find(matches).ok_or_else(|| missing(id))
@@ -346,7 +346,8 @@ async fn expire(
     session.run(&["unlock"], Settings::default()).await?;
     let settings = Settings { idle_timeout: Some(DELETE_IDLE_TIMEOUT), ..Settings::default() };
 
-    // The preliminary snapshots go first, so that the retention policy cannot keep one instead of a complete one.
+    // Delete the preliminary snapshots first, so that the retention policy cannot keep one of them instead of a
+    // complete snapshot.
     let preliminary: Vec<&str> = all.iter().filter(|s| s.has(PRELIMINARY)).map(|s| s.id.as_str()).collect();
     for ids in preliminary.chunks(IDS_MAX) {
         run_with_lock(session, &[&["forget", "--"], ids].concat(), settings).await?;
@@ -381,7 +382,8 @@ async fn expire(
     Ok(())
 }
 
-/// Runs a command that locks the repository. If it is locked, removes stale locks and waits for the others.
+/// Runs a command that locks the repository. If the repository is already locked, removes stale locks and waits for
+/// active locks to be released.
 async fn run_with_lock(session: &Session<'_>, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {

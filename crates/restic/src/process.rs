@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::time::Instant;
 
-/// The time after which a command that neither computes nor transfers data has failed.
+/// A command is treated as failed after this long without CPU or I/O activity.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for which a command that has reported a network error can stay idle.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);

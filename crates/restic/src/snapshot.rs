@@ -13,7 +13,7 @@ pub(crate) const EMPTY: &str = "empty";
 pub(crate) const BYTES: &str = "bytes=";
 /// The prefix of the tag with the size of the data, including the holes.
 pub(crate) const APPARENT_BYTES: &str = "apparent-bytes=";
-/// The prefix of the tag with the Unix time on the node before the backup synced the file system.
+/// The prefix of the tag with the node's Unix time, read just before the backup synced the file system.
 pub(crate) const SYNCED: &str = "synced=";
 /// The prefix of the tag with the root directory's `UID:GID:MODE:SECONDS:NANOSECONDS`.
 const ROOT: &str = "root=";

@@ -9,7 +9,8 @@ use crate::error::{Result, SyncError};
 use crate::wire::{Decoder, Encode as _, hash};
 
 pub(crate) const PAGE: usize = if cfg!(test) { 1000 } else { 256 << 10 };
-/// Each pass appends its own lists to the block file, so a reader alternates between several places in it.
+/// The number of pages that a reader caches. Each pass appends its block lists to the block file, so a reader
+/// alternates between several regions of that file.
 const CACHED_PAGES: usize = 12;
 /// The space before the first record of the entry file.
 pub(crate) const HEADER: usize = 16;
@@ -32,16 +33,16 @@ pub(crate) trait Pages {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
     Directory,
-    /// The first name of a regular file. Only this name is used to update the file in place.
+    /// A regular file, under the first of its names in walk order. Only this name is used to update the file in place.
     File,
-    /// The first name of a symbolic link or a special file.
+    /// A symbolic link or a special file, under the first of its names in walk order.
     Special,
-    /// A further name of a file.
+    /// A hard link to a file that appears earlier in the walk.
     #[default]
     Link,
 }
 
-/// The blocks of a file that are not in a hole, in ascending order: a range of the block file.
+/// A range of the block file. It lists one file's blocks in ascending order, omitting holes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct BlockList {
     pub(crate) offset: u64,
@@ -50,11 +51,11 @@ pub(crate) struct BlockList {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Record {
-    /// 1 for an entry of the root.
+    /// The nesting depth, which is 1 for an entry of the root directory.
     pub(crate) depth: usize,
     pub(crate) name: Vec<u8>,
     pub(crate) kind: Kind,
-    /// The version of the source file that the copy is known to equal, or zero.
+    /// The source file's `Stat::version` when it was copied. Zero if the copy is not known to match any version.
     pub(crate) source_version: u128,
     /// The fingerprint of the copy, which exposes changes by other programs.
     pub(crate) fingerprint: u128,
@@ -146,7 +147,8 @@ impl IndexReader {
     }
 
     /// Advances to `name` in the current directory, whose entries are at `depth`, and returns its record. Without a
-    /// name, it advances to the end of the directory. It calls `passed` with the directory's names that it skips.
+    /// name, it advances to the end of the directory. Calls `passed` with the name of each skipped entry in that
+    /// directory.
     pub(crate) fn find(
         &mut self,
         pages: &mut dyn Pages,

@@ -1,14 +1,14 @@
-//! Recognizes the further names of a file that has hard links.
+//! Recognizes hard links to files that a walk has already visited.
 
 use std::collections::BTreeMap;
 
 use crate::error::{Result, SyncError};
 use crate::metadata::Stat;
 
-/// A full table takes about 16 MB.
+/// The maximum number of files in a [`LinkTable`]. A full table takes about 16 MB.
 const MAX_FILES: usize = if cfg!(test) { 500 } else { 250_000 };
 
-/// The files of which a walk has seen some names but not all.
+/// The visited files that have hard links which the walk has not reached yet.
 #[derive(Default)]
 pub(crate) struct LinkTable {
     /// By device and inode number: the caller's value, and the number of names still to come.
@@ -16,7 +16,7 @@ pub(crate) struct LinkTable {
 }
 
 impl LinkTable {
-    /// Counts a name of the file, and returns the value that was inserted for its first name.
+    /// Counts one more hard link to the file as visited, and returns the value that `insert` stored for the file.
     pub(crate) fn find(&mut self, stat: &Stat) -> Option<u64> {
         if stat.links < 2 {
             return None;
@@ -30,7 +30,7 @@ impl LinkTable {
         Some(value)
     }
 
-    /// Records the first name of a file, if the file has others.
+    /// Records the first visit to a file, if the file has more than one hard link.
     pub(crate) fn insert(&mut self, stat: &Stat, value: u64) -> Result<()> {
         if stat.links < 2 {
             return Ok(());

@@ -72,12 +72,12 @@ impl Request {
     }
 }
 
-/// The first name of a file that is not a directory.
+/// A file other than a directory, under the first of its names in walk order.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry<'a> {
     pub(crate) name: &'a [u8],
     pub(crate) metadata: Metadata,
-    /// Whether the file has further names. The receiver then appends this path to its list of link targets.
+    /// Whether the file has other hard links. If so, the receiver appends this path to its list of link targets.
     pub(crate) linked: bool,
 }
 
@@ -88,7 +88,7 @@ pub(crate) enum Message<'a> {
     Enter(&'a [u8]),
     /// Leaves the current directory and sets its metadata.
     Leave { metadata: Metadata, xattrs: &'a [u8] },
-    /// A file that has the version in the index.
+    /// A file whose version matches the version in the index.
     Unchanged(Entry<'a>),
     /// A new or changed file. For a regular file, this message is followed by `Data` and `Hole` messages in ascending
     /// block order, and then by `Close`. Blocks that those messages do not mention are unchanged. For a symbolic link,
@@ -100,11 +100,11 @@ pub(crate) enum Message<'a> {
     Hole { first: u64, end: u64 },
     /// Ends a regular file with the digest of its content.
     Close(u128),
-    /// A further name of the file whose path is at `offset` in the list of link targets.
+    /// A hard link to the file whose path is at `offset` in the list of link targets.
     Link { name: &'a [u8], offset: u64 },
 }
 
-/// Returns the space that a path takes in the list of link targets, where its length precedes it.
+/// Returns the size of a path in the list of link targets, including the length prefix.
 pub(crate) fn link_target_size(path: &[u8]) -> u64 {
     4 + path.len() as u64
 }

@@ -188,7 +188,7 @@ impl Handle {
         Ok(Self { proc_path: Some(format!("/proc/self/fd/{}", file.as_raw_fd())), file })
     }
 
-    /// Opens a pinned file, which the caller has found to be a regular file.
+    /// Opens a handle from [`Handle::pin`]. The caller must have checked that it refers to a regular file.
     pub(crate) fn open(self, access: OFlags) -> Result<Self> {
         let Some(path) = &self.proc_path else { return Ok(self) };
         open_to_read(fs::CWD, path.as_bytes(), access).map(Self::from).cannot("open the file")
@@ -205,7 +205,7 @@ impl Handle {
             None => fs::flistxattr(&self.file, buffer),
         };
         let mut encoded = Vec::new();
-        // Most files have none. For the others, this call fails because the buffer is too small.
+        // Most files have no extended attributes. If a file has any, this call fails because the buffer is too small.
         if matches!(list(&mut [0]), Ok(0) | Err(Errno::NOTSUP)) {
             return Ok(encoded);
         }
@@ -306,7 +306,7 @@ pub(crate) struct DataReader<'a> {
     file: &'a File,
     size: u64,
     next: u64,
-    /// The block at which the next hole starts, or the number of blocks.
+    /// The block at which the next hole starts, or the file's block count if no hole follows.
     data_end: u64,
 }
 

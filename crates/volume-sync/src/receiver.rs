@@ -100,7 +100,7 @@ fn run(root: &Path, state_dir: &Path, wire: &mut Wire<'_>, progress: &Progress) 
 struct Level {
     handle: Handle,
     name: Vec<u8>,
-    /// The latest name that the sender mentioned in this directory, and the number of such names.
+    /// The last name that the sender sent for this directory. `entries` counts the names sent so far.
     latest: Vec<u8>,
     entries: u64,
 }
@@ -293,7 +293,8 @@ impl Receiver<'_> {
         self.state.add_block(&mut record.blocks, number, block_hash)
     }
 
-    /// Keeps the old blocks before `first`, forgets those from there up to `end`, and returns whether it forgot any.
+    /// Keeps the old blocks before `first` in the new index, and omits those in `first..end`. Returns whether any block
+    /// was omitted.
     fn replace_blocks(&mut self, file: &mut OpenFile, first: u64, end: u64) -> Result<bool> {
         if first < file.next || end < first || end > file.metadata.size.div_ceil(BLOCK_BYTES) {
             return Err(SyncError::invalid("a block that is out of range"));

@@ -20,7 +20,7 @@ use crate::progress::Progress;
 use crate::walk::{Step, Walk};
 use crate::wire::{BUSY, Decoder, MESSAGES, REPLY, REQUEST, Wire, hash};
 
-/// The minimum age of a file's change time that guarantees that the next write sets a different change time. The margin
+/// Once a file's change time is this old, the next write is guaranteed to set a different change time. The margin
 /// covers file systems that store whole seconds, and writes that have set the time but not yet copied their data.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Messages are collected into frames of at least this size.
@@ -102,7 +102,7 @@ fn add_version(sum: &mut u128, step: &Step) {
     }
 }
 
-/// Returns a time such that any file with an earlier change time gets a new one at its next write.
+/// Returns a cutoff time. If a file's change time is before the cutoff, the next write is certain to update it.
 ///
 /// A process can write to a dirty mapped page without the kernel noticing. Flushing the file system write-protects all
 /// such pages. A final pass does not flush, because that would add to the downtime.
@@ -195,7 +195,7 @@ impl Sender<'_, '_> {
                 return self.peer.send(&Message::Enter(&name));
             }
         };
-        // An error of the stream or the peer is not about the file that this end has reached.
+        // Add the current path only to local errors. A stream or peer error is unrelated to the current file.
         result.map_err(|error| if self.peer.wire.is_usable() { error.at(&self.walk.path(&name)) } else { error })
     }
 
@@ -272,7 +272,7 @@ impl Sender<'_, '_> {
         while let Some(first) = reader.read(&mut buffer)? {
             self.progress.check()?;
             self.hole(next, first)?;
-            // The blocks from this one on have changed and have not been sent yet.
+            // The start of the run of changed blocks that have not been sent yet.
             let mut unsent = (first, 0);
             next = first;
             for (position, block) in buffer.chunks(BLOCK).enumerate() {

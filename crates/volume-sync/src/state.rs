@@ -66,15 +66,15 @@ fn create_entries(dir: &File) -> Result<File> {
     Ok(file)
 }
 
-/// Returns the header of the entry file. It ties the index to its format, to the block file, and to the root as the
-/// last pass left it, so that an index is not used for a directory that was emptied or replaced.
+/// Returns the header of the entry file: a hash of the format version, the block file's length and the root directory's
+/// version. The header prevents reuse of an index if the root was emptied or replaced after the last pass.
 fn header(root: &File, blocks_length: u64) -> Result<[u8; HEADER]> {
     Ok(hash(Vec::new().u32(VERSION).u64(blocks_length).u128(Stat::of(root)?.version())).to_le_bytes())
 }
 
 impl State {
-    /// Takes the index out of the directory, or builds one if there is no valid one. Building reads the whole copy, and
-    /// calls `heartbeat` regularly.
+    /// Opens the stored index and unlinks its entry file. Builds a new index if the stored one is missing or invalid.
+    /// Building reads the whole copy, and calls `heartbeat` regularly.
     pub(crate) fn take(path: &Path, root: &File, progress: &Progress, heartbeat: Heartbeat<'_>) -> Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path).cannot("create the directory for the index")?;
         let dir = open_root(path)?;

@@ -34,7 +34,7 @@ pub fn measure(root: &Path, progress: &Progress) -> Result<Usage> {
         usage.files += 1;
         if !stat.metadata.is_dir() && links.find(&stat).is_none() {
             // A volume with too many hard links to copy can still be backed up, so it must be measurable. Once the
-            // table is full, each name of a further file counts separately.
+            // table is full, a file that is not in the table is counted once per hard link.
             let _ = links.insert(&stat, 0);
             let bytes = stat.metadata.size.min(stat.allocated);
             usage.bytes = usage.bytes.saturating_add(bytes);

@@ -15,7 +15,8 @@ use crate::progress::Progress;
 pub(crate) const MAX_DEPTH: usize = 256;
 /// A directory whose names do not fit in memory is read once per batch. This limit bounds the number of reads.
 const MAX_DIRECTORY_ENTRIES: u64 = 5_000_000;
-/// The memory for the names of all open directories. Each directory may use half of what its ancestors left.
+/// The memory budget for the entry names of all open directories. Each directory may use half of the budget that its
+/// ancestors have not used.
 const NAME_MEMORY: usize = if cfg!(test) { 32 << 10 } else { 14 << 20 };
 const MIN_BATCH_MEMORY: usize = 8 << 10;
 /// The memory that a name takes in addition to its bytes.
@@ -26,7 +27,7 @@ pub(crate) enum Step {
     Entry(Box<[u8]>, Stat),
     /// A directory, which is now [`Walk::dir`]. The root has no such step.
     Enter(Box<[u8]>, Stat),
-    /// The end of a directory, with its status from before it was listed. The root's is the last step.
+    /// The end of a directory, with its status from before it was listed. Leaving the root is the last step.
     Leave(Box<[u8]>, Stat, File),
     /// An entry that was listed but has since been removed or replaced.
     Vanished(Box<[u8]>),
@@ -36,7 +37,7 @@ struct Level {
     dir: File,
     name: Box<[u8]>,
     stat: Stat,
-    /// The next names, last first.
+    /// The next names to visit, in reverse order.
     batch: Vec<Box<[u8]>>,
     batch_memory: usize,
     /// The first name after the batch, or `None` if there is none.
@@ -52,7 +53,7 @@ pub(crate) fn too_deep() -> SyncError {
     SyncError::permanent(format!("directories are nested more than {MAX_DEPTH} levels deep; remove or move them"))
 }
 
-/// Returns the path of `name` below the directories, which start with the root. The root's own path is ".".
+/// Joins `directories`, starting with the root, and `name` into a relative path. The root's own path is ".".
 pub(crate) fn join<'a>(directories: impl Iterator<Item = &'a [u8]>, name: &'a [u8]) -> Vec<u8> {
     let parts: Vec<_> = directories.chain([name]).filter(|part| !part.is_empty()).collect();
     if parts.is_empty() { b".".to_vec() } else { parts.join(&b'/') }

@@ -115,9 +115,9 @@ pub(crate) struct Wire<'a> {
     reader: &'a mut dyn Read,
     writer: &'a mut dyn Write,
     progress: &'a Progress,
-    /// What error messages call the other end.
+    /// The name of the other end in error messages.
     peer: &'static str,
-    /// The frames so far. The number is part of each checksum, which exposes a lost or repeated frame.
+    /// The number of frames so far. Each checksum includes this count, so a lost or repeated frame is detected.
     frames: u64,
     /// False once the stream or the peer has failed.
     usable: bool,

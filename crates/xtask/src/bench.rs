@@ -123,7 +123,7 @@ fn run_fleet_benchmark() -> Result<String, String> {
     run::output(Command::new(run::target().join("release/swarmlite-sim")).args(["fleet", "--json"]))
 }
 
-// === impl Request ===
+// === impl Options ===
 
 impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {

@@ -50,7 +50,7 @@ struct EngineConfig {
     bridge_address: &'static str,
 }
 
-// === impl Place ===
+// === impl EngineConfig ===
 
 impl EngineConfig {
     fn socket(&self) -> String {

@@ -70,7 +70,8 @@ pub(crate) fn compare(args: &[String]) -> Result<(), String> {
     run::show(&mut compare_command(args)?)
 }
 
-/// Returns the command for [`compare`] without building it. Both sides start their own engines.
+/// Returns the command for [`compare`] without building its binary. The Docker Swarm and Swarmlite clusters start their
+/// own engines.
 pub(crate) fn compare_command(args: &[String]) -> Result<Command, String> {
     docker::ensure_installed()?;
     let mut compare = Command::new(artifacts::binary("swarmlite-compare"));

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 /// Features that must never reach the `swarmlite` binary.
 const TEST_ONLY: [&str; 3] = ["injected-bugs", "testing", "unsealed"];
-/// The packages for which `cargo test -p` is checked to reuse the dependencies of a workspace build, instead of
-/// recompiling them with other features.
+/// The sample of packages to check. For each, `cargo test -p` must reuse the dependencies of a workspace build instead
+/// of recompiling them with other features.
 const SAMPLED_PACKAGES: [&str; 4] = ["swarmlite-control", "swarmlite-api", "swarmlite-proxy", "swarmlite"];
 
 /// Returns one line for each test-only feature in a release build, and for each dependency that is compiled twice.

@@ -16,8 +16,8 @@ const LAYER_2_SEEDS: u64 = 200;
 const LAYER_3_SEEDS: u64 = 12;
 /// How many inputs each fuzz target gets. A count, unlike a duration, tests the same inputs on every host.
 const FUZZ_ITERATIONS: &str = "10000";
-/// The simulator's arguments for a small fleet. The step checks that the fleet recovers from the loss of a zone, not
-/// how fast.
+/// The simulator's arguments for a small fleet. The step checks that the fleet recovers from the loss of a zone, but
+/// does not check the recovery time.
 const FLEET: [&str; 11] =
     ["fleet", "--nodes", "50", "--zones", "5", "--tasks", "500", "--most-tasks", "0", "--managers", "1"];
 

@@ -20,8 +20,8 @@ pub(super) struct Records(BTreeMap<String, Record>);
 struct Record {
     /// The references that the swarm's pulls gave to the image. Any other reference is a user's.
     references: BTreeSet<String>,
-    /// The keys of the tags that it was last pulled for. The engine drops the tag of a `name:tag@digest` reference,
-    /// but the record of a stack can name the image by that tag alone.
+    /// The tags that the image was last pulled for, normalized by `image_key`. The engine drops the tag of a
+    /// `name:tag@digest` reference, but a stack's record can name the image by that tag alone.
     tags: BTreeSet<String>,
     /// When a manager first confirmed that nothing needs the image. The grace period starts again after a restart.
     #[serde(skip)]

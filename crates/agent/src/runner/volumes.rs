@@ -1,5 +1,6 @@
-//! Keeps a container from being created while a volume that should have its data is missing, and from starting while
-//! the container of a stopped or removed task still writes to one of its named volumes.
+//! Makes a container wait for its volumes. The container is not created while a volume that should already hold data is
+//! missing. It is not started while the container of a stopped or removed task still writes to one of the same named
+//! volumes.
 //!
 //! Managers sequence the tasks within a slot, but not the tasks of a removed service and the service that replaces it.
 //! The engine is the source of truth here, because a restarted agent has no record of removed tasks. A task waits only

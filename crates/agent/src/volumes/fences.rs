@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The number of operations to remember. Beyond that, the idle one with the oldest request is forgotten.
+/// Maximum number of tracked operations. At the limit, the least recently used idle operation is evicted.
 const MAX_OPERATIONS: usize = 1024;
 
 /// The most recent request of each operation.
@@ -19,9 +19,9 @@ pub(super) struct Fences(Mutex<BTreeMap<VolumeOperationId, LatestRequest>>);
 struct LatestRequest {
     version: u64,
     received_at: Instant,
-    /// Held until all work of a request has ended. All requests of the operation share it.
+    /// The lock that serializes the operation's requests. A request holds the lock until all its work has ended.
     turn: Arc<tokio::sync::Mutex<()>>,
-    /// Dropping it cancels the request. It is closed once the request has ended.
+    /// Dropping this sender cancels the request. The channel closes when the request ends.
     cancel: oneshot::Sender<()>,
     volume: Option<VolumeName>,
     done_bytes: Arc<AtomicU64>,

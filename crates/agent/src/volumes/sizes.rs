@@ -82,7 +82,7 @@ impl Sizes {
         self.tasks.spawn("agent volume size", async move {
             tokio::select! {
                 biased;
-                // The volume was forgotten, and no caller waits.
+                // The cache entry was removed, and no caller is waiting for the result.
                 () = result.closed() => {}
                 size = measure(&*engine, &name, permits) => drop(result.send_replace(Some((Instant::now(), size)))),
             }

@@ -1,8 +1,9 @@
 //! Rotates the logs of containers on an engine that has no logging configuration of its own.
 //!
-//! The engine reports its default log driver, but not that driver's options. They appear only in a container that was
-//! created without any (moby daemon/logs.go, `mergeAndVerifyLogConfig`). The first container after connecting is
-//! therefore created that way and inspected. If its log would grow without limit, it is created again with rotation.
+//! The engine reports its default log driver, but not that driver's options. The options are visible only on a
+//! container that was created without log options (moby daemon/logs.go, `mergeAndVerifyLogConfig`). The first container
+//! after connecting is therefore created that way and inspected. If its log would grow without limit, the container is
+//! created again with rotation.
 
 use super::{DockerEngine, READ_TIMEOUT};
 use crate::{Engine as _, EngineError, NewContainer};

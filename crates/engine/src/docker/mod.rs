@@ -304,8 +304,8 @@ impl DockerEngine {
         }
     }
 
-    /// Converts an error status. If the engine rejects the negotiated API version, it has been replaced, and is treated
-    /// as unreachable so that the version is renegotiated.
+    /// Converts an error status. An engine that rejects the negotiated API version has been replaced by another
+    /// release. That error is reported as an unreachable engine, so that the next call renegotiates the version.
     fn status_error(&self, status: u16, message: String) -> EngineError {
         let other_version = status == 400 && message.starts_with("client version ");
         if other_version { self.unreachable(message) } else { error_from_status(status, message) }

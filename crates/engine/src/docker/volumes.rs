@@ -2,8 +2,8 @@
 //!
 //! The `local` driver keeps a volume's data in `ROOT/volumes/NAME/_data` (moby daemon/volume/local/local.go). It
 //! remembers only that path and resolves it whenever a container starts, so the directory can be exchanged while no
-//! container runs with it. It ignores other entries in `ROOT/volumes/NAME` and deletes them with the volume, which
-//! makes that the place for the index of a transfer.
+//! container runs with the volume. The driver ignores other entries in `ROOT/volumes/NAME` and deletes them with the
+//! volume, so a transfer stores its index there.
 
 mod directories;
 mod threads;
@@ -119,7 +119,8 @@ fn unsupported(volume: &Volume) -> Option<String> {
     unsupported_reason(&volume.name, &volume.driver, !volume.options.is_empty())
 }
 
-/// Returns the host directory with a volume's data: its own, or the one that its driver options bind.
+/// Returns the host directory that holds a volume's data: the volume's mount point, or the source of the bind mount in
+/// its driver options.
 fn host_dir(volume: &Volume) -> Option<PathBuf> {
     if unsupported(volume).is_none() {
         return Some(PathBuf::from(&volume.mountpoint));

@@ -26,8 +26,8 @@ pub const MESH_TABLE: &str = "swarmlite_mesh";
 const FOR_CONTAINER: u32 = 0x10_0000;
 /// The connection mark bit for connections that a local container opened.
 const BY_CONTAINER: u32 = 0x20_0000;
-/// A dummy destination for routing replies whose client has one of this node's addresses. They would otherwise be
-/// delivered locally.
+/// A dummy destination for routing replies when the client's address belongs to this node. The kernel would otherwise
+/// deliver those replies locally.
 const REPLY_PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// The addresses of systemd-resolved. Nodes that share a host use other addresses in 127.0.0.0/8.
 const SYSTEMD_RESOLVED: &str = "{ 127.0.0.53, 127.0.0.54 }";
@@ -41,7 +41,7 @@ pub(crate) struct MeshPeer {
     pub mac: [u8; 6],
     /// The node's address in the mesh, which is its data path address if that is IPv4. All nodes derive the same one.
     pub address: Ipv4Addr,
-    /// The mark of connections that arrived through this node, and of their replies.
+    /// The firewall mark for connections that this peer forwarded, and for their replies.
     pub mark: u32,
 }
 

@@ -63,7 +63,7 @@ struct AppliedRules<R> {
     rules: R,
     /// The nftables generation after loading them. `None` if another process made a change at the same time.
     generation: Option<u32>,
-    /// Whether another process had changed the rules before they were loaded.
+    /// Whether another process had changed the namespace's previous rules before `rules` were loaded.
     was_modified: bool,
 }
 

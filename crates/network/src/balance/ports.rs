@@ -21,7 +21,8 @@ pub(super) type Port = (Protocol, u16);
 pub(super) struct Backends {
     /// The containers that receive new connections.
     pub(super) active: Arc<[Ipv4Addr]>,
-    /// Containers on other nodes, while the service prefers this node's. They keep their existing UDP flows.
+    /// The containers on other nodes, if the service currently prefers local containers. They keep their existing UDP
+    /// flows.
     pub(super) standby: Vec<Ipv4Addr>,
 }
 
@@ -125,8 +126,8 @@ impl PortTable {
         entry.is_some_and(|entry| entry.ipv4().any(|address| address.is_none_or(|address| address == *at.ip())))
     }
 
-    /// Returns true if a flow that is not an established connection, such as UDP, may continue from a published address
-    /// to a container.
+    /// Returns true if a flow from a published address to a container may continue. Applies only to flows that are not
+    /// established connections, such as UDP flows.
     pub(super) fn forwards(&self, protocol: Protocol, published: SocketAddrV4, container: SocketAddrV4) -> bool {
         let is_backend = |entry: &Entry| entry.target == container.port() && self.backends(entry).has(container.ip());
         self.is_open(protocol, published) && self.ports.get(&(protocol, published.port())).is_some_and(is_backend)

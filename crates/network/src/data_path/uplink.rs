@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 impl DataPath {
-    /// Finds the uplink. Fails if other nodes send to a lost address, for example while a VPN is down: containers would
-    /// start without connectivity, and with the MTU of another path.
+    /// Finds the uplink. Fails if the data path address is lost and the swarm has other nodes, for example while a VPN
+    /// is down. Containers would otherwise start without connectivity, and with the MTU of another path.
     pub(super) async fn uplink(self: &Arc<Self>, desired: &DesiredNetworks) -> Result<Uplink, FabricError> {
         let (data_path, peer) = (desired.data_path, desired.peer_addresses().next());
         let uplink = self.fabric.uplink(data_path, peer).await?;

@@ -56,7 +56,7 @@ impl DnsState {
         })
     }
 
-    /// Sets the clients whose external names only their custom DNS servers may resolve.
+    /// Sets the clients that have custom DNS servers. Only those servers may resolve external names for these clients.
     pub(crate) fn set_custom_dns_clients(&self, containers: BTreeSet<(NetworkId, IpAddr)>) {
         *self.custom_dns_clients.write() = containers;
     }

@@ -61,8 +61,8 @@ struct Change<T> {
     new: Option<Arc<T>>,
 }
 
-/// The container that sent a query. The DNS server of any of its networks resolves the names on all of them, because
-/// the engine queries only the first server.
+/// The container that sent a query. The engine queries only a container's first DNS server, so each network's server
+/// resolves the names on all of the container's networks.
 #[derive(Debug)]
 pub(super) struct DnsClient<'a> {
     /// Its networks, in lookup order. The ingress network has no names and is not among them.
@@ -289,7 +289,7 @@ impl Zone {
         self.services.get(&container.service).is_some_and(is_match)
     }
 
-    /// The position of this network among those of a container.
+    /// Returns this network's position in the container's list of networks.
     fn order_for(&self, container: &EndpointRecord) -> usize {
         let here = self.services.get(&container.service).and_then(|service| service.endpoints.get(&container.task));
         here.map_or(0, |here| here.network_order)

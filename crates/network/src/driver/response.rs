@@ -132,7 +132,7 @@ pub fn handle_request(mut state: DriverState, request: DriverRequest) -> (Driver
 }
 
 /// Grants an address. A specific address has already been allocated by a manager, so the driver does not track whether
-/// it is in use. Otherwise, a missed release would prevent a container from restarting.
+/// it is in use. If the driver tracked addresses, a missed release request would prevent a container from restarting.
 fn request_address(pool: IpNet, address_request: RequestedAddress) -> DriverResponse {
     let address = match address_request {
         RequestedAddress::Specific(address) if !pool.contains(&address) => {

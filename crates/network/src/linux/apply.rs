@@ -232,8 +232,8 @@ impl OpenNetwork<'_> {
     }
 
     async fn create_vxlan(&self, tasks: &Tasks, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
-        // A VXLAN device sends its UDP packets in the namespace that it was created from. Create it from the host's,
-        // and place it in the network's.
+        // A VXLAN device sends its UDP packets in the namespace that it was created from. Create the device from the
+        // host's namespace, and place it in the network's namespace.
         let host = Netlink::host(tasks)?;
         let message = || {
             let message =

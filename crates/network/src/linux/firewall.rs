@@ -5,8 +5,9 @@
 //! the chain follows `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's `--internal`
 //! networks take precedence.
 //!
-//! firewalld rejects traffic from other nodes to local containers unless their interfaces are in a zone that allows it.
-//! The zone is checked whenever the firewall's state is read, because a firewalld reload resets it.
+//! firewalld rejects traffic from other nodes to local containers unless the interfaces are in a zone that allows such
+//! traffic. The zone is checked whenever the firewall's state is read, because a firewalld reload resets the zone
+//! assignment.
 
 use crate::balance::{Family, Namespace};
 use crate::ingress::{FirewallState, SWARMLITE_MARK_MASK, TO_CONTAINERS};

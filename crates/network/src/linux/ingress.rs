@@ -234,7 +234,7 @@ impl KernelDump {
     }
 }
 
-// === impl KernelRoute, AddRoute ===
+// === impl KernelRoute, IngressRoute ===
 
 impl KernelRoute {
     fn parse(message: &RouteMessage) -> Option<KernelRoute> {

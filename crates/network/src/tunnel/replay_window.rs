@@ -2,7 +2,7 @@
 
 const WORD: u32 = u64::BITS;
 const WORDS: usize = 64;
-/// A datagram that is further behind the newest one than this counts as a replay.
+/// How far a datagram's number may lag behind the newest number. An older datagram is treated as a replay.
 const MAX_REORDER_DISTANCE: u32 = WORD * (WORDS as u32 - 1);
 
 /// A sliding window over the most recent sequence numbers.

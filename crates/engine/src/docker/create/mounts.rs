@@ -36,8 +36,8 @@ pub(super) fn mounts(
     Ok((binds, mounts))
 }
 
-/// Converts a bind mount that creates its source path to the `Binds` syntax, which does so on every engine. Returns
-/// `None` if that syntax cannot express the mount; an old engine then requires the path to exist.
+/// Converts a bind mount that creates its source path to the `Binds` syntax, in which every engine creates a missing
+/// source. Returns `None` if that syntax cannot express the mount; an old engine then requires the path to exist.
 fn legacy_bind(mount: &model::Mount) -> Option<String> {
     let (source, target) = (&mount.source, &mount.target);
     let is_expressible = source.starts_with('/') && ![source, target].iter().any(|path| path.contains(':'));

@@ -57,7 +57,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     });
     loop {
         let ended = tokio::time::timeout(PROGRESS_INTERVAL, &mut thread).await;
-        // A job that counts nothing must not erase the progress of an earlier step.
+        // A job that reports no bytes must not reset the progress of an earlier step to zero.
         if progress.0.bytes() > 0 {
             work.set_done_bytes(progress.0.bytes());
         }
