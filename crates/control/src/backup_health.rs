@@ -9,7 +9,7 @@ use store::Snapshot;
 /// with the same schedule wait for each other.
 pub const OVERDUE_AFTER: Duration = Duration::from_secs(3600);
 
-/// The state of the backups of a volume or of the swarm's state.
+/// The backup health of a volume or of the swarm's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupHealth {
     /// There is no schedule, and no backup was taken.

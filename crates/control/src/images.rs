@@ -7,8 +7,8 @@ use store::Snapshot;
 /// The name prefix of the configs in which `stack deploy` records the last two deployments of a stack.
 const STACK_RECORD_PREFIX: &str = "swarmlite.stack.";
 
-/// Returns the keys ([`image_key`]) of the images that are named by the node's tasks and their history, by any service,
-/// or by the rollback of a service or stack.
+/// Returns the keys ([`image_key`]) of the images that the node must keep: those of its current and past tasks, those
+/// of all services, and those that a service or stack rollback would use.
 pub fn needed_images(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<String> {
     let of_services = snapshot.services().flat_map(|service| service.specs()).map(|spec| &spec.task);
     let specs = of_services.chain(snapshot.tasks_on_node(node).map(|task| &task.spec));

@@ -22,7 +22,7 @@ pub(crate) struct Assignments {
     injected_bugs: DispatcherBugs,
 }
 
-/// An agent's assignments at a position.
+/// An agent's assignments at a position (a Raft term and a log index).
 #[derive(Debug)]
 enum AgentState {
     /// The state that a resuming agent reported. Its tasks are implied by the position, and the set holds the IDs of
@@ -83,7 +83,7 @@ impl Assignments {
         Assignments { node, agent_state: request, networks, injected_bugs }
     }
 
-    /// Returns the log index after which removals are needed.
+    /// Returns the log index of the agent's position. The agent needs the task removals after this index.
     pub(crate) fn since(&self) -> u64 {
         self.agent_state.as_ref().map_or(0, |agent_state| agent_state.position().index)
     }

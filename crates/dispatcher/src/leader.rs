@@ -265,7 +265,7 @@ impl LeaderReports {
         let period = snapshot.cluster().map_or(Duration::ZERO, |c| c.spec.heartbeat_period);
         let is_new_leader = now.saturating_duration_since(*leader_since) < period * GRACE_PERIODS;
         if self.publish_guard(decision.mass_failure_guard, is_new_leader) && decision.mass_failure_guard.is_none() {
-            // The guard was just released. Nodes return one after another, so restart the timeout of those that are
+            // The guard was just released. Nodes return one after another, so restart the timeout of the nodes that are
             // still missing.
             *leader_since = now;
             leader_state.sessions.lock().extend_deadlines(Duration::MAX);

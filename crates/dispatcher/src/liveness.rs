@@ -210,8 +210,8 @@ impl AddressChanges {
 
 /// Returns whether a node takes part in gossip.
 ///
-/// Other nodes are tracked by their sessions alone. Gossip never suspects them, so the longer timeout applies. The
-/// choice is stateless, and changes for few nodes when others join or leave.
+/// Nodes outside gossip are tracked by their sessions alone. Gossip never suspects them, so the longer timeout applies.
+/// The choice is stateless, and changes for few nodes when others join or leave.
 pub fn gossips(snapshot: &Snapshot, node: &NodeId) -> bool {
     let nodes = snapshot.nodes().len();
     if nodes <= MAX_GOSSIP_NODES
@@ -252,8 +252,8 @@ pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> Liv
     decision
 }
 
-/// Returns the time since the node's last heartbeat, and whether this leader has received any. Without one, the time
-/// counts from the start of its leadership.
+/// Returns the time since the node's last heartbeat, and whether this leader has received any heartbeat from the node.
+/// If not, the time counts from when this manager became the leader.
 fn time_since_heartbeat(node: &NodeId, inputs: LivenessInputs<'_>) -> (Duration, bool) {
     let session = inputs.sessions.get(node);
     let last = session.map_or(inputs.leader_since, |s| s.last_heartbeat);

@@ -82,8 +82,8 @@ pub(crate) fn is_on_all_nodes(network: &Network) -> bool {
 }
 
 /// Returns the nodes whose assignments a change may affect. The `networks` module adds the nodes that share a network
-/// with the changed object. A payload affects no node by itself, because it is written before its first task and
-/// deleted after its last.
+/// with the changed object. A payload affects no node by itself, because it is written before any task uses it and
+/// deleted only when no task uses it anymore.
 pub(crate) fn affected_nodes(delta: &Delta) -> impl Iterator<Item = &NodeId> {
     [&delta.before, &delta.after].into_iter().flatten().filter_map(|object| match object {
         // The node's properties decide whether it serves routes.
@@ -156,9 +156,9 @@ const SHORT_ID_LEN: usize = 12;
 
 /// Builds a task's endpoint record, or `None` if the task is not on the network.
 ///
-/// The record exists from the task's assignment until the task ends or its node is down. Removing it then keeps clients
-/// from waiting for the task. The endpoint is ready while the task is running, which implies healthy, and stops being
-/// ready with the commit that shuts the task down.
+/// The record exists from the task's assignment until the task ends or its node is down. Removing the record at that
+/// point keeps clients from waiting for the task. The endpoint is ready while the task is running, which implies
+/// healthy, and stops being ready with the commit that shuts the task down.
 pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let attachment = task.attachments.iter().find(|a| a.network == network.id)?;
     let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID_LEN));

@@ -25,7 +25,7 @@ pub(crate) struct ChangeNotifier {
 
 #[derive(Default)]
 struct NotifierState {
-    /// Recent task removals. An agent that is further behind gets the complete set.
+    /// Recent task removals. An agent whose position predates this history gets the complete set of assignments.
     removals: ChangeHistory<(NodeId, TaskId)>,
     sessions: Subscribers,
     assignments: Subscribers,

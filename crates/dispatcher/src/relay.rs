@@ -98,9 +98,9 @@ pub enum ResponseProgress {
 /// implements this trait.
 #[async_trait]
 pub trait OtherManagers<P: RelayProtocol>: Send + Sync + 'static {
-    /// Returns their addresses.
+    /// Returns the addresses of the other managers.
     fn addrs(&self) -> Vec<String>;
-    /// Calls the protocol's `Relay` method on one of them.
+    /// Calls the protocol's `Relay` method on the manager at `addr`.
     async fn relay(&self, addr: &str, message: P::Relayed) -> Result<ResponseStream<P::Output>, Status>;
 }
 

@@ -408,7 +408,8 @@ impl Shared {
                     Err(status) => return status,
                 }
             }
-            // The time at which a delayed batch is due. Without one, only a change or the stream's end wakes the loop.
+            // The time at which a delayed batch is due. If no batch is delayed, only a change or the stream's end wakes
+            // the loop.
             let due = last_sent.map(|at| at + BATCH_INTERVAL).filter(|at| *at > Instant::now());
             tokio::select! {
                 biased;

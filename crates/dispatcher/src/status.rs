@@ -130,8 +130,8 @@ pub(crate) fn status_transaction(snapshot: &Snapshot, reports: &[ReportedStatus]
     (transaction, rejected)
 }
 
-/// Returns the status to store. If the agent reports no error, it keeps the leader's reason for stopping the task, such
-/// as an unmet constraint.
+/// Returns the status to store. If the agent reports no error, the stored status keeps the leader's reason for stopping
+/// the task, such as an unmet constraint.
 fn with_reason(current: &Task, reported: &TaskStatus) -> TaskStatus {
     let mut status = reported.clone();
     if current.desired > TaskState::Complete && status.err.is_empty() {

@@ -56,8 +56,8 @@ pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
     let for_managers = matches!(call.access, AccessClass::Managers | AccessClass::Raft);
     match (for_managers, call.certificate) {
         (true, Role::Worker) => violation("S25", "which has a worker certificate"),
-        // A replica that has not yet applied the certificate's state cannot know the caller, and must admit its Raft
-        // traffic.
+        // A replica that has not yet applied the log up to `issued_from` cannot know the caller, and must admit the
+        // caller's Raft traffic.
         (true, Role::Manager)
             if (call.access == AccessClass::Managers || call.issued_from <= before.index())
                 && node.is_none_or(|n| !acts_as_manager(n)) =>

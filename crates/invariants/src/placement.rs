@@ -201,7 +201,7 @@ fn amount(resource: &GenericResource) -> i64 {
 }
 
 /// The tasks of one slot that hold resources on one node. The `running` tasks may run concurrently. The `stopping`
-/// tasks run one at a time and end before those start.
+/// tasks run one at a time and end before the `running` tasks start.
 #[derive(Default)]
 struct SlotTasks<'a> {
     running: Vec<&'a Arc<Task>>,

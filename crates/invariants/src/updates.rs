@@ -64,7 +64,7 @@ fn is_same_version(after: Option<&Service>, before: &Service) -> bool {
     after.is_some_and(|a| a.spec_version == before.spec_version)
 }
 
-/// Returns true if the task replaces a healthy, well-placed task only because that one is outdated.
+/// Returns true if the task replaces a healthy, well-placed task only because the old task is outdated.
 fn replaces(before: &Snapshot, after: &Snapshot, new: &Task) -> bool {
     let Some(service) = before.service(&new.service_id).filter(|s| s.spec_version == new.spec_version) else {
         return false;

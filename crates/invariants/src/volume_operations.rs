@@ -1,4 +1,5 @@
-//! S38 and S39: moves, backups and restores of volumes exclude tasks and each other.
+//! S38 and S39: a move, backup or restore never overlaps with another operation on the same volume, and no task starts
+//! while the operation holds the volume.
 
 use crate::Violation;
 use model::{

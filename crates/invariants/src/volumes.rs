@@ -1,5 +1,5 @@
-//! S37: a task that must wait for the node that holds its local volume is never assigned to another node. Only
-//! a move or a restore changes that node, and the copy that it leaves behind is not used again.
+//! S37: a task that must wait for the node that holds its local volume is never assigned to another node. Only a move
+//! or a restore changes that node, and the copy on the old node is not used again.
 //!
 //! The checker ignores the stored volume records and tracks where tasks ran, so it also detects a missing or wrong
 //! record.
@@ -104,7 +104,8 @@ impl VolumeChecker {
         for mount in task.local_mounts() {
             let history = self.volumes.entry(mount.name.clone()).or_default();
             let is_first_visit = history.visited.insert(node.clone());
-            // Other tasks may use a stale copy, which makes it current again.
+            // Using a stale copy is a violation only for a pinned task that must wait for its data. Any other task may
+            // use the copy, which makes the copy current again.
             if history.stale.remove(node) && waits && mount.is_pinned_in(&service.spec.mode) {
                 let message =
                     format!("task {} was placed on node {node}, whose copy of volume {} is stale", task.id, mount.name);

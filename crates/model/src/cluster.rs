@@ -73,9 +73,9 @@ pub struct ClusterSecurity {
     pub attestation: Option<AttestationKey>,
 }
 
-/// The key for the attestation that managers add to every certificate they approve. A certificate without an
-/// attestation may have been signed by an external CA without the swarm's approval (docs/internals/adr/0009). The key
-/// is generated when the first external CA is configured and never changes.
+/// The key for attestations. Managers add an attestation to every certificate that they approve, as proof of that
+/// approval. A certificate without an attestation may have been signed by an external CA without the swarm's approval
+/// (docs/internals/adr/0009). The key is generated when the first external CA is configured and never changes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttestationKey {
     /// The key material.
@@ -134,7 +134,7 @@ pub struct RootRotation {
     pub started_at: Timestamp,
 }
 
-/// A user-created join token, which ends when it expires, is used up or is revoked.
+/// A user-created join token, which is valid until it expires, is used up or is revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CustomJoinToken {
     /// The role of nodes that join with it.

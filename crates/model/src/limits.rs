@@ -133,8 +133,8 @@ pub const UPDATE_SCHEDULING_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time after the stop grace period by which a container is assumed killed. It covers delivery to the node and the
 /// engine's work.
 pub const KILL_MARGIN: Duration = Duration::from_secs(5);
-/// How long a start-first task waits for other tasks to free capacity before the old task is stopped first. It equals
-/// the default stop grace period, by which stopping tasks are usually gone.
+/// How long a start-first task waits for other tasks to free capacity before the update falls back to stop-first. It
+/// equals the default stop grace period, after which stopping tasks are usually gone.
 pub const START_FIRST_CAPACITY_TIMEOUT: Duration = STOP_GRACE_PERIOD_DEFAULT;
 /// The number of failures of a service version on a node after which the scheduler prefers other nodes (SwarmKit
 /// scheduler/nodeinfo.go).
@@ -163,7 +163,8 @@ pub const DATA_VERSIONS_MAX: usize = 16;
 pub const TARGET_PATH_BYTES_MAX: usize = 1024;
 /// The maximum length of a path component (Linux `NAME_MAX`).
 pub const FILE_NAME_BYTES_MAX: usize = 255;
-/// The maximum number of records of volumes that no service or task uses. The leader deletes the oldest ones first.
+/// The maximum number of records kept for unused volumes, which no service or task mounts. The leader deletes the
+/// oldest ones first.
 pub const UNUSED_VOLUMES_MAX: usize = 10_000;
 /// The maximum number of copies in a volume's record, and of services per copy. Above it, the leader deletes the
 /// entries whose services no longer exist.

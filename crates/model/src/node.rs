@@ -79,7 +79,7 @@ pub struct NodeDescription {
     /// The address at which the node receives overlay traffic. `None` if not reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_path: Option<IpAddr>,
-    /// The reason why the node cannot use swarm networks. `None` if it knows of none.
+    /// The reason why the node cannot use swarm networks. `None` if the node has detected no problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_networks: Option<String>,
     /// The reason why the node's HTTP proxy fails to start, if the node is supposed to run one.

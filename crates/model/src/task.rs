@@ -133,8 +133,8 @@ pub struct PortStatus {
     pub published_port: u16,
 }
 
-/// The reason why the control loops stopped a healthy task. It is recorded because the state may no longer show the
-/// cause.
+/// The reason why the control loops stopped a healthy task. It is recorded because the cluster's state may no longer
+/// show the cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {
     /// The node no longer meets the task's requirements, for example after a label change or with less memory.

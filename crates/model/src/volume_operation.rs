@@ -56,11 +56,12 @@ pub enum OperationKind {
     },
     /// Backs up the swarm's own state from the leader.
     StateBackup,
-    /// Deletes copies of one volume. As an operation, it cannot overlap with a move that makes one of them current.
+    /// Deletes copies of one volume. A removal is an operation so that it cannot overlap with a move that makes one of
+    /// those copies current.
     Remove {
         /// Each copy's node, and its name in that node's engine.
         copies: Vec<(NodeId, VolumeName)>,
-        /// Whether the current copies are among them. If so, no task may start with the volume meanwhile.
+        /// Whether the current copies are among those to delete. If so, no task may start with the volume meanwhile.
         includes_current: bool,
     },
 }

@@ -20,8 +20,8 @@ pub struct VolumeCall {
     pub request: VolumeRequest,
 }
 
-/// Orders the requests of one operation. A node runs one of them at a time: it cancels a running request for a newer
-/// one, and rejects a request whose version is lower than one that it has seen.
+/// Orders the requests of one operation. A node runs one such request at a time: it cancels the running request when a
+/// newer one arrives, and rejects a request whose version is lower than one that it has seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationFence {
     /// The operation.
@@ -175,7 +175,8 @@ pub enum BackupPass {
     Stopped,
 }
 
-/// The place where a sender and a receiver meet. Each opens a new connection to the manager, which joins the two.
+/// The relay point for a transfer. The sender and the receiver each open a new connection to the manager, which joins
+/// the two connections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataChannel {
     /// The control address of the manager.

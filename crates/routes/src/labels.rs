@@ -31,9 +31,9 @@ pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
     labels.iter().filter(|(label, _)| is_needed(label)).map(|(label, value)| (label.clone(), value.clone())).collect()
 }
 
-/// Returns the Traefik labels with `INACTIVE_PREFIX` added, for a service whose tasks the proxy cannot reach. Its
-/// routers then serve nothing, but still block the requests that they match, because one of them may protect a path of
-/// another service.
+/// Returns the Traefik labels with `INACTIVE_PREFIX` added, for a service whose tasks the proxy cannot reach. The
+/// service's routers then serve nothing, but still block the requests that they match, because one of those routers may
+/// protect a path of another service.
 pub fn inactive_labels(labels: &Labels) -> Labels {
     let all = traefik_labels(labels, true);
     let has_rule = all.keys().any(|label| label.to_ascii_lowercase().ends_with(".rule"));
@@ -56,7 +56,8 @@ pub fn authenticator_hosts(labels: &Labels) -> BTreeSet<String> {
 
 fn read_traefik(labels: &Labels, known: &MiddlewareScope<'_>, parsed: &mut ParsedLabels) {
     traefik::reject_non_http_routers(labels, parsed);
-    // Traefik ignores the labels of other versions, so services often still carry obsolete ones.
+    // Read the labels of only one Traefik version. Traefik ignores the labels of other versions, so services often
+    // still carry obsolete ones.
     if traefik::is_used(labels) {
         traefik::read(labels, known, parsed);
     } else {

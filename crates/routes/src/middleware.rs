@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The maximum nesting depth of chains.
 const MAX_CHAIN_DEPTH: usize = 8;
-/// The most middlewares of one router, including those in chains.
+/// The maximum number of middlewares per router, including those in chains.
 const MAX_PER_ROUTER: usize = 100;
 /// The maximum bcrypt cost. Each increment doubles the time, and 14 takes about a second.
 const MAX_BCRYPT_COST: u32 = 14;

@@ -37,7 +37,7 @@ pub struct RouteConflict {
     pub is_stricter: bool,
 }
 
-/// A difference from Traefik: another route rejects or redirects requests that Traefik might serve through this route.
+/// A difference from Traefik: the route `by` rejects or redirects requests that Traefik might serve through `route`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Override<'a> {
     /// The index of the service that loses the requests, and its route.

@@ -213,7 +213,8 @@ impl HttpLabels<'_> {
         }
     }
 
-    /// Returns the name and options of the Traefik service that a router names, or of the only one.
+    /// Returns the name and options of the Traefik service that a router names. A router that names none uses the only
+    /// defined service, or the default service if none is defined.
     fn service_for(&self, router: &Router<'_>) -> Option<(Option<&String>, &TraefikService)> {
         let named = |(name, traefik_service)| (Some(name), traefik_service);
         match router.service.map(local_name) {

@@ -122,7 +122,8 @@ impl Object {
                     data.chain(spec.task.swarm_networks().map(ObjectId::from))
                 });
                 let named = named.chain(o.local_mounts(1).map(|mount| mount.name.into()));
-                // The spec names neither the ingress network nor networks that the service was attached to earlier.
+                // Add the networks of the service's VIPs, because the spec names neither the ingress network nor
+                // networks that the service was attached to earlier.
                 named.chain(o.endpoint.addresses.iter().map(|a| ObjectId::from(&a.network))).collect()
             }
             Object::Task(o) => {

@@ -19,8 +19,8 @@ pub struct Snapshot {
     bytes: u64,
     pub(crate) objects: Objects,
     /// Objects by kind and name. Several objects can share a name, because a transaction may omit the `NameFree` check.
-    /// All of them are indexed, so that a lookup does not depend on the order of writes, which a manager restored from
-    /// a snapshot does not know.
+    /// All of them are indexed, so that a lookup does not depend on the order of writes. A manager restored from a
+    /// snapshot does not know that order.
     names: Index<(Kind, String)>,
     /// The objects that reference each object. See [`Object::references`].
     users: Index<ObjectId>,

@@ -64,8 +64,9 @@ fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::Range
 /// Returns true if `user`, a service or task, has an address on the ingress network that it no longer needs.
 ///
 /// Removing a service's last published port does not restart its tasks, so they keep their addresses. Such tasks do not
-/// block the removal of the network, because the updater replaces them afterward. It does not replace the tasks of a
-/// job, or of a service whose update is paused or waiting for other services, so this returns false for those.
+/// block the removal of the network, because the updater replaces them afterward. The updater does not replace the
+/// tasks of a job, or of a service whose update is paused or waiting for other services, so this returns false for
+/// those.
 pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectId) -> bool {
     let service = match user {
         ObjectId::Service(id) => snapshot.service(id),

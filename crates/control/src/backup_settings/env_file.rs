@@ -12,7 +12,7 @@ pub(super) struct Entry<'a> {
 /// Returns the assignments in order.
 ///
 /// A value in single or double quotes can span lines and can be followed by a comment. An unquoted value extends to the
-/// end of its line, including any `#`. Nothing is unescaped or expanded, so that a password means exactly what it says.
+/// end of its line, including any `#`. Nothing is unescaped or expanded, so that a password is taken literally.
 pub(super) fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
     let mut lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
     let mut entries = Vec::new();

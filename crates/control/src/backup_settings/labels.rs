@@ -26,7 +26,7 @@ pub const SERVICE_LABELS: [&str; 6] =
 pub const REPOSITORY_LABEL: &str = "swarmlite.policy.backup-repository";
 /// The swarm label with the name of the secret that holds the repository's credentials.
 pub const SECRET_LABEL: &str = "swarmlite.policy.backup-secret";
-/// The swarm label with the cron schedule, in UTC, of the backups of the swarm's state.
+/// The swarm label with the cron schedule, in UTC, for backing up the swarm's state.
 pub const STATE_SCHEDULE_LABEL: &str = "swarmlite.policy.backup-schedule";
 /// The swarm label with the retention policy for the backups of the swarm's state.
 pub const STATE_KEEP_LABEL: &str = "swarmlite.policy.backup-keep";
@@ -224,7 +224,7 @@ fn get<'a>(labels: &'a Labels, label: &str) -> Option<&'a str> {
     labels.get(label).map(|text| text.trim())
 }
 
-/// Returns the error for a label of a `kind` of object whose value is not as `expected`.
+/// Returns the error for a label whose value is not as `expected`. `kind` is the kind of object that has the label.
 fn invalid(kind: &str, label: &str, text: &str, expected: &str) -> String {
     let shown: String = text.chars().take(SHOWN_CHARS_MAX).collect();
     format!("invalid value {shown:?} for the {kind} label {label}: expected {expected}")
@@ -264,7 +264,7 @@ fn parse_retention(text: &str) -> Option<BackupRetention> {
             return None;
         }
     }
-    // A policy of only zeros keeps every backup, which is the opposite of what `last=0` says.
+    // Reject a policy of only zeros: it would keep every backup, although `last=0` suggests keeping none.
     (retention != BackupRetention::default()).then_some(retention)
 }
 

@@ -181,7 +181,8 @@ fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> 
 fn build_subnet(requested: SubnetSpec, subnet: IpNet) -> Subnet {
     let reserved = requested.reserved.into_values().collect();
     let mut result = Subnet { subnet, range: requested.range, gateway: subnet.network(), reserved };
-    // Default to the first assignable address, because addresses outside the range may belong to other hosts.
+    // The default gateway is the first assignable address. It must be within the allocation range, because addresses
+    // outside that range may belong to other hosts.
     let first_assignable = || address::next_free(&result, None, |_| false);
     result.gateway = requested.gateway.or_else(first_assignable).unwrap_or(result.gateway);
     result

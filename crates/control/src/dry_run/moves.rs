@@ -22,7 +22,7 @@ pub(super) fn next_step(snapshot: &Snapshot, now: Timestamp) -> Option<Transacti
     in_progress.find_map(|operation| advance(snapshot, operation, now))
 }
 
-/// Returns the moves that the run with the change started, except those that the baseline run started too.
+/// Returns the moves that were started in the run with the change but not in the baseline run without it.
 pub(super) fn caused_by_change(base: &Snapshot, baseline_end: &Snapshot, end: &Snapshot) -> Vec<VolumeOperation> {
     let is_new_move =
         |o: &VolumeOperation| o.trigger == OperationTrigger::Drain && base.volume_operation(&o.id).is_none();

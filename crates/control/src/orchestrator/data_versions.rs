@@ -227,8 +227,8 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
         if named_by().any(|s| s.specs().any(uses_version)) {
             continue;
         }
-        // A service that references the object could start to use this version only through an update, so check that
-        // each is unchanged. A service that newly references the object gets the current version.
+        // A service that references the secret or config could start to use this version only through an update, so
+        // check that each such service is unchanged. A service that adds a reference gets the current version.
         for service in named_by() {
             planner.check(Check::Unchanged { id: (&service.id).into(), version: service.meta.version });
         }

@@ -165,7 +165,7 @@ fn prune_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     let is_done =
         |run: &u64| !context.runs.contains(run) || is_finished(context.snapshot, context.service, slots, *run);
     let finished = runs.into_iter().rev().filter(is_done);
-    // The tasks of the last run are the only record of it. Without them it would start again.
+    // The tasks of the last run are the only record of that run. If they were deleted, the run would start again.
     let last = context.runs.last().copied();
     let gone: Vec<u64> = finished.skip(keep).filter(|r| Some(*r) != last).collect();
     for slot in slots.values_mut().filter(|s| s.key.run.is_some_and(|run| gone.contains(&run))) {

@@ -152,7 +152,7 @@ fn place_one(
 }
 
 /// Falls back to stop-first when a start-first replacement fits nowhere alongside its old task and would wait
-/// indefinitely. If it fits in place of the old task, it becomes a standby and the old task stops first.
+/// indefinitely. If the replacement fits in place of the old task, it becomes a standby and the old task stops first.
 fn fall_back_to_stop_first(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,

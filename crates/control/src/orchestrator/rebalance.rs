@@ -2,9 +2,9 @@
 //!
 //! A user requests it, or the cluster's policy does when a node starts to accept tasks. The request stays in the
 //! service's [`model::ServiceProgress::rebalance`] until it is complete. A move starts a replacement on the node that
-//! the scheduler would choose now, and stops the old task once the replacement runs. It does so whatever the service's
-//! update order, so no capacity is lost. The replacement is monitored as in an update, and the next move waits for the
-//! monitoring period and the update delay. A failed move ends the rebalance.
+//! the scheduler would choose now, and stops the old task once the replacement runs. A move uses this order regardless
+//! of the service's update order, so no capacity is lost. The replacement is monitored as in an update, and the next
+//! move waits for the monitoring period and the update delay. A failed move ends the rebalance.
 //!
 //! A move is made only if it improves the balance. The source and target nodes are compared level by level, without
 //! counting the moved task: first the service's tasks in each branch of the placement preferences, then the service's
@@ -114,7 +114,7 @@ fn monitor_move(context: &mut ServiceContext<'_>, slots: &Slots, rebalance: &mut
             rebalance.given_up = soon.then(|| current_move.task.clone());
         } else if item.is_wanted() {
             let since = status.running_at.filter(|_| status.state == TaskState::Running).map(|_| item.since())?;
-            // Evaluate both, so that each sets its wake-up.
+            // Evaluate both timers without short-circuiting, so that each requests its wake-up.
             let (delay_elapsed, monitored) =
                 (context.has_elapsed(since, config.delay), context.has_elapsed(since, monitor));
             if !(delay_elapsed && monitored) {
@@ -156,7 +156,8 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
     }
     let view = planner.view_after_moves();
     let counts = BranchCounts::of(context.snapshot, context.service, &tasks);
-    // Only the fullest node of each branch matters: if no move from it helps, none from that branch does.
+    // Only the fullest node of each branch matters: if moving a task off that node does not improve the balance, no
+    // other move from the branch will.
     let mut fullest: BTreeMap<Vec<&str>, (usize, usize, &NodeId)> = BTreeMap::new();
     let nodes: BTreeSet<&NodeId> = tasks.iter().filter_map(|t| t.node_id.as_ref()).collect();
     for node in nodes {

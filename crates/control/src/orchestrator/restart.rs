@@ -16,12 +16,12 @@ use store::Snapshot;
 
 /// The maximum expected clock skew between nodes.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
-/// How often a task that stays on a drained node is checked. Its move can become impossible without any change that
-/// concerns its service, for example when other tasks fill the remaining nodes.
+/// How often a task that stays on a drained node is checked. Moving the task's volumes can become impossible without
+/// any change that concerns its service, for example when other tasks fill the remaining nodes.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Replaces ended tasks after the restart delay. Tasks on down or drained nodes, and tasks whose volumes an operation
-/// holds, are replaced immediately.
+/// Replaces ended tasks after the restart delay. Tasks on down or drained nodes, and tasks that must stop for a volume
+/// operation, are replaced immediately.
 pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut().filter(|s| s.is_occupied()) {
         retire(context, slot);
@@ -137,8 +137,8 @@ pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
     slot.present().filter(counts).count() as u64 <= max_attempts
 }
 
-/// Returns how many tasks of the slot the restart policy needs: the dead ones that may still count as attempts, plus
-/// their replacement.
+/// Returns how many of the slot's tasks must be kept to apply the restart policy: the dead ones that may still count as
+/// attempts, plus their replacement.
 pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize {
     let policy = context.service.spec.task.restart_policy();
     let Some(attempts) = policy.max_attempts.filter(|n| *n > 0) else { return 0 };
@@ -180,8 +180,8 @@ fn failures_with(service: &Service, item: &SlotTask) -> u32 {
 
 /// Returns the restart delay after this many consecutive failures. The first delay is the policy's, as in Docker. It
 /// then doubles with each failure, up to the service's maximum or the policy's delay, whichever is longer. A policy
-/// that counts attempts within a window gets no backoff, because longer delays would keep it from ever reaching its
-/// limit.
+/// that counts attempts within a window gets no backoff, because longer delays would keep the count from ever reaching
+/// the attempt limit.
 pub(crate) fn restart_delay(service: &Service, failures: u32) -> Duration {
     let policy = service.spec.task.restart_policy();
     let (delay, backoff) = (policy.delay(), &service.spec.backoff);
@@ -248,7 +248,7 @@ pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState 
     }
 }
 
-/// Returns how long the agent may keep the task running before it stops it.
+/// Returns how long the agent may keep the task running after the stop request.
 fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
     let service = snapshot.service(&task.service_id).filter(|_| !task.attachments.is_empty());
     service.map_or(Duration::ZERO, |s| s.effective_spec().shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT))

@@ -111,8 +111,8 @@ fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Op
     }
 }
 
-/// Returns the old tasks of other services whose updates are waiting for capacity that old tasks hold. Those updates
-/// can deadlock with the update of `own`, as when two services swap their host ports.
+/// Finds the other services whose updates are waiting for capacity held by old tasks, and returns those services' old
+/// tasks. Those updates can deadlock with the update of `own`, as when two services swap their host ports.
 fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) -> Vec<&'a Task> {
     let snapshot = planner.snapshot;
     let old_tasks = |service: &ServiceId, spec: &TaskSpec, ports: &[PortConfig]| -> Vec<&'a Task> {

@@ -18,15 +18,15 @@ struct UpdateProgress {
     outdated: Vec<SlotKey>,
     /// The number of updated slots whose new task is not running yet or whose update delay has not passed.
     busy: usize,
-    /// The number of slots that are trying another standby after a failure. They count against the parallelism, because
-    /// each stops an old task, but they do not keep the update from completing.
+    /// The number of slots that are trying another standby (a replacement prepared in advance) after a failure. They
+    /// count against the parallelism, because each stops an old task, but they do not keep the update from completing.
     retrying: usize,
     /// The slots whose old task still runs because its replacement failed, and whose restart delay for the next attempt
     /// has passed.
     due_for_retry: Vec<SlotKey>,
     /// The number of slots that the update affects.
     slots: usize,
-    /// For each slot that has one, a task that failed during its monitoring period.
+    /// The tasks that failed during their monitoring period, at most one per slot.
     failed: Vec<TaskId>,
     /// Whether the monitoring period of all updated tasks has ended.
     monitoring_done: bool,
@@ -176,7 +176,7 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
                 continue;
             };
             let retry_delay = restart_delay(service, failures(context, slot));
-            // Evaluate both, so that each sets its wake-up.
+            // Evaluate both timers without short-circuiting, so that each requests its wake-up.
             match (
                 has_delay_elapsed(context, slot, newest, config.delay),
                 context.has_elapsed(failed.task.status.at, retry_delay),
@@ -218,7 +218,7 @@ fn has_delay_elapsed(context: &mut ServiceContext<'_>, slot: &Slot, newest: &Slo
 }
 
 /// Returns true if the slot is part of the update: it has had an outdated task, and it either accepts a new task or
-/// already has one. A new task continues even if its node has been paused since.
+/// already has one. A slot with a new task stays in the update even if its node is paused afterward.
 fn is_in_update(context: &ServiceContext<'_>, slot: &Slot) -> bool {
     let in_progress = || slot.newest().is_some_and(|i| i.is_wanted() && !i.is_dirty(context));
     let dirty = slot.is_occupied() && slot.present().any(|i| i.is_dirty(context));

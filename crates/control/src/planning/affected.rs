@@ -74,8 +74,8 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
             service_keys(&a.id, freed)
         }
         (Some(Object::Service(s)), None) => service_keys(&s.id, !s.endpoint.addresses.is_empty()),
-        // A network is created before the services that reference it and removed after them, so it affects none. The
-        // exception is the ingress network, which services use without naming it.
+        // A network is created before the services that reference it and removed after them, so neither change affects
+        // a service. The exception is the ingress network, which services use without naming it.
         (_, Some(Object::Network(n))) | (Some(Object::Network(n)), None) if !n.spec.ingress => BTreeSet::new(),
         (_, Some(Object::Secret(_) | Object::Config(_))) | (Some(Object::Secret(_) | Object::Config(_)), None) => {
             [ReconcileKey::Dependency(delta.id())].into()

@@ -87,7 +87,7 @@ pub(crate) struct ChangeGroup {
 /// has been considered.
 const JOIN_WINDOW: Duration = Duration::from_secs(600);
 
-/// The size of a change in addition to its task: the field names, IDs and versions of the change and its check.
+/// The estimated size of a change, excluding its task: the field names, IDs and versions in the change and its check.
 const CHANGE_OVERHEAD_BYTES: usize = 300;
 
 // === impl Budget ===
@@ -308,8 +308,9 @@ impl<'a> Planner<'a> {
     }
 
     /// Adds checks for a task that this plan assigns or starts, so that the commit fails if a volume operation has
-    /// meanwhile moved one of the task's volumes or begun to hold it (keep its tasks from running). The version of the
-    /// volume's record reveals a new operation. The version of an existing operation reveals the start of its hold.
+    /// meanwhile moved one of the task's volumes or begun to hold it (keep its tasks from running). A new operation
+    /// changes the version of the volume's record. An existing operation changes its own version when it begins to hold
+    /// the volume.
     fn check_volumes(&mut self, task: &Task) {
         let snapshot = self.snapshot;
         let is_unchanged = |before: &Arc<Task>| before.node_id.is_some() && before.desired == task.desired;

@@ -107,7 +107,7 @@ impl ClusterView {
         ScheduleResult { assignments: assignment.into_iter().collect(), unplaced_reason }
     }
 
-    /// Like [`ClusterView::place_on`], for a ready node that is drained but still has the task's volumes.
+    /// Like [`ClusterView::place_on`], but for a ready, drained node that still has the task's volumes.
     pub(crate) fn place_on_drained(
         &mut self,
         node: &NodeId,

@@ -178,7 +178,8 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy) -> BTreeSet<String> 
 /// Returns the time at which to order a certificate for a host. A user's certificate is replaced when it expires. An
 /// ACME certificate is renewed when the server suggests, or else with a third of its lifetime left.
 fn needed_at(host: &str, policy: &AcmePolicy, existing: &[Certificate]) -> Timestamp {
-    // A staging certificate does not count in production, but a production certificate counts in staging.
+    // A staging certificate is ignored if the swarm uses a production ACME server. A production certificate is still
+    // accepted if the swarm uses a staging server.
     let is_staging = policy.directory.contains("staging");
     let counts = |cert: &&Certificate| {
         cert.ordered_from.as_ref().is_none_or(|directory| is_staging || *directory == policy.directory)

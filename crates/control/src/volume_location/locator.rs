@@ -109,8 +109,8 @@ impl<'a> VolumeLocator<'a> {
         PlacementDecision { target, abandoned: locations }
     }
 
-    /// Returns the service's own copy of the volume. If it has none, returns another service's copy, preferably one on
-    /// a node where the task can run.
+    /// Returns the service's own copy of the volume. If the service has no copy, returns another service's copy,
+    /// preferably one on a node where the task can run.
     pub(crate) fn locate(
         &mut self,
         service: &ServiceName,

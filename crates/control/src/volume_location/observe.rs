@@ -62,9 +62,9 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
             ))
         });
     }
-    // Use a service's latest task if the record has no copy for that service. Also use it if it is newer than the
-    // record and the service has no live task. That happens when a task starts and then ends, or loses its node, before
-    // the control loops have recorded its location.
+    // Use a service's latest task if the record has no copy for that service. Also use that task if it is newer than
+    // the record and the service has no live task. That happens when a task starts and then ends, or loses its node,
+    // before the control loops have recorded its location.
     for (service, tasks) in &services {
         let latest = tasks[0];
         let is_newer = latest.should_run() && latest.has_started() && latest.meta.version > volume.meta.version;

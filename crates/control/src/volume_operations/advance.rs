@@ -111,7 +111,7 @@ pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: T
     let deadline = operation.phase_since.plus(timeout(operation));
     if operation.phase == CleaningUp {
         let node = operation.target.as_ref().or(operation.source.as_ref());
-        // A backup's cleanup blocks other backups, so it does not wait for its node.
+        // The cleanup of a backup blocks other backups, so abandon the cleanup if its node is down.
         let is_lost =
             |id: &NodeId| snapshot.node(id).is_none() || operation.target.is_none() && is_down(snapshot.node(id));
         if now >= deadline || node.is_some_and(is_lost) {
@@ -147,7 +147,8 @@ fn timeout(operation: &VolumeOperation) -> Duration {
         Preparing | Removing | CleaningUp => 2 * HOUR,
         Finalizing => {
             let bytes = operation.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
-            // The size says nothing about slow disks or many small files, but the duration of the earlier phases does.
+            // The size does not account for slow disks or many small files, so also add the duration of the earlier
+            // phases.
             let earlier_phases = operation.stopped_at.unwrap_or_default().since(operation.meta.created_at);
             let for_size = Duration::from_secs(bytes / FINAL_PASS_BYTES_PER_SECOND);
             (FINAL_PASS_TIMEOUT_MIN + for_size + earlier_phases).min(2 * HOUR)
@@ -221,7 +222,8 @@ pub(super) fn complete(
     let mut operation = VolumeOperation { volumes: result.volumes.clone(), ..before.clone() };
     let phase = match (&before.kind, before.phase) {
         (_, CleaningUp) => return Some(finish_cleanup(snapshot, enter(operation, Finished, now), result, now)),
-        // A backup needs this phase even if no task runs. Otherwise, a new task would wait for the whole upload.
+        // A backup needs the `Copying` phase even if no task runs. Otherwise, a new task would wait for the whole
+        // upload.
         (_, Preparing) => Copying,
         (OperationKind::Move, Copying) => {
             operation.live_passes += 1;
@@ -260,8 +262,8 @@ fn proceed(snapshot: &Snapshot, operation: VolumeOperation, phase: OperationPhas
         Err(reason) => return abort(snapshot, &operation, OperationOutcome::Failed(reason), now),
     };
     if phase == Stopping {
-        // The control loops assign no task while they see the hold. These writes invalidate the plans that they made
-        // earlier, so the tasks that exist after this commit are the only ones to wait for.
+        // The control loops assign no task once they see that the operation holds the volumes. Rewriting the nodes
+        // invalidates any earlier plans, so the tasks that exist after this commit are the only ones to wait for.
         records::fence_nodes(snapshot, &mut transaction, operation.source.iter().chain(&operation.target));
         if operation.target.is_some() {
             // A failover plan could assign a task to a node other than the source or the target. Such a plan also
@@ -408,7 +410,8 @@ fn abort(snapshot: &Snapshot, operation: &VolumeOperation, outcome: OperationOut
         });
     }
     if let Some(target) = operation.target.as_ref().filter(|_| operation.phase == Activating) {
-        // The exchange may have happened, and the target may never be able to say so.
+        // The target may already have activated the staged data and may never be able to report that, so record a stale
+        // copy there.
         for name in operation.volumes.keys() {
             let mut volume = records::read(snapshot, name);
             records::add_stale(snapshot, &mut volume, target, operation.meta.created_at);
@@ -471,8 +474,9 @@ fn enter(mut operation: VolumeOperation, phase: OperationPhase, now: Timestamp) 
     operation
 }
 
-/// Returns the name of the operation's staging volume for a volume: `NAME.SUFFIX`, with the start of the operation's
-/// ID. A name that is too long is shortened, and gets its position in the operation to keep it unique.
+/// Returns the name of the operation's staging volume for a volume: `NAME.SUFFIX`, where the suffix contains the start
+/// of the operation's ID. A name that is too long is shortened, and the volume's position in the operation is added to
+/// keep the name unique.
 pub(super) fn staging_name(operation: &VolumeOperation, volume: &VolumeName) -> VolumeName {
     let suffix: String = operation.id.as_str().chars().take(8).collect();
     format!("{volume}.{suffix}").parse().unwrap_or_else(|_| {

@@ -120,7 +120,8 @@ fn choose_target(
     }
 }
 
-/// Returns the unsuccessful attempts to take the volume off the node since it was last available, newest first.
+/// Returns the unsuccessful attempts to take the volume off the node since the node last became schedulable, newest
+/// first.
 fn failed_attempts<'a>(
     snapshot: &'a Snapshot,
     name: &VolumeName,
@@ -242,12 +243,13 @@ impl Scan<'_> {
         self.start_scheduled(snapshot, operation, &due)
     }
 
-    /// Returns the next transaction that the schedule for backups of the swarm's state needs, if any.
+    /// Returns the next transaction for the scheduled backups of the swarm's state, if one is due.
     pub(super) fn state(&mut self, snapshot: &Snapshot) -> Option<Transaction> {
         let cluster = snapshot.cluster()?;
         let schedule = settings::of_swarm(snapshot).ok()?.and_then(|settings| settings.schedule);
         let history = || snapshot.volume_operations().filter(|operation| operation.kind == OperationKind::StateBackup);
-        // A swarm that is restored from an earlier backup would start tasks with the stale copy on the old node.
+        // Back up the state again after a volume has changed nodes. A swarm restored from an earlier backup would start
+        // tasks with the stale copy on the old node.
         let is_outdated =
             schedule.is_some() && has_relocation(snapshot, cluster.state_backup.scheduled_until, self.now);
         let due = match self.due(schedule.as_ref(), &cluster.state_backup, history()) {
@@ -277,7 +279,8 @@ impl Scan<'_> {
         history: impl Iterator<Item = &'s Arc<VolumeOperation>>,
     ) -> Option<Due> {
         let key = schedule.map(BackupSchedule::key).unwrap_or_default();
-        // After the clock went back by a lot, the schedule would otherwise pause until the clock has caught up.
+        // Also reset the schedule after a large backward clock jump. Backups would otherwise pause until the clock has
+        // caught up.
         if key != status.schedule || status.scheduled_until.since(self.now) > BACKUP_BACKOFF.max {
             let since = if schedule.is_some() { self.now } else { Timestamp::default() };
             let reset =

@@ -118,7 +118,8 @@ impl Attempt<'_> {
         result: &mut PhaseResult,
     ) -> Outcome {
         let target = self.target()?;
-        // All staging volumes are still empty, so each request checks the space for all of them.
+        // The staging volumes are still empty and use no space yet, so each request checks that the total size of all
+        // volumes fits.
         let required_bytes = result.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
         for (name, volume) in &mut result.volumes {
             let (staging, labels) = (staging_name(self.operation, name), labels.remove(name).unwrap_or_default());
@@ -333,7 +334,8 @@ impl Attempt<'_> {
         Ok(volumes)
     }
 
-    /// Sends a fenced request, and adds the node's name to an error.
+    /// Sends a request with the operation's version, which lets the node reject outdated requests. Adds the node's name
+    /// to an error.
     async fn call(&self, node: &NodeId, request: VolumeRequest) -> Outcome<VolumeResponse> {
         let fence = Some(OperationFence { operation: self.operation.id.clone(), version: self.operation.meta.version });
         self.executor.call(node, VolumeCall { fence, request }).await.map_err(|error| VolumeFailure {

@@ -265,7 +265,8 @@ impl Driver {
             if matches!(error, ProposeError::Conflict(_) | ProposeError::TooLarge(_)) {
                 return Ok(false);
             }
-            // Once an empty transaction is committed, the one with the unknown outcome can no longer be applied.
+            // Once an empty transaction is committed, the earlier transaction with the unknown outcome can no longer be
+            // applied.
             (transaction, is_barrier) = (Transaction::new(self.now()), true);
         }
     }

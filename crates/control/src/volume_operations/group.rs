@@ -135,7 +135,7 @@ fn slot_of(snapshot: &Snapshot, service: &Service, name: &VolumeName) -> Option<
         Mode::Replicated { replicas } if service.local_mounts(1).any(|mount| mount.per_slot) => replicas.max(1),
         _ => 1,
     };
-    // Slot numbers can have gaps, so the tasks are the better source.
+    // Slot numbers can have gaps, so try the slots of existing tasks before `1..=slots`.
     let tasks = || snapshot.tasks_mounting(name).filter(|task| task.service_id == service.id);
     let wanted = tasks().filter(|task| task.should_run()).map(|task| task.slot);
     wanted.chain(tasks().map(|task| task.slot)).chain(1..=slots).find(mounts)

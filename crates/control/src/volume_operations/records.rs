@@ -8,8 +8,8 @@ use model::{
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot, Transaction};
 
-/// The name in [`VolumeCopy::services`] of a copy that was restored before any service used the volume. A copy without
-/// services would be stale, and a service that is created later would not be placed on it.
+/// The placeholder in [`VolumeCopy::services`] for a copy that was restored before any service used the volume. A copy
+/// without services would be stale, and a service that is created later would not be placed on it.
 pub const RESTORED_WITHOUT_SERVICE: &str = "swarmlite-restore";
 /// The maximum number of replaced copies in a record. Older ones stay on their nodes, but are no longer listed.
 const REPLACED_MAX: usize = 64;
@@ -70,7 +70,7 @@ pub(super) fn fence_nodes<'a>(
     }
 }
 
-/// Returns the record in which the services of the copy on `source` use the copy on `target` instead.
+/// Returns the volume's record after reassigning the services from the copy on `source` to the copy on `target`.
 pub(super) fn relocated(
     snapshot: &Snapshot,
     name: &VolumeName,

@@ -57,8 +57,8 @@ pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
     Ok(kept)
 }
 
-/// Returns true if no successful backup to this location is recorded. After the first one, a missing repository is an
-/// error, because it means that a directory is not shared or that the repository was lost.
+/// Returns true if no successful backup to this location is recorded. After the first successful backup, a missing
+/// repository is an error, because it means that a directory is not shared or that the repository was lost.
 pub(super) fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
     let used = |status: &BackupStatus| status.last_success.is_some() && status.repository == location;
     !snapshot.volumes().any(|volume| used(&volume.backup)) && !snapshot.cluster().is_some_and(|c| used(&c.state_backup))

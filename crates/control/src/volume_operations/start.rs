@@ -217,7 +217,8 @@ fn only_copy<'v>(
     match copies {
         [copy] => Ok(copy),
         [] => {
-            // A volume that is not pinned has no record, and that is the more useful explanation.
+            // A volume that does not tie its tasks to one node has no record. Report that cause if it applies, because
+            // it is more useful than "not found".
             Group::of(snapshot, name, None)?.require_pinned()?;
             Err(NotFound(format!(
                 "volume {name} not found: no node has a current copy that a service has used; `swarmlite volume ls` \
@@ -228,14 +229,14 @@ fn only_copy<'v>(
     }
 }
 
-/// Returns the node of another volume that a user of this volume mounts.
+/// Returns the node of a linked volume: another volume mounted by one of this volume's services.
 fn node_of_linked_volume(snapshot: &Snapshot, volume: &Volume) -> Option<NodeId> {
     let users = users(snapshot, volume, None);
     let mut mounts = users.iter().flat_map(|user| user.service.local_mounts(user.slot));
     mounts.find_map(|mount| current_copies(&locate(snapshot, &mount.name)).last().map(|copy| copy.node.clone()))
 }
 
-/// Fails if one of the volumes has an operation in progress. One that only cleans up does not count.
+/// Fails if one of the volumes has an operation in progress. An operation in its cleanup phase does not count.
 pub(super) fn require_idle(snapshot: &Snapshot, volumes: &BTreeSet<VolumeName>) -> Result<(), OperationError> {
     for name in volumes {
         if let Some(other) = snapshot.operations_of(name).find(|other| other.is_in_progress()) {

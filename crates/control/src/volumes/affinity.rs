@@ -13,7 +13,8 @@ use model::{Constraint, NodeId, OnNodeLoss, Service, Task, TaskSpec, VolumeName}
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};
 
-/// The maximum number of services linked by shared volumes whose volumes and constraints [`group_affinity`] considers.
+/// The maximum number of services that [`group_affinity`] visits when it follows shared volumes. It ignores the volumes
+/// and constraints of any further services.
 const GROUP_MAX: usize = 64;
 
 /// The effect of a task's volumes on its placement.
@@ -112,7 +113,8 @@ impl Affinity {
         affinity.avoiding(&stale_copies(&mut planner.volumes, service, task), &task.spec, may_use_stale)
     }
 
-    /// Keeps the task off the nodes with stale copies. If `is_last_resort` is set, it may use one when no other node fits.
+    /// Keeps the task off the nodes with stale copies. If `is_last_resort` is set, the task may use such a node when no
+    /// other node fits.
     fn avoiding(self, stale: &[VolumeLocation], spec: &TaskSpec, is_last_resort: bool) -> Affinity {
         let on = |node: &NodeId| stale.iter().find(|location| location.copy.node == *node);
         let refusal = |VolumeLocation { volume, copy }: &VolumeLocation| {

@@ -91,7 +91,7 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
             && !volume.copies.iter().flat_map(|copy| &copy.services).any(has_slots)
     };
     let mut unused: Vec<&Arc<Volume>> = snapshot.volumes().filter(is_unused).collect();
-    // Records that tell of a backup or of replaced data are deleted last.
+    // Records that list a backup or replaced data are deleted last.
     unused.sort_by_key(|volume| (volume.backup.is_empty() && volume.replaced.is_empty(), Reverse(volume.meta.version)));
     for volume in unused.into_iter().skip(limits::UNUSED_VOLUMES_MAX).rev() {
         if planner.is_full() {

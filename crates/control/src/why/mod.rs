@@ -207,7 +207,8 @@ impl<'a> Explainer<'a> {
         route_faults: &[RouteFault],
     ) -> Vec<String> {
         let summary = self.summary(slots);
-        // A stopped task on a lost node is listed until the node returns, but it says nothing about its replacement.
+        // A stopped task on a lost node is listed until the node returns, but does not explain the state of its
+        // replacement. Prefer any other task for the summary.
         let is_lost = |t: &TaskExplanation| {
             t.desired >= TaskState::Shutdown && is_down(t.node.as_ref().and_then(|id| self.snapshot.node(id)))
         };

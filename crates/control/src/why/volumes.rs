@@ -61,7 +61,8 @@ fn running_operation(snapshot: &Snapshot, volume: &VolumeName) -> Option<String>
     ))
 }
 
-/// Describes the volume's last move or restore if it failed, and the node still cannot keep the volume.
+/// Describes the volume's last move or restore if that operation failed and the volume's node is still down, drained or
+/// removed.
 fn failed_relocation(snapshot: &Snapshot, volume: &VolumeName, own: &VolumeCopy, now: Timestamp) -> Option<String> {
     let node = snapshot.node(&own.node);
     if !is_down(node) && node.is_some_and(|node| node.spec.availability != Availability::Drain) {

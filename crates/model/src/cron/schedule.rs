@@ -1,8 +1,8 @@
 //! Parsing and evaluation of five-field crontab schedules.
 //!
 //! The rules follow cron(8). If both the day of the month and the day of the week are restricted, a date needs to match
-//! only one of them. When daylight saving skips a scheduled time, the run is delayed by the length of the gap. When it
-//! repeats a scheduled time, the job runs once. An hourly schedule (its hour field starts with `*`) follows elapsed
+//! only one of them. When daylight saving skips a scheduled time, the run is delayed by the length of the gap. When a
+//! scheduled time occurs twice, the job runs once. An hourly schedule (its hour field starts with `*`) follows elapsed
 //! hours instead.
 
 use super::TimeZoneName;
