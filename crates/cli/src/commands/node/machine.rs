@@ -134,3 +134,27 @@ pub(super) fn with_advice(advice: &'static str) -> impl Fn(CliError) -> CliError
         _ => CliError::text(format!("{error}\n{advice}")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::process::Command;
+
+    #[tokio::test]
+    async fn package_tools_are_retried_only_while_locked() {
+        // The tool fails with the message until the script has slept once.
+        let scenario = r#"sleep() { code=0; }; tool() { echo "$1"; return $code; }; code=2; package_tool tool "$1""#;
+        let script = format!("{}{scenario}", COMMON.replace("/run/swarmlite-setup.lock", "lock"));
+        for (message, is_retried) in [
+            ("E: Could not get lock /var/lib/dpkg/lock-frontend. It is held by process 7 (apt-get)", true),
+            ("dpkg: error: dpkg frontend lock is locked by another process", true),
+            ("dpkg: error: dpkg frontend lock was locked by /usr/bin/apt-get process with pid 7", true),
+            ("E: Unable to locate package docker.io", false),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let mut shell = Command::new("sh");
+            shell.args(["-c", script.as_str(), "sh", message]).current_dir(directory.path());
+            assert_eq!(shell.output().await.unwrap().status.success(), is_retried, "{message}");
+        }
+    }
+}

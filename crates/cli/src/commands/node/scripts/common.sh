@@ -21,7 +21,7 @@ package_tool() {
     until output=$("$@" 2>&1 </dev/null 9>&-); do
         attempts=$((attempts - 1))
         case $output in
-            *"Could not get lock"* | *"locked by another process"*) [ "$attempts" -gt 0 ] && sleep 2 && continue ;;
+            *"Could not get lock"* | *" locked by "*" process"*) [ "$attempts" -gt 0 ] && sleep 2 && continue ;;
         esac
         printf '%s\n' "$output" | tail -n 10 >&2
         return 1
