@@ -14,6 +14,9 @@ use std::time::Duration;
 pub(super) const SSH_LABEL: &str = "swarmlite.ssh";
 /// The number of machines that are worked on at the same time.
 pub(super) const MAX_PARALLEL: usize = 16;
+/// The number of logins that are in progress at the same time. They may all pass through one jump host, whose `sshd`
+/// by default drops connections at random once ten are unauthenticated (`MaxStartups`).
+const MAX_PARALLEL_LOGINS: usize = 8;
 /// How long a node may take to become healthy after it has joined or restarted.
 pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval at which a node's health is checked.
@@ -114,7 +117,7 @@ impl Machine {
 
 /// Returns how many logins may be in progress at once. On a terminal it is one, because `ssh` may prompt the user.
 pub(super) fn parallel_logins() -> usize {
-    if std::io::stdin().is_terminal() { 1 } else { MAX_PARALLEL }
+    if std::io::stdin().is_terminal() { 1 } else { MAX_PARALLEL_LOGINS }
 }
 
 /// Runs all `jobs` to their end, at most `limit` at a time. Returns their results in order, or all errors.
@@ -139,6 +142,11 @@ pub(super) fn with_advice(advice: &'static str) -> impl Fn(CliError) -> CliError
 mod tests {
     use super::*;
     use tokio::process::Command;
+
+    #[test]
+    fn logins_stay_below_the_default_limit_of_a_jump_host() {
+        assert!(parallel_logins() < 10);
+    }
 
     #[tokio::test]
     async fn package_tools_are_retried_only_while_locked() {
