@@ -128,6 +128,10 @@ impl Facts {
             let seconds = self.clock_skew.as_secs();
             problems.push(format!("its clock differs from this computer's by {seconds} s: synchronize both with NTP"));
         }
+        // The scripts do not find the snap's programs, so they would install a second engine on the same socket.
+        if self.has("docker-snap") && !self.has("dockerd") {
+            problems.push("its Docker Engine is a snap: replace it with the package docker.io".into());
+        }
         if let Some((version, swarm_mode)) = &self.engine {
             if !matches!(swarm_mode.as_str(), "" | "inactive") {
                 problems.push("its Docker Engine is in swarm mode: run `docker swarm leave` on it first".into());
@@ -206,6 +210,7 @@ mod tests {
             ("time=700", "by 301 s"),
             ("port=4789/udp\nport=2377/tcp\nport=7946/tcp", "uses 2377/tcp, 4789/udp:"),
             ("engine=28.2.2 active", "in swarm mode"),
+            ("has=docker-snap", "is a snap"),
             ("engine=19.03.8 inactive", "19.03.8 is not supported"),
             ("engine=29.0.1 inactive", "29.0.1 is not supported"),
             ("has=state\nswarm=", "does not respond"),

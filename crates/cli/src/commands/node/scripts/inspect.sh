@@ -15,6 +15,7 @@ echo "boot-id=$(cat /proc/sys/kernel/random/boot_id)"
 for program in ip dockerd docker nft swarmlite; do
     ! has "$program" || echo "has=$program"
 done
+[ ! -e /snap/bin/docker ] || echo "has=docker-snap"
 df -Pk /usr /var/lib /var/cache | awk 'NR > 1 { print "free-kib=" $4 }'
 if has ip; then
     ip -o address show up scope global | awk '!/ (temporary|deprecated) / { print "address=" $2, $4 }'
