@@ -1,8 +1,11 @@
 //! Interprets the lines that a running restic command prints.
 
 use crate::error::{Cause, Error};
+use rustix::fs::{AtFlags, CWD, StatxFlags};
+use rustix::io::Errno;
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The exit code of a backup that saved a snapshot without some of the files.
 const EXIT_INCOMPLETE: i32 = 3;
@@ -20,9 +23,19 @@ pub(crate) struct Output {
     has_vanished_files: bool,
     /// Whether a backend error hid snapshots. restic then prints a partial list and exits with 0.
     has_missed_snapshots: bool,
+    /// The command's working directory. restic reports some files by a path relative to it.
+    dir: PathBuf,
+    /// The Unix time at which the command started.
+    started: Option<Duration>,
 }
 
 impl Output {
+    /// Returns the empty output of a command that has just started in `dir`.
+    #[expect(clippy::disallowed_methods, reason = "compared with file times, which come from the real clock")]
+    pub(crate) fn new(dir: &Path) -> Output {
+        Output { dir: dir.to_owned(), started: SystemTime::now().duration_since(UNIX_EPOCH).ok(), ..Output::default() }
+    }
+
     /// Records a line of standard output.
     pub(crate) fn add_stdout(&mut self, line: String) {
         if line.starts_with('{')
@@ -45,7 +58,7 @@ impl Output {
         let error = match message["during"].as_str() {
             // The scan only estimates the total size.
             Some("scan") => return,
-            Some("archival") if has_vanished(&message["error"], item) => {
+            Some("archival") if self.has_vanished(&message["error"], item) => {
                 self.has_vanished_files = true;
                 return;
             }
@@ -93,26 +106,34 @@ impl Output {
             )),
         }
     }
+
+    /// Returns true if `error` means that the file at the path `item` was removed during the backup.
+    fn has_vanished(&self, error: &Value, item: &str) -> bool {
+        // Newer versions print a message. restic 0.14 prints the error number or, for some errors, an empty object.
+        match (error["message"].as_str(), error["Err"].as_i64()) {
+            (Some(message), _) => message.ends_with("no such file or directory"),
+            (None, Some(code)) => code == i64::from(Errno::NOENT.raw_os_error()),
+            // restic replaces the bytes of a name that are not UTF-8, so such a path cannot be looked up.
+            (None, None) => !item.contains(char::REPLACEMENT_CHARACTER) && self.is_missing_or_new(item),
+        }
+    }
+
+    /// Returns true if the file does not exist, or was created after the command started. A file such as a database's
+    /// journal can be removed and created again before restic reports its error.
+    fn is_missing_or_new(&self, item: &str) -> bool {
+        match rustix::fs::statx(CWD, self.dir.join(item), AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME) {
+            Ok(stat) if stat.stx_mask & StatxFlags::BTIME.bits() != 0 => {
+                let created = Duration::new(u64::try_from(stat.stx_btime.tv_sec).unwrap_or(0), stat.stx_btime.tv_nsec);
+                self.started.is_some_and(|started| created > started)
+            }
+            result => matches!(result, Err(Errno::NOENT)),
+        }
+    }
 }
 
 /// Returns true for the last line of a failed restore, which only counts the errors.
 fn is_total(line: &str) -> bool {
     line.starts_with("Fatal: There were ")
-}
-
-/// Returns true if `error` means that the file at the path `item` was removed during the backup.
-fn has_vanished(error: &Value, item: &str) -> bool {
-    // Newer versions print a message. restic 0.14 prints the error number or, for some errors, an empty object.
-    match (error["message"].as_str(), error["Err"].as_i64()) {
-        (Some(message), _) => message.ends_with("no such file or directory"),
-        (None, Some(code)) => code == i64::from(rustix::io::Errno::NOENT.raw_os_error()),
-        // restic replaces the bytes of a name that are not UTF-8, so such a path cannot be looked up.
-        (None, None) => {
-            item.starts_with('/')
-                && !item.contains(char::REPLACEMENT_CHARACTER)
-                && Path::new(item).symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
-        }
-    }
 }
 
 #[cfg(test)]
@@ -139,6 +160,22 @@ mod tests {
         output.add_stderr("could not load snapshots: connection lost", "/cache");
         output.add_stdout("[]".into());
         assert_eq!(output.finish(std::process::ExitStatus::default()).unwrap_err().cause, Cause::Unreachable);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test uses real files")]
+    fn error_without_details_is_tolerated_for_a_removed_or_recreated_file() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("unreadable"), "").unwrap();
+        let mut output = Output::new(dir.path());
+        // File times can be one clock tick behind.
+        std::thread::sleep(Duration::from_millis(20));
+        std::fs::write(dir.path().join("recreated"), "").unwrap();
+        for (item, cause) in [("sub/removed", None), ("recreated", None), ("unreadable", Some(Cause::Unreadable))] {
+            let line = format!(r#"{{"message_type":"error","error":{{}},"during":"archival","item":"{item}"}}"#);
+            output.add_stderr(&line, "/cache");
+            assert_eq!(output.error.as_ref().map(|error| error.cause), cause, "{item}");
+        }
     }
 
     #[test]

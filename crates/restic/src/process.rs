@@ -117,7 +117,7 @@ impl<'a> Session<'a> {
         let mut stderr = Lines::new(stderr, STDERR_LINE_BYTES_MAX);
         let cache_dir = self.cache_dir.to_string_lossy();
 
-        let mut output = Output::default();
+        let mut output = Output::new(settings.dir.unwrap_or(Path::new("/")));
         let mut failure = None;
         let mut samples = tokio::time::interval(SAMPLE_INTERVAL);
         samples.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
