@@ -42,6 +42,15 @@ async fn timeout_is_not_retried_while_tasks_are_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn move_requires_a_disk_block_for_each_small_file() {
+    let swarm = database(&[]).await;
+    let files = 1_000_000;
+    swarm.state().usage = VolumeUsage { bytes: 100 * files, files, ..VolumeUsage::default() };
+    assert_eq!(swarm.finish(&move_to(&swarm, "b").await).await, Succeeded);
+    assert!(swarm.state().required_bytes >= 4096 * files);
+}
+
+#[tokio::test(start_paused = true)]
 async fn final_pass_that_hangs_releases_the_tasks() {
     let swarm = database(&[]).await;
     let id = move_to(&swarm, "b").await;

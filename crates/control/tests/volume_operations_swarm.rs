@@ -42,6 +42,10 @@ pub struct State {
     pub failing: BTreeMap<&'static str, VolumeFailure>,
     /// The additional time that each slow kind of request takes.
     pub delays: BTreeMap<&'static str, Duration>,
+    /// The size that nodes report for each volume.
+    pub usage: VolumeUsage,
+    /// The disk space that the last request for a staging volume required.
+    pub required_bytes: u64,
     /// The size that new backups report.
     pub backup_bytes: Option<u64>,
     /// The retention policy of the last request to expire backups.
@@ -303,10 +307,11 @@ impl VolumeExecutor for Hosts {
         let key = |name: &VolumeName| (node.clone(), name.clone());
         Ok(match call.request {
             VolumeRequest::Inspect { volumes, .. } => VolumeResponse::Usage {
-                volumes: volumes.into_iter().map(|name| (name, VolumeUsage::default())).collect(),
+                volumes: volumes.into_iter().map(|name| (name, state.usage.clone())).collect(),
                 free_bytes: 1 << 30,
             },
-            VolumeRequest::Stage { staging, .. } => {
+            VolumeRequest::Stage { staging, required_bytes, .. } => {
+                state.required_bytes = required_bytes;
                 state.data.entry(key(&staging)).or_default();
                 VolumeResponse::Staged(StagingVolume { name: staging, directory_id: "1".into() })
             }

@@ -260,6 +260,18 @@ pub struct VolumeFailure {
     pub retryable: bool,
 }
 
+// === impl VolumeUsage ===
+
+impl VolumeUsage {
+    /// Estimates the disk space that a copy takes. File systems allocate whole blocks, so each file or directory can
+    /// take up to one block more than its data.
+    #[must_use]
+    pub fn disk_bytes(&self) -> u64 {
+        const BLOCK_BYTES: u64 = 4096;
+        self.bytes.saturating_add(self.files.saturating_mul(BLOCK_BYTES))
+    }
+}
+
 // === impl VolumeFailure ===
 
 impl VolumeFailure {

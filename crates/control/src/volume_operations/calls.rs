@@ -74,7 +74,8 @@ impl Attempt<'_> {
         if let Some((name, reason)) = usage.iter().find_map(|(name, usage)| Some((name, usage.unsupported.as_ref()?))) {
             return Err(VolumeFailure::permanent(format!("volume {name} cannot be moved: {reason}")));
         }
-        self.stage(usage.into_iter().map(|(name, usage)| (name, usage.labels)).collect(), result).await
+        let required_bytes = usage.values().map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
+        self.stage(usage.into_iter().map(|(name, usage)| (name, usage.labels)).collect(), required_bytes, result).await
     }
 
     async fn prepare_restore(&self, at: Option<Timestamp>, result: &mut PhaseResult) -> Outcome {
@@ -108,19 +109,19 @@ impl Attempt<'_> {
         let mounts = group.services.iter().filter_map(|service| service.spec.task.container()).flat_map(|c| &c.mounts);
         let labels = mounts.filter_map(|mount| Some((mount.source.parse().ok()?, mount.volume_labels.clone())));
         let labels = labels.collect();
-        self.stage(labels, result).await
+        let required_bytes = result.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
+        self.stage(labels, required_bytes, result).await
     }
 
-    /// Creates the staging volumes and pulls the services' images.
+    /// Creates the staging volumes and pulls the services' images. All staging volumes are still empty, so each
+    /// request checks for `required_bytes`, the space for all of them.
     async fn stage(
         &self,
         mut labels: BTreeMap<VolumeName, BTreeMap<String, String>>,
+        required_bytes: u64,
         result: &mut PhaseResult,
     ) -> Outcome {
         let target = self.target()?;
-        // The staging volumes are still empty and use no space yet, so each request checks that the total size of all
-        // volumes fits.
-        let required_bytes = result.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
         for (name, volume) in &mut result.volumes {
             let (staging, labels) = (staging_name(self.operation, name), labels.remove(name).unwrap_or_default());
             let request = VolumeRequest::Stage { volume: name.clone(), staging, labels, required_bytes };

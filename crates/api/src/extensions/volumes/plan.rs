@@ -70,7 +70,8 @@ async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Op
     problems.extend(usage.iter().flat_map(|usage| obstacles(&names, usage, &from)));
     let total = |count: fn(&VolumeUsage) -> u64| Some(usage.as_ref()?.values().map(count).fold(0, u64::saturating_add));
     let (bytes, files) = (total(|usage| usage.bytes), total(|usage| usage.files));
-    let fits = bytes.zip(free_bytes).map(|(bytes, free_bytes)| space_needed(bytes) <= free_bytes);
+    let fits =
+        total(VolumeUsage::disk_bytes).zip(free_bytes).map(|(bytes, free_bytes)| space_needed(bytes) <= free_bytes);
     if fits == Some(false) {
         problems.push(format!("Node {to} has too little disk space: free some space, or choose another node."));
     }
