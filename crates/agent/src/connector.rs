@@ -1,8 +1,10 @@
 //! The agent's interface for connecting to a manager.
 
 use async_trait::async_trait;
+use images::ImagePeer;
 use model::{Availability, DataChannel, NodeTls, ProbeReport, ProbeRequest, RaftTicks, Role, SharedKey, VolumeFailure};
 use seams::BoxStream;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -38,6 +40,10 @@ pub trait ManagerConnector: Send + Sync + 'static {
     /// other node. Shutting down the stream must deliver everything that was written before.
     async fn connect_volume_data(&self, _channel: &DataChannel) -> Result<BoxStream, VolumeFailure> {
         Err(VolumeFailure::permanent("this node cannot transfer volume data"))
+    }
+    /// Returns the managers from which to download a pushed image, in order of preference.
+    fn image_peers(&self) -> Vec<Arc<dyn ImagePeer>> {
+        Vec::new()
     }
     /// Resolves when the last channel still works but should be replaced, because its certificate is about to become
     /// invalid. The agent then immediately opens a session on a new channel.

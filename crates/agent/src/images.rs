@@ -3,11 +3,13 @@
 //! Every removal follows a manager's confirmation, so a node without a session, or with a manager of an earlier
 //! release, removes nothing. An image that is missing from the records is never removed, so losing them is safe.
 
+mod pushed;
 mod records;
 
 use crate::handle::WorkerHandle;
 use crate::{AgentContext, disk, names};
 use engine::EngineError;
+use model::{ContainerSpec, PUSHED_IMAGE_PREFIX};
 use parking_lot::Mutex;
 use records::{PRESSURE_GRACE_PERIOD, Records};
 use rpc::proto::dispatcher::CheckImagesRequest;
@@ -34,6 +36,8 @@ pub(crate) struct PulledImages {
     records: Mutex<Records>,
     /// Pulls share this lock, and a removal holds it exclusively.
     engine_access: tokio::sync::RwLock<()>,
+    /// Pushed images are loaded one at a time, so that a layer that they share is downloaded only once.
+    loading: tokio::sync::Mutex<()>,
     /// Serializes writes to the file.
     file_access: tokio::sync::Mutex<()>,
 }
@@ -63,6 +67,7 @@ impl PulledImages {
         PulledImages {
             records: Mutex::new(records),
             engine_access: tokio::sync::RwLock::new(()),
+            loading: tokio::sync::Mutex::new(()),
             file_access: tokio::sync::Mutex::new(()),
         }
     }
@@ -81,8 +86,34 @@ async fn save(context: &AgentContext) {
 
 // === Pulls ===
 
+/// Gets a container's image from its registry or, if it was pushed, from the managers. Returns its name on the engine.
+pub(crate) async fn fetch(context: &AgentContext, spec: &ContainerSpec) -> Result<String, EngineError> {
+    let Some((id, name)) = spec.pushed_image() else {
+        pull(context, &spec.image, spec.registry_auth.as_ref().map(|auth| auth.0.as_str())).await?;
+        return Ok(spec.image.clone());
+    };
+    let AgentContext { engine, images, connector, .. } = context;
+    let _pulling = images.engine_access.read().await;
+    if engine.image_layers(&name).await?.is_none() {
+        let _loading = images.loading.lock().await;
+        // Another task may have loaded the image while this task waited for the lock.
+        if engine.image_layers(&name).await?.is_none() {
+            Box::pin(pushed::load(&**engine, connector.image_peers(), &id, &name)).await?;
+        }
+    }
+    if let Some(mut image) = engine.image(&name).await? {
+        // If the image was built on this node, its other names belong to the user and protect it from cleanup.
+        image.references.retain(|reference| reference.starts_with(PUSHED_IMAGE_PREFIX));
+        let changed = images.records.lock().add(&name, &image, None);
+        if changed {
+            save(context).await;
+        }
+    }
+    Ok(name)
+}
+
 /// Pulls an image, and records it if the node did not have it.
-pub(crate) async fn pull(context: &AgentContext, reference: &str, auth: Option<&str>) -> Result<(), EngineError> {
+async fn pull(context: &AgentContext, reference: &str, auth: Option<&str>) -> Result<(), EngineError> {
     let AgentContext { engine, images, config, .. } = context;
     if config.shares_engine() {
         return engine.pull(reference, auth).await;

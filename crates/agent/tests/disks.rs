@@ -31,7 +31,7 @@ async fn images_after(fixture: &Fixture, seconds: u64) -> Vec<String> {
 async fn only_unused_images_of_the_swarm_are_removed() {
     let mut fixture = Fixture::started(1).await;
     fixture.engine.tag_image("local:1", "local:1");
-    run_and_delete(&fixture, &["web:3", "web:2", "web:1", "local:1", "tagged:1"]).await;
+    run_and_delete(&fixture, &["web:3", "web:2", "old:1", "local:1", "tagged:1"]).await;
     fixture.engine.tag_image("tagged:1", "mine:1");
     fixture.stop().await;
     set_policy(&fixture, MINUTE_MS, &["web:2"]);
@@ -53,7 +53,7 @@ async fn nothing_is_removed_unless_a_manager_allows_it() {
         }
         fixture.engine.set_disk_free_bytes(0);
         fixture.start().await;
-        run_and_delete(&fixture, &["web:2", "web:1"]).await;
+        run_and_delete(&fixture, &["web:2", "old:1"]).await;
         assert_eq!(images_after(&fixture, 20).await.len(), 2, "{case}");
         fixture.manager().set_alive(case != "no manager");
         assert_eq!(images_after(&fixture, 100).await.len(), 2, "{case}");
@@ -64,10 +64,18 @@ async fn nothing_is_removed_unless_a_manager_allows_it() {
 async fn disk_pressure_removes_only_as_many_images_as_necessary() {
     let fixture = Fixture::started(1).await;
     set_policy(&fixture, 60 * MINUTE_MS, &[]);
-    run_and_delete(&fixture, &["web:3", "web:2", "web:1"]).await;
+    run_and_delete(&fixture, &["web:3", "old:2", "old:1"]).await;
     assert_eq!(images_after(&fixture, 90).await.len(), 3);
     fixture.engine.set_disk_free_bytes((15 << 30) - 1);
     assert_eq!(images_after(&fixture, 30).await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_version_is_removed_without_a_grace_period() {
+    let fixture = Fixture::started(1).await;
+    set_policy(&fixture, 60 * MINUTE_MS, &["web:2"]);
+    run_and_delete(&fixture, &["web:3", "web:2", "web:1", "old:1"]).await;
+    assert_eq!(images_after(&fixture, 20).await, ["old:1", "web:2", "web:3"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@
 //! To add a route, add an entry here and write the handler that it names. In an entry's closure, `r` is the request,
 //! and the last argument is the value of the first path parameter: an object's ID or name, as the client sent it.
 
+use crate::extensions::pushed_images;
 use crate::extensions::volumes::{operations, records};
 use crate::handlers::logs::LogTarget;
 use crate::handlers::networks::endpoints;
@@ -167,6 +168,14 @@ pub static TABLE: &[ApiRoute] = &[
     write("POST", "/swarmlite/volume-operations/{id}/cancel", Admin, |api, _, id| {
         Box::pin(operations::cancel(api, id))
     }),
+    read("GET", "/swarmlite/images", Viewer, |api, r, _| Box::pin(pushed_images::list(api, r))),
+    write("POST", "/swarmlite/images", Admin, |api, r, _| Box::pin(pushed_images::commit(api, r))),
+    write("POST", "/swarmlite/images/known-layers", Admin, |api, r, _| Box::pin(pushed_images::known_layers(api, r))),
+    write("POST", "/swarmlite/images/missing-chunks", Admin, |api, r, _| {
+        Box::pin(pushed_images::missing_chunks(api, r))
+    }),
+    write("PUT", "/swarmlite/images/chunks/{id}", Admin, |api, r, id| Box::pin(pushed_images::upload(api, r, id))),
+    write("DELETE", "/swarmlite/images/{id}", Admin, |api, r, id| Box::pin(pushed_images::remove(api, r, id))),
     // --- the local engine ---
     both("GET", "/containers/json", Viewer, |api, r, _| Box::pin(containers::list(api, r))),
     both("POST", "/containers/create", Admin, |api, r, _| Box::pin(endpoints::create(api, r))),
@@ -215,7 +224,7 @@ pub static TABLE: &[ApiRoute] = &[
     engine("POST", "/images/{name..}/push", Admin),
     engine("POST", "/images/{name..}/tag", Admin),
     engine("DELETE", "/images/{name..}", Admin),
-    engine("GET", "/distribution/{name..}/json", Admin),
+    both("GET", "/distribution/{name..}/json", Admin, |api, r, name| Box::pin(pushed_images::resolve(api, r, name))),
     engine("POST", "/auth", Admin),
     engine("POST", "/build", Admin),
     engine("POST", "/build/prune", Admin),

@@ -71,6 +71,10 @@ pub trait Swarm: Send + Sync + 'static {
     async fn backup(&self, _key: seal::Key) -> Result<Bytes, SwarmError> {
         Err(SwarmError::NotInSwarm)
     }
+    /// Returns this manager's copy of the pushed images, or `None` if the node is not a manager.
+    fn images(&self) -> Option<Arc<images::Repository>> {
+        None
+    }
     /// Returns this node's gossip status, or `None` outside a swarm.
     fn gossip(&self) -> Option<GossipView> {
         None

@@ -63,7 +63,7 @@ async fn dry_run_returns_the_same_errors() {
 
 // Promise: plan-true
 #[tokio::test]
-async fn only_state_changes_support_dry_run() {
+async fn dry_run_is_rejected_on_unsupported_routes() {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     world.service("web", 1).await;

@@ -2,7 +2,7 @@
 
 use crate::client::{Client, Host};
 use crate::commands::{
-    backup, completion, config, dashboard, events, info, network, node, secret, service, simulate, stack, swarm,
+    backup, completion, config, dashboard, events, image, info, network, node, secret, service, simulate, stack, swarm,
     system, version, volume, why,
 };
 use crate::context::Context;
@@ -78,6 +78,9 @@ enum Command {
     /// Manage networks
     #[command(subcommand)]
     Network(network::NetworkCommand),
+    /// Push local images to the swarm without a registry, and manage them
+    #[command(subcommand)]
+    Image(image::ImageCommand),
     /// List, move, back up and restore the volumes of services
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
@@ -249,6 +252,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Secret(command) => secret::run(ctx, command).await,
         Command::Config(command) => config::run(ctx, command).await,
         Command::Network(command) => network::run(ctx, command).await,
+        Command::Image(command) => image::run(ctx, command).await,
         Command::Volume(command) => volume::run(ctx, command).await,
         Command::Service(command) => service::run(ctx, command).await,
         Command::Stack(command) => stack::run(ctx, command).await,

@@ -270,6 +270,19 @@ impl Client {
         self.request_buffered("POST", path, query, body.into(), headers, RESPONSE_TIMEOUT).await
     }
 
+    /// Sends a request with a raw body, for an operation that is expected to take up to `timeout`.
+    pub(crate) async fn send_slow(
+        &self,
+        method: &str,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<(), ClientError> {
+        let response = tokio::time::timeout(timeout, self.send(method, path, &[], body, &[])).await;
+        let operation = format!("{method} {path}");
+        response.map_err(|_| ClientError::Timeout { host: self.host(), operation, after: timeout })?.map(drop)
+    }
+
     /// Sends a `DELETE` request.
     pub(crate) async fn delete(&self, path: &str, query: Query<'_>) -> Result<(), ClientError> {
         self.delete_raw(path, query).await.map(drop)

@@ -1,7 +1,8 @@
-//! Determines which images a node must keep.
+//! Determines which images the nodes and the managers must keep.
 
-use model::{NodeId, image_key};
+use model::{NodeId, Task, image_key};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use store::Snapshot;
 
 /// The name prefix of the configs in which `stack deploy` records the last two deployments of a stack.
@@ -10,8 +11,16 @@ const STACK_RECORD_PREFIX: &str = "swarmlite.stack.";
 /// Returns the keys ([`image_key`]) of the images that the node must keep: those of its current and past tasks, those
 /// of all services, and those that a service or stack rollback would use.
 pub fn needed_images(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<String> {
+    needed_with_tasks(snapshot, snapshot.tasks_on_node(node))
+}
+
+/// Returns the keys of the images that are named by `tasks`, by any service, or by the rollback of a service or stack.
+pub(crate) fn needed_with_tasks<'a>(
+    snapshot: &'a Snapshot,
+    tasks: impl Iterator<Item = &'a Arc<Task>>,
+) -> BTreeSet<String> {
     let of_services = snapshot.services().flat_map(|service| service.specs()).map(|spec| &spec.task);
-    let specs = of_services.chain(snapshot.tasks_on_node(node).map(|task| &task.spec));
+    let specs = of_services.chain(tasks.map(|task| &task.spec));
     let mut keys: BTreeSet<String> = specs.filter_map(|spec| spec.container()).map(|c| image_key(&c.image)).collect();
     for config in snapshot.configs().filter(|config| config.spec.name.as_str().starts_with(STACK_RECORD_PREFIX)) {
         if let Some(payload) = snapshot.payload(&config.payload_id()) {
@@ -30,8 +39,7 @@ fn recorded_images(record: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use model::{Service, Task, TaskSpec, TaskState, Timestamp, testing};
-    use std::sync::Arc;
+    use model::{Service, TaskSpec, TaskState, Timestamp, testing};
     use store::{Change, Store, Transaction};
 
     fn spec(image: &str) -> Arc<TaskSpec> {

@@ -237,7 +237,7 @@ async fn overwritten_description_is_requested_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn session_info_is_written_once_and_late_ignored() {
+async fn late_report_does_not_overwrite_session_info() {
     let snapshot = snapshot(&[GOOD], Timestamp(0));
     let now = Instant::now() + Duration::from_secs(60);
     let report = |silent_ms, addr: &str, closed| SessionReport {

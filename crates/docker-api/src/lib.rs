@@ -29,6 +29,7 @@ mod image;
 mod login;
 mod network;
 mod node;
+mod pushed_image;
 mod secret;
 mod service;
 mod size;
@@ -70,6 +71,7 @@ pub use network::{
 pub use node::{
     EngineDescription, ManagerStatus, Node, NodeDescription, NodeSpec, NodeStatus, Platform, PluginDescription,
 };
+pub use pushed_image::{DigestList, ImageCommitRequest, PushedImage};
 pub use secret::{Data, IdResponse, SecretOrConfig, SecretOrConfigSpec};
 pub use service::{
     GlobalService, JobStatus, ReplicatedJob, ReplicatedService, Service, ServiceCreateResponse, ServiceMode,

@@ -2,6 +2,8 @@
 
 use crate::EngineError;
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures::channel::mpsc::Receiver;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An image that the engine has.
@@ -22,13 +24,18 @@ pub struct DiskSpace {
     pub free_bytes: u64,
 }
 
-/// The operations for cleaning up images.
+/// The operations for loading and cleaning up images.
 #[async_trait]
 pub trait Images {
     /// Returns the image with this reference or ID, or `None` if the engine does not have it.
     async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError>;
     /// Returns the references of all images, by image ID.
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError>;
+    /// Returns the digests of an image's uncompressed layers, starting with the base layer. Returns `None` unless the
+    /// engine has the complete image.
+    async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError>;
+    /// Loads a tar archive that contains the image `name`, as `docker load` does. Drop the future to cancel it.
+    async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError>;
     /// Removes the listed references, without force. The engine deletes the image only when its last reference is
     /// removed, so the image stays if a name was added meanwhile. Fails with [`EngineError::Conflict`] if a container
     /// uses the image.

@@ -66,6 +66,9 @@ pub struct ContainerSpec {
     pub privileges: Option<Privileges>,
     /// Host access beyond what Docker allows a service. Parsed from service labels and subject to the cluster policy.
     pub host_access: HostAccess,
+    /// Whether the digest in `image` is the ID of a pushed [`crate::Image`], which nodes download from the managers.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_image_pushed: bool,
 }
 
 /// Security options of a container.

@@ -1,4 +1,4 @@
-//! The policies that keep the disks of nodes from filling up, and the keys by which images are compared.
+//! The policies that keep the disks of nodes from filling up.
 
 use crate::{ClusterSpec, Node, NodeState};
 use serde::{Deserialize, Serialize};
@@ -59,42 +59,9 @@ impl Node {
     }
 }
 
-/// Returns a key that is the same for all spellings of an image reference: the digest or image ID if the reference has
-/// one, and otherwise the name and tag in Docker's short form.
-pub fn image_key(reference: &str) -> String {
-    if let Some((_, digest)) = reference.split_once('@') {
-        return digest.to_owned();
-    }
-    if reference.len() == 64 && reference.bytes().all(|b| b.is_ascii_hexdigit()) {
-        return format!("sha256:{reference}");
-    }
-    let name = ["docker.io/", "index.docker.io/"].iter().find_map(|hub| reference.strip_prefix(hub));
-    let name = name.unwrap_or(reference);
-    let name = name.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(name);
-    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    if has_tag { name.to_owned() } else { format!("{name}:latest") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn spellings_of_an_image_have_one_key() {
-        let hex = "a".repeat(64);
-        let id = format!("sha256:{hex}");
-        for (reference, key) in [
-            ("nginx", "nginx:latest"),
-            ("docker.io/library/nginx:1", "nginx:1"),
-            ("index.docker.io/team/app", "team/app:latest"),
-            ("registry:5000/library/app", "registry:5000/library/app:latest"),
-            ("app:v1@sha256:12", "sha256:12"),
-            (hex.as_str(), id.as_str()),
-            (id.as_str(), id.as_str()),
-        ] {
-            assert_eq!(image_key(reference), key);
-        }
-    }
 
     #[test]
     fn only_new_swarms_limit_disk_use_by_default() {

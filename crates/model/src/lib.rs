@@ -29,6 +29,7 @@ mod docker_socket;
 mod expand;
 mod generic;
 mod id;
+mod image;
 mod listeners;
 mod meta;
 mod mode;
@@ -68,7 +69,7 @@ pub use container::{
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision};
-pub use disk::{DiskPolicy, ImageCleanup, image_key};
+pub use disk::{DiskPolicy, ImageCleanup};
 pub use dns::{NameKind, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use expand::ExpandError;
@@ -76,6 +77,7 @@ pub use generic::InvalidGenericResource;
 pub use id::{
     AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
 };
+pub use image::{Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, image_key};
 pub use listeners::{Listeners, most_common_route_port};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Rebalance, ServiceProgress, SlotId, SlotKey, TaskMove};

@@ -21,7 +21,7 @@ pub const FORMAT_WITH_HOST_IPS: u32 = 3;
 /// The first format whose agents can start tasks in subnets that were added to the ingress network.
 pub const FORMAT_WITH_INGRESS_GROWTH: u32 = 3;
 
-/// The first format with volume records. The leader writes none while a manager cannot read them
+/// The first format with records of volumes and pushed images. None are written while a manager cannot read them
 /// ([`crate::Node::supports_volumes`]).
 pub const FORMAT_WITH_VOLUMES: u32 = 3;
 

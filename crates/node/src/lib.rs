@@ -11,6 +11,7 @@
 mod addr;
 mod context;
 pub mod daemon;
+mod image_rpc;
 mod keys;
 mod leader;
 mod manager;

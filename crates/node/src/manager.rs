@@ -6,6 +6,7 @@ pub(crate) mod compaction;
 pub(crate) mod exec;
 pub(crate) mod threads;
 
+use crate::image_rpc::{self, ImageService};
 use crate::leader::volume_executor::ManagerExecutor;
 use crate::leader::{LeaderParts, run_while_leader};
 use crate::manager::accept_removed::AcceptRemovedNodes;
@@ -22,6 +23,7 @@ use dispatcher::{
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use identity::{CaService, CertificateSigner, StoreAdmission};
+use images::{ImagePeer, Repository};
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_MAX, SNAPSHOT_INTERVAL_MAX};
 use model::{BugSwitch, NodeId};
 use raft::{LogStore, OpenLogError, Raft, RaftConfig, RaftView, TokioRuntime};
@@ -31,7 +33,7 @@ use rpc::proto::exec::{AgentMessage, ManagerMessage};
 use rpc::proto::logs::{LogBatch, Subscription};
 use rpc::volume_data::DataRelay;
 use rpc::{Admission, Channels, ServeConfig, ServerLimits};
-use seams::{Env, Tasks};
+use seams::{DedicatedRuntime, Disk, Env, Tasks};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -64,6 +66,7 @@ pub(crate) struct Manager {
     pub(crate) logs: Relay<TaskLogs>,
     pub(crate) calls: Relay<ExecCalls>,
     pub(crate) backups: BackupSource,
+    pub(crate) images: Arc<Repository>,
     pub(crate) env: Env,
     /// The number of leader elections that this manager has observed.
     pub(crate) elections: Arc<AtomicU64>,
@@ -81,6 +84,8 @@ pub(crate) struct ManagerParts {
     pub(crate) advertise_addr: SocketAddr,
     pub(crate) restic: Option<Arc<Restic>>,
     pub(crate) env: Env,
+    /// The disk without encryption at rest, for pushed images.
+    pub(crate) plain_disk: Arc<dyn Disk>,
     pub(crate) logs: Arc<dyn RaftLogOpener>,
     pub(crate) threads: ManagerThreads,
     pub(crate) identity: watch::Receiver<Option<Arc<ca::Identity>>>,
@@ -191,6 +196,11 @@ impl Manager {
             source: backups.clone(),
             restic: parts.restic,
         });
+        let peers = image_peers(views.clone(), parts.channels.clone(), parts.threads.transfers.clone());
+        let images =
+            Arc::new(Repository::new(parts.plain_disk, parts.layout.images(), client.clone(), Box::new(peers)));
+        let maintained = Arc::clone(&images);
+        tasks.spawn("images", async move { maintained.maintain().await });
         let manager = Arc::new(Manager {
             raft,
             views,
@@ -199,6 +209,7 @@ impl Manager {
             logs,
             calls,
             backups,
+            images,
             elections,
             env: parts.env.clone(),
             signers: CertificateSigner::new(parts.env.clone(), parts.identity.clone()),
@@ -257,6 +268,7 @@ impl Manager {
             .add_service(rpc::logs_server(self.logs.clone()))
             .add_service(rpc::exec_server(self.calls.clone()))
             .add_service(rpc::volume_data_server(data))
+            .add_service(rpc::image_data_server(ImageService(self.images.clone())))
     }
 
     /// Returns the task group that stops with the manager.
@@ -274,6 +286,21 @@ impl Manager {
 }
 
 // --- connections to other managers ---
+
+/// Returns a function that creates image clients for the other voting managers.
+fn image_peers(
+    views: watch::Receiver<RaftView>,
+    channels: Channels,
+    runtime: DedicatedRuntime,
+) -> impl Fn() -> Vec<Arc<dyn ImagePeer>> {
+    move || {
+        let view = views.borrow();
+        let others = view.nodes.iter().filter(|(id, _)| **id != view.raft_id && view.voters.contains(id));
+        others
+            .filter_map(|(_, member)| Some(image_rpc::client(member.addr.parse().ok()?, &channels, &runtime)))
+            .collect()
+    }
+}
 
 struct PeerDial {
     channels: Channels,

@@ -66,6 +66,10 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.exec.v1.Exec/Relay", RequiredRole::Manager, RpcKind::Streaming),
     // The handler also requires a ticket that was issued for the caller.
     rule("/swarmlite.volume.v1.VolumeData/Connect", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.image.v1.ImageData/Resolve", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.image.v1.ImageData/GetChunk", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.image.v1.ImageData/Replicate", RequiredRole::Manager, RpcKind::Streaming),
+    rule("/swarmlite.image.v1.ImageData/ListComplete", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/StreamAppend", RequiredRole::RaftPeer, RpcKind::Streaming),
     rule("/swarmlite.raft.v1.Raft/Vote", RequiredRole::RaftPeer, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/PreVote", RequiredRole::RaftPeer, RpcKind::Unary),
@@ -207,7 +211,7 @@ mod tests {
 
     /// Returns the path of every RPC in the schemas, and whether it is streaming.
     fn all_rpcs() -> Vec<(String, bool)> {
-        let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume"]
+        let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image"]
             .map(|name| format!("../../proto/{name}.proto"));
         let set = protox::compile(&schemas, ["../../proto"]).unwrap();
         let mut rpcs = Vec::new();

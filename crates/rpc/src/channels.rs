@@ -210,9 +210,9 @@ impl Channels {
         Ok(self.open(to, tls_source(to, move || ca::anonymous_client_config(&root_pem, clock.clone()))))
     }
 
-    /// Returns an uncached channel for volume data to the manager at `to`. Unlike other channels, it runs on the
-    /// caller's runtime.
-    pub(crate) fn open_for_volume_data(&self, to: SocketAddr) -> Channel {
+    /// Returns an uncached channel for volume or image data to the manager at `to`. Unlike other channels, it runs on
+    /// the caller's runtime.
+    pub fn open_for_bulk_data(&self, to: SocketAddr) -> Channel {
         let member_tls = self.member_tls_source(to, None);
         let tls: TlsSource = Arc::new(move || {
             let mut config = member_tls()?;

@@ -5,6 +5,7 @@ use crate::proto::cluster::ProposeRequest;
 use crate::proto::dispatcher::assignments_message::Kind;
 use crate::proto::dispatcher::{AssignmentsMessage, GossipKey, NetworkChange};
 use crate::proto::exec::{AgentMessage, Call, Create, ManagerMessage, agent_message, call, manager_message};
+use crate::proto::image::Chunk;
 use crate::proto::raft::{AppendRequest, SnapshotChunk};
 use crate::proto::volume::{DataMessage, data_message};
 use std::fmt;
@@ -165,7 +166,13 @@ impl fmt::Debug for call::What {
     }
 }
 
-// Tickets and the content of volumes are confidential.
+// Tickets and the content of volumes and images are confidential.
+
+impl fmt::Debug for Chunk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Chunk({} bytes)", self.data.len())
+    }
+}
 
 impl fmt::Debug for DataMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

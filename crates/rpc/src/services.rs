@@ -8,6 +8,8 @@ use crate::proto::dispatcher::dispatcher_client::DispatcherClient;
 use crate::proto::dispatcher::dispatcher_server::{Dispatcher, DispatcherServer};
 use crate::proto::exec::exec_client::ExecClient;
 use crate::proto::exec::exec_server::{Exec, ExecServer};
+use crate::proto::image::image_data_client::ImageDataClient;
+use crate::proto::image::image_data_server::{ImageData, ImageDataServer};
 use crate::proto::logs::logs_client::LogsClient;
 use crate::proto::logs::logs_server::{Logs, LogsServer};
 use crate::proto::raft::raft_client::RaftClient;
@@ -25,6 +27,8 @@ const CA_REQUEST_BYTES_MAX: usize = 64 * 1024;
 const EXEC_MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// The size limit for messages to the volume data service, which is twice the size of a chunk.
 const DATA_MESSAGE_BYTES_MAX: usize = 512 << 10;
+/// The size limit for requests to the image data service, which contain at most one digest.
+const IMAGE_REQUEST_BYTES_MAX: usize = 1024;
 
 macro_rules! clients {
     ($($name:ident, $client:ident, $service:literal;)*) => {$(
@@ -56,6 +60,7 @@ clients! {
     dispatcher_client, DispatcherClient, "Dispatcher";
     logs_client, LogsClient, "Logs";
     exec_client, ExecClient, "Exec";
+    image_data_client, ImageDataClient, "ImageData";
     volume_data_client, VolumeDataClient, "VolumeData";
 }
 
@@ -66,5 +71,6 @@ servers! {
     dispatcher_server, Dispatcher, DispatcherServer, RPC_MESSAGE_BYTES_MAX, "Dispatcher", SESSION_MESSAGE_BYTES_MAX;
     logs_server, Logs, LogsServer, RPC_MESSAGE_BYTES_MAX, "Logs";
     exec_server, Exec, ExecServer, EXEC_MESSAGE_BYTES_MAX, "Exec";
+    image_data_server, ImageData, ImageDataServer, IMAGE_REQUEST_BYTES_MAX, "ImageData";
     volume_data_server, VolumeData, VolumeDataServer, DATA_MESSAGE_BYTES_MAX, "VolumeData";
 }

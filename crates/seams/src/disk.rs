@@ -22,6 +22,10 @@ pub trait Disk: Send + Sync + 'static {
     async fn create_dir(&self, dir: &Path) -> io::Result<()>;
     /// Removes a directory recursively. Succeeds if the directory does not exist.
     async fn remove_dir(&self, dir: &Path) -> io::Result<()>;
+    /// Returns the free space on a directory's file system, or `None` if it is unknown.
+    async fn free_bytes(&self, _dir: &Path) -> Option<u64> {
+        None
+    }
 }
 
 /// The host's file system.
@@ -85,6 +89,12 @@ impl Disk for FileDisk {
     async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = dir.to_owned();
         blocking(move || default_if_missing(std::fs::remove_dir_all(dir), ())).await
+    }
+
+    async fn free_bytes(&self, dir: &Path) -> Option<u64> {
+        let dir = dir.to_owned();
+        let stats = blocking(move || Ok(rustix::fs::statvfs(dir)?)).await.ok()?;
+        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 }
 

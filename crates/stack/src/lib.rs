@@ -34,7 +34,8 @@ mod write;
 mod yaml;
 
 pub use convert::{
-    DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, Origin, STACK_LABEL, Stack, StackService, convert,
+    BuildMode, DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, ImageBuild, Origin, STACK_LABEL, Stack,
+    StackService, convert, convert_with,
 };
 pub use document::Source;
 pub use file_source::FileSource;

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 /// Keys that accept a list of `name=value` or a map.
 const PAIRS: &[&str] = &[
     "services.*.annotations",
+    "services.*.build.args",
+    "services.*.build.labels",
     "services.*.deploy.labels",
     "services.*.environment",
     "services.*.labels",
@@ -27,6 +29,9 @@ pub(crate) fn normalize(node: &mut Node, key_path: &KeyPath<'_>) {
     let normalized = match &node.value {
         Value::List(items) if key_path.matches_any(PAIRS) => map(items, pair),
         Value::List(items) if key_path.matches_any(NAMES) => map(items, |name| (name, Value::Null)),
+        Value::Text(_) if key_path.matches("services.*.build") => {
+            Some(Value::Map(vec![Entry { key: "context".to_owned(), node: node.clone() }]))
+        }
         // A host can have several addresses, so the list is the more general form.
         Value::Map(entries) if key_path.matches("services.*.extra_hosts") => hosts(entries),
         _ => None,

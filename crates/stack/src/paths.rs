@@ -1,6 +1,6 @@
 //! Path handling for Compose files. Paths from a file in another directory are rebased onto the first file's directory.
 
-use crate::tree::{Node, Value};
+use crate::tree::{Entry, Node, Value};
 
 /// Returns a file's directory, or an empty string for the working directory.
 pub(crate) fn directory(path: &str) -> &str {
@@ -51,6 +51,7 @@ pub(crate) fn relocate_all(tree: &mut Node, directory: &str) {
         let Some(Value::Map(objects)) = tree.get_mut(section).map(|node| &mut node.value) else { continue };
         for object in objects {
             let file = if section == "services" {
+                add_default_context(&mut object.node);
                 relocate(&mut object.node, directory);
                 object.node.get_mut("extends").and_then(|extends| extends.get_mut("file"))
             } else {
@@ -63,8 +64,31 @@ pub(crate) fn relocate_all(tree: &mut Node, directory: &str) {
     }
 }
 
+/// Returns whether a build context is a URL or a Git address, and not a path.
+pub(crate) fn is_remote_context(context: &str) -> bool {
+    context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
+}
+
+/// Makes a service's default build context explicit, so that it can be rebased. A service that extends another may
+/// inherit its context instead.
+fn add_default_context(service: &mut Node) {
+    if service.get("extends").is_none()
+        && let Some(Node { value: Value::Map(entries), location }) = service.get_mut("build")
+        && entries.iter().all(|entry| entry.key != "context")
+    {
+        let node = Node { value: Value::Text(".".to_owned()), location: location.clone() };
+        entries.push(Entry { key: "context".to_owned(), node });
+    }
+}
+
 /// Rebases a service's paths onto `directory`.
 pub(crate) fn relocate(service: &mut Node, directory: &str) {
+    let context = service.get_mut("build").and_then(|build| build.get_mut("context"));
+    if let Some(Value::Text(context)) = context.map(|node| &mut node.value)
+        && !is_remote_context(context)
+    {
+        *context = rebase(directory, context);
+    }
     if let Some(files) = service.get_mut("env_file") {
         let files = match &mut files.value {
             Value::List(items) => items.as_mut_slice(),

@@ -2,9 +2,9 @@
 
 use crate::table::kinds;
 use model::{
-    Attachment, AttachmentId, Cluster, ClusterId, Config, ConfigId, Dependency, DependencyId, DependencyKind, Meta,
-    Network, NetworkAttachment, NetworkId, Node, NodeId, Payload, PayloadId, Secret, SecretId, Service, ServiceId,
-    Task, TaskId, UpdateState, Volume, VolumeName, VolumeOperation, VolumeOperationId,
+    Attachment, AttachmentId, Cluster, ClusterId, Config, ConfigId, Dependency, DependencyId, DependencyKind, Digest,
+    Image, Meta, Network, NetworkAttachment, NetworkId, Node, NodeId, Payload, PayloadId, Secret, SecretId, Service,
+    ServiceId, Task, TaskId, UpdateState, Volume, VolumeName, VolumeOperation, VolumeOperationId,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,7 @@ kinds! {
     NetworkAttachment, AttachmentId, "task", attachments, attachment; // Docker's messages call an attachment a task.
     Volume,   VolumeName, "volume",  volumes,     volume;
     VolumeOperation, VolumeOperationId, "volume operation", volume_operations, volume_operation;
+    Image,    Digest,     "image",   images,      image;
 }
 
 // === impl Kind ===

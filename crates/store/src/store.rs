@@ -102,7 +102,7 @@ impl Store {
     /// Encodes the whole state. Equal states produce equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
         let format = if snapshot.networks().len() == 0 { FORMAT_WITH_NETWORKS - 1 } else { FORMAT_WITH_NETWORKS };
-        let format = if snapshot.volumes().len() + snapshot.volume_operations().len() == 0 {
+        let format = if snapshot.volumes().len() + snapshot.volume_operations().len() + snapshot.images().len() == 0 {
             format
         } else {
             FORMAT_WITH_VOLUMES

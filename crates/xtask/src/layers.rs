@@ -24,6 +24,7 @@ const LAYERS: &[&str] = &[
     "dispatcher",
     "volume-sync",
     "restic",
+    "images",
     "engine",
     "network",
     "proxy",

@@ -29,6 +29,11 @@ struct Record {
 }
 
 impl Record {
+    /// Returns the references without their tags and digests.
+    fn repositories(&self) -> impl Iterator<Item = &str> {
+        self.references.iter().filter_map(|name| Some(name.split_once('@').or_else(|| name.rsplit_once(':'))?.0))
+    }
+
     fn keys(&self, id: &str) -> impl Iterator<Item = String> {
         self.references.iter().map(|name| image_key(name)).chain(self.tags.iter().cloned()).chain([id.to_owned()])
     }
@@ -94,11 +99,18 @@ impl Records {
         }
     }
 
-    /// Returns the ID of the image to remove next: the least recently used one, if its grace period is over.
+    /// Returns the ID of the image to remove next: the least recently used one whose grace period is over. An image
+    /// has no grace period if another version from the same repository is in use, because that version replaced it.
     pub(super) fn next_removal(&self, grace: Duration, is_under_pressure: bool, now: Instant) -> Option<String> {
         let grace = if is_under_pressure { grace.min(PRESSURE_GRACE_PERIOD) } else { grace };
-        let (since, id) = self.0.iter().filter_map(|(id, record)| Some((record.unused_since?, id))).min()?;
-        (now.saturating_duration_since(since) >= grace).then(|| id.clone())
+        let in_use = self.0.values().filter(|record| record.unused_since.is_none());
+        let in_use: BTreeSet<&str> = in_use.flat_map(Record::repositories).collect();
+        let due = self.0.iter().filter_map(|(id, record)| {
+            let since = record.unused_since?;
+            let is_replaced = record.repositories().any(|repository| in_use.contains(repository));
+            (is_replaced || now.saturating_duration_since(since) >= grace).then_some((since, id))
+        });
+        due.min().map(|(_, id)| id.clone())
     }
 
     /// Returns true if the image is still unused, and has no reference that a user added.

@@ -25,6 +25,7 @@ pub(super) fn container(c: docker_api::ContainerSpec) -> Result<ContainerSpec, F
     let grace = |d| not_negative(d, "ContainerSpec: StopGracePeriod cannot be negative");
     let mut spec = ContainerSpec {
         image: c.image,
+        is_image_pushed: false,
         labels: c.labels,
         command: c.command,
         args: c.args,

@@ -44,7 +44,7 @@ pub(crate) use watch::{ChangeSet, watch_update};
 use docker_api::{GoTime, ObjectVersion};
 use model::{Protocol, Timestamp};
 
-fn time(t: Timestamp) -> GoTime {
+pub(crate) fn time(t: Timestamp) -> GoTime {
     GoTime::from_unix_ns(t.0)
 }
 

@@ -52,7 +52,10 @@ pub(crate) fn service_spec(
     let rollback = spec.rollback_config.map(update_config).transpose()?;
     let endpoint = spec.endpoint_spec.map(endpoint_spec).transpose()?;
     match &mut task.runtime {
-        Runtime::Container(container) => container.host_access = extensions.host_access,
+        Runtime::Container(container) => {
+            container.host_access = extensions.host_access;
+            control::change::image::pin(state, container);
+        }
         Runtime::Plugin(_) => plugin::check(&extensions.host_access, endpoint.as_ref(), &networks)?,
     }
     task.networks = requests_in(state, networks)?;

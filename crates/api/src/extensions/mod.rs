@@ -5,6 +5,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod dry_run;
 pub(crate) mod logins;
 pub(crate) mod network_check;
+pub(crate) mod pushed_images;
 pub(crate) mod rebalance;
 pub(crate) mod simulate;
 pub(crate) mod tokens;

@@ -24,6 +24,10 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
     if version >= CLIENTS_PIN_SINCE || container.image.contains('@') || !docker_api::is_reference(&container.image) {
         return None;
     }
+    if api.store().is_ok_and(|store| control::change::image::find(&store.local(), &container.image).is_some()) {
+        // The conversion of the spec pins a pushed image.
+        return None;
+    }
     let lookup = resolve_digest(api, &container.image, request.headers.get(REGISTRY_AUTH_HEADER));
     match tokio::time::timeout(REGISTRY_TIMEOUT, lookup).await.ok().flatten() {
         Some(digest) => {

@@ -262,17 +262,22 @@ impl Request {
 
     /// Reads the whole body, subject to the size limit and timeout.
     pub(crate) async fn bytes(&mut self) -> Result<Bytes, Failure> {
+        self.bytes_within(BODY_TIMEOUT).await
+    }
+
+    /// Like [`Request::bytes`], with another timeout.
+    pub(crate) async fn bytes_within(&mut self, timeout: Duration) -> Result<Bytes, Failure> {
         let declared = self.header(header::CONTENT_LENGTH.as_str()).parse().unwrap_or(0_u64);
         if declared > limits::API_BODY_BYTES_MAX as u64 {
             return Err(too_large());
         }
         let body = std::mem::replace(&mut self.body, crate::transport::reply::full(Bytes::new()));
         let read = Limited::new(body, limits::API_BODY_BYTES_MAX).collect();
-        match tokio::time::timeout(BODY_TIMEOUT, read).await {
+        match tokio::time::timeout(timeout, read).await {
             Ok(Ok(collected)) => Ok(collected.to_bytes()),
             Ok(Err(e)) if e.is::<LengthLimitError>() => Err(too_large()),
             Ok(Err(e)) => Err(Failure::bad_request(format_args!("cannot read the request body: {e}"))),
-            Err(_) => Err(Failure::new(408, format_args!("the request body was not received within {BODY_TIMEOUT:?}"))),
+            Err(_) => Err(Failure::new(408, format_args!("the request body was not received within {timeout:?}"))),
         }
     }
 }

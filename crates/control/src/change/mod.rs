@@ -8,6 +8,7 @@
 
 pub mod attachment;
 pub mod cluster;
+pub mod image;
 pub mod login;
 pub mod network;
 pub mod node;

@@ -54,9 +54,9 @@ pub fn update(
     Ok(tx)
 }
 
-/// Returns false if the node runs a release that could not decode the volume records in the state.
+/// Returns false if the node runs a release that could not decode the volume or image records in the state.
 pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
-    state.volumes().len() == 0 || node.description.is_none() || node.supports_volumes()
+    state.volumes().len() + state.images().len() == 0 || node.description.is_none() || node.supports_volumes()
 }
 
 /// Rejects a demotion that would remove the last manager or break the quorum. Adds checks on the other managers, so

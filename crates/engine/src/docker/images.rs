@@ -1,4 +1,4 @@
-//! Inspects and removes Docker images.
+//! Inspects, loads and removes Docker images.
 //!
 //! The classic and the containerd image store agree on removal without force (moby daemon/images/image_delete.go and
 //! daemon/containerd/image_delete.go):
@@ -8,11 +8,17 @@
 //! - Removing the last reference deletes the image, and fails if a container uses it. Any other reference is removed
 //!   even if a container uses the image, so containers must be checked first.
 
+use super::pull::PULL_TIMEOUT;
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::{DiskSpace, EngineError, ImageState, Images};
 use async_trait::async_trait;
 use bollard::query_parameters as query;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::channel::mpsc::Receiver;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,6 +27,11 @@ use std::time::Duration;
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 impl DockerEngine {
+    async fn inspect_image(&self, reference: &str) -> Result<Option<Value>, EngineError> {
+        check_reference(reference)?;
+        self.image_request(("inspect an image", READ_TIMEOUT), http::Method::GET, &format!("{reference}/json")).await
+    }
+
     /// Sends a request to `/images/PATH`, and returns `None` for status 404. It is a raw request, because bollard
     /// rejects the description of an image for another platform.
     async fn image_request(
@@ -60,10 +71,23 @@ fn image_state(image: &Value) -> Option<ImageState> {
 #[async_trait]
 impl Images for DockerEngine {
     async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError> {
-        check_reference(reference)?;
-        let path = format!("{reference}/json");
-        let found = self.image_request(("inspect an image", READ_TIMEOUT), http::Method::GET, &path).await?;
-        Ok(found.as_ref().and_then(image_state))
+        Ok(self.inspect_image(reference).await?.as_ref().and_then(image_state))
+    }
+
+    async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError> {
+        let found = self.inspect_image(reference).await?.filter(|image| image["RootFS"]["Type"] == "layers");
+        Ok(found.map(|mut image| serde_json::from_value(image["RootFS"]["Layers"].take()).unwrap_or_default()))
+    }
+
+    async fn image_load(&self, _name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {
+        let version = self.client().await?.client_version();
+        let request = http::Request::post(format!("/v{version}/images/load?quiet=1"))
+            .header(http::header::HOST, "docker")
+            .header(http::header::CONTENT_TYPE, "application/x-tar")
+            .body(StreamBody::new(archive.map(|data| Ok(Frame::data(data)))))
+            .expect("the request is valid");
+        // The engine reports no progress while it receives the archive, so only the total time is limited.
+        self.send_with_progress("load an image", PULL_TIMEOUT, PULL_TIMEOUT, request).await
     }
 
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError> {

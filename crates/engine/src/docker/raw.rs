@@ -10,10 +10,11 @@ use futures::future::{Either, select};
 use futures::stream::{self, StreamExt as _};
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use seams::BoxStream;
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::future::Future;
 use std::io;
@@ -70,7 +71,17 @@ impl DockerEngine {
         request: http::request::Builder,
         body: Vec<u8>,
     ) -> Result<(), EngineError> {
-        let request = build_request(call, request, body)?;
+        self.send_with_progress(call, stall, total, build_request(call, request, body)?).await
+    }
+
+    /// Like [`DockerEngine::raw_progress`], for a complete request whose body may be a stream.
+    pub(super) async fn send_with_progress(
+        &self,
+        call: &'static str,
+        stall: Duration,
+        total: Duration,
+        request: Request<impl Body<Data = Bytes, Error = Infallible> + Send + 'static>,
+    ) -> Result<(), EngineError> {
         let dialed = tokio::time::timeout(stall, self.dial()).await;
         let stream = dialed.map_err(|_| EngineError::Timeout { call, after: stall })?;
         let stream = stream.map_err(|e| self.unreachable(e.to_string()))?;
@@ -251,7 +262,11 @@ enum ProgressOutcome {
 /// Size limit for a progress line or an error response.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-async fn read_progress(stream: BoxStream, request: Request<Full<Bytes>>, stall: Duration) -> ProgressOutcome {
+async fn read_progress(
+    stream: BoxStream,
+    request: Request<impl Body<Data = Bytes, Error = Infallible> + Send + 'static>,
+    stall: Duration,
+) -> ProgressOutcome {
     let (mut sender, connection) = match http1::handshake(TokioIo::new(stream)).await {
         Ok(both) => both,
         Err(e) => return ProgressOutcome::Disconnected(e.to_string()),

@@ -3,6 +3,9 @@
 use super::{EmbeddedEngine, State, engine_stopped};
 use crate::{DiskSpace, EngineError, ImageState, Images};
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::channel::mpsc::Receiver;
 use model::image_key;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,6 +69,16 @@ impl Images for EmbeddedEngine {
 
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError> {
         self.image_call(|s| s.images.by_id.clone())
+    }
+
+    /// A simulated image has no layers.
+    async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError> {
+        Ok(self.image(reference).await?.map(|_| Vec::new()))
+    }
+
+    async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {
+        archive.count().await;
+        self.image_call(|s| s.images.pull(name))
     }
 
     async fn image_remove(&self, image: &ImageState) -> Result<(), EngineError> {

@@ -15,7 +15,7 @@ pub struct ManagerThreads {
     /// Handles snapshots and backups. It has two threads, so that one snapshot can be read for a follower while the
     /// next is created.
     pub(crate) snapshots: DedicatedRuntime,
-    /// Runs the connections that carry volume data. Workers use it too.
+    /// Runs the connections that carry volume and image data. Workers use it too.
     pub(crate) transfers: DedicatedRuntime,
 }
 

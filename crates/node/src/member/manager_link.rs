@@ -1,11 +1,13 @@
 //! Chooses the manager that this node's agent connects to.
 
 use crate::addr::Interfaces;
+use crate::image_rpc;
 use crate::member::probe::Prober;
 use crate::storage::state::Membership;
 use agent::{ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use ca::Identity;
+use images::ImagePeer;
 use model::{DataChannel, NodeTls, ProbeReport, ProbeRequest, Role, VolumeFailure};
 use parking_lot::Mutex;
 use rpc::Channels;
@@ -154,6 +156,17 @@ impl ManagerConnector for ManagerLink {
             Some(prober) => Some(prober.probe(&request).await),
             None => None,
         }
+    }
+
+    fn image_peers(&self) -> Vec<Arc<dyn ImagePeer>> {
+        let mut managers: Vec<SocketAddr> = self.membership.borrow().managers.iter().map(|m| m.addr).collect();
+        // The session's manager comes first. It is known to be reachable, and sessions are spread across the managers.
+        let current = *self.current.lock();
+        managers.sort_by_key(|addr| Some(*addr) != current);
+        managers
+            .into_iter()
+            .map(|addr| image_rpc::client(self.dial_addr(addr), &self.channels, &self.transfers))
+            .collect()
     }
 
     async fn connect_volume_data(&self, channel: &DataChannel) -> Result<BoxStream, VolumeFailure> {

@@ -313,6 +313,7 @@ impl Member {
             restic: self.context.restic.clone(),
             layout: self.layout.clone(),
             env: self.context.env.clone(),
+            plain_disk: self.keys.plain_disk(),
             logs: self.context.raft_logs.clone(),
             threads: self.context.threads.clone(),
             identity: self.identity.subscribe(),

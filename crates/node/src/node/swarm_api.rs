@@ -182,6 +182,10 @@ impl Swarm for Node {
         crate::manager::exec::probe(&manager, &node, &request).await
     }
 
+    fn images(&self) -> Option<Arc<images::Repository>> {
+        Some(self.member()?.manager()?.images.clone())
+    }
+
     async fn call_volume(&self, node: &NodeId, request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
         let manager = self.relay_manager().map_err(|error| VolumeFailure::transient(error.message))?;
         crate::volume_calls::call(&manager.calls, node, &VolumeCall { fence: None, request }).await

@@ -136,11 +136,11 @@ impl BackupKey {
 
 impl Backup {
     /// Returns the number of objects of each kind, with the kind's name. Internal kinds are omitted: the cluster
-    /// object, the payloads of secrets and configs, and volume records and operations.
+    /// object, the payloads of secrets and configs, and the records of volumes, volume operations and images.
     pub fn contents(&self) -> impl Iterator<Item = (usize, &'static str)> {
-        let counted = Kind::ALL
-            .iter()
-            .filter(|kind| !matches!(kind, Kind::Cluster | Kind::Payload | Kind::Volume | Kind::VolumeOperation));
+        let counted = Kind::ALL.iter().filter(|kind| {
+            !matches!(kind, Kind::Cluster | Kind::Payload | Kind::Volume | Kind::VolumeOperation | Kind::Image)
+        });
         let kind_name = |kind: &Kind| if *kind == Kind::NetworkAttachment { "attachment" } else { kind.as_str() };
         counted.map(move |kind| (self.state.objects_of(*kind).count(), kind_name(kind)))
     }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use raft::{EncryptedLog, LogStore, OpenLogError, Raft};
 use seal::{EncryptedDisk, Key, KeyFileLock, KeyStore, KeyStoreError, Keyring, LoadedKeyStore, LockedStore};
-use seams::{Env, Tasks};
+use seams::{Disk, Env, Tasks};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,6 +24,7 @@ const COMPACT_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct DiskKeys {
     store: Arc<KeyStore>,
     disk: Arc<EncryptedDisk>,
+    plain_disk: Arc<dyn Disk>,
     logs: Arc<EncryptedLogs>,
     layout: Layout,
 }
@@ -105,7 +106,13 @@ impl DiskKeys {
         let keyring = store.keyring();
         let disk = EncryptedDisk::new(context.env.disk.clone(), layout.root(), PLAINTEXT_FILES, keyring.clone());
         let logs = EncryptedLogs { inner: context.raft_logs.clone(), keyring, open: Mutex::default() };
-        DiskKeys { store, disk: Arc::new(disk), logs: Arc::new(logs), layout: layout.clone() }
+        let plain_disk = context.env.disk.clone();
+        DiskKeys { store, disk: Arc::new(disk), plain_disk, logs: Arc::new(logs), layout: layout.clone() }
+    }
+
+    /// Returns the disk without encryption. Pushed images are stored unencrypted, as they are in every engine.
+    pub(crate) fn plain_disk(&self) -> Arc<dyn Disk> {
+        self.plain_disk.clone()
     }
 
     /// Returns a context whose disk and Raft logs are encrypted.
@@ -170,7 +177,7 @@ impl DiskKeys {
         // its demotion is about to remove.
         let skip = if is_manager { self.layout.raft_log() } else { self.layout.raft() };
         let copies = raft::old_snapshots(self.disk.clone(), self.layout.snapshots()).await?;
-        let files = self.disk.reencrypt(&[skip], &copies).await?;
+        let files = self.disk.reencrypt(&[skip, self.layout.images()], &copies).await?;
         if is_manager {
             let log = self.logs.open.lock().upgrade().ok_or(RetireError::NoManager)?;
             let raft = raft.ok_or(RetireError::NoManager)?;

@@ -161,6 +161,10 @@ impl Layout {
     pub(crate) fn proxy_lock(&self) -> PathBuf {
         self.0.join("proxy.lock")
     }
+    /// The directory for a manager's copy of the pushed images.
+    pub fn images(&self) -> PathBuf {
+        self.0.join("images")
+    }
     /// The directory for the agent's assignments.
     pub fn agent(&self) -> PathBuf {
         self.0.join("agent")
@@ -180,7 +184,7 @@ impl Layout {
             let unfinished = PathBuf::from([file.as_os_str(), "tmp".as_ref()].join(".".as_ref()));
             disk.remove(&unfinished).await.map_err(io(unfinished))?;
         }
-        for dir in [self.raft(), self.agent(), self.certificates()] {
+        for dir in [self.raft(), self.agent(), self.certificates(), self.images()] {
             disk.remove_dir(&dir).await.map_err(io(dir))?;
         }
         Ok(())

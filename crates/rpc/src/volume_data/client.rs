@@ -63,7 +63,7 @@ pub async fn connect(channels: &Channels, channel: &DataChannel) -> Result<BoxSt
         .chain(stream::poll_fn(move |cx| to_send.poll_recv(cx)))
         .map(|body| DataMessage { body: Some(body) })
         .take_until(ended.clone().cancelled_owned());
-    let mut client = volume_data_client(channels.open_for_volume_data(channel.manager));
+    let mut client = volume_data_client(channels.open_for_bulk_data(channel.manager));
     let responses = timeout(CONNECT_TIMEOUT, client.connect(requests))
         .await
         .map_err(|_elapsed| failed(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs())))?

@@ -1,5 +1,6 @@
 //! Converts loaded Compose files to the API objects that `docker stack deploy` would request.
 
+mod build;
 mod container;
 mod deploy;
 mod files;
@@ -11,6 +12,8 @@ mod service;
 #[cfg(test)]
 mod tests;
 mod words;
+
+pub use build::{BuildMode, ImageBuild};
 
 use crate::file_source::Variables;
 use crate::{Diagnostic, FileSource, LoadedProject, Location, ProjectDirectory};
@@ -61,6 +64,8 @@ pub struct StackService {
     pub depends_on: BTreeMap<String, DependencyCondition>,
     /// The dependencies that may be absent.
     pub optional: BTreeSet<String>,
+    /// How to build its image, if the image is to be built.
+    pub build: Option<ImageBuild>,
 }
 
 /// The condition that a dependency must meet.
@@ -94,6 +99,17 @@ pub fn convert(
     directory: &ProjectDirectory,
     file_source: &dyn FileSource,
 ) -> Result<(Stack, Vec<Diagnostic>), Vec<Diagnostic>> {
+    convert_with(name, loaded, directory, file_source, BuildMode::Never)
+}
+
+/// Like [`convert`], but also converts the `build` sections that `builds` selects.
+pub fn convert_with(
+    name: &str,
+    loaded: &LoadedProject,
+    directory: &ProjectDirectory,
+    file_source: &dyn FileSource,
+    builds: BuildMode,
+) -> Result<(Stack, Vec<Diagnostic>), Vec<Diagnostic>> {
     let (report, scope) = (Report::new(), StackScope { name, directory });
     let variables = Variables { file_source, defaults: loaded.defaults.clone() };
     let tree = &loaded.tree;
@@ -109,7 +125,9 @@ pub fn convert(
     };
     match top.take("services").map(|services| (services.entries(), services)) {
         Some((entries, services)) if !entries.is_empty() => {
-            let all = entries.iter().map(|(name, field)| service::service(scope, name, field, &definitions));
+            let all = entries
+                .iter()
+                .map(|(name, field)| service::service(scope, name, field, &definitions, builds, &variables));
             let mut all: Vec<StackService> = all.collect();
             check_dependencies(&mut all, &services);
             check_ports(&all, &services);
@@ -129,7 +147,7 @@ pub fn convert(
 fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
     let is_job = |spec: &ServiceSpec| spec.mode.replicated_job.is_some() || spec.mode.global_job.is_some();
     let jobs: BTreeMap<String, bool> = all.iter().map(|s| (s.spec.name.clone(), is_job(&s.spec))).collect();
-    for StackService { spec, depends_on, optional } in all {
+    for StackService { spec, depends_on, optional, .. } in all {
         let own = &spec.name;
         depends_on.retain(|name, _| jobs.contains_key(name) || !optional.contains(name));
         for (name, condition) in depends_on {

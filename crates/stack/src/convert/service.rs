@@ -1,8 +1,10 @@
 //! Converts a Compose service.
 
+use super::build::{self, BuildMode};
 use super::deploy::{self, LegacyResources};
 use super::reader::{Field, Section};
 use super::{Definitions, DependencyCondition, IMAGE_LABEL, StackScope, StackService, container, networks, ports};
+use crate::file_source::Variables;
 use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec, is_reference};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +16,6 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
     ("annotations", "use `labels`"),
     ("attach", "use `swarmlite service logs` to see a service's output"),
     ("blkio_config", "a swarm limits only CPU, memory and processes, under `deploy.resources`"),
-    ("build", "build the image, push it to a registry, and reference it in `image`"),
     ("cgroup", "each engine's cgroup settings apply"),
     ("cgroup_parent", "each engine's cgroup settings apply"),
     ("cgroupns_mode", "each engine's cgroup settings apply"),
@@ -50,7 +51,14 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
     ("uts", "services cannot share this namespace"),
 ];
 
-pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, definitions: &Definitions) -> StackService {
+pub(super) fn service(
+    scope: StackScope<'_>,
+    name: &str,
+    field: &Field<'_>,
+    definitions: &Definitions,
+    builds: BuildMode,
+    variables: &Variables<'_>,
+) -> StackService {
     field.defines("service", &scope.name(name));
     let mut service = field.section();
     // The loader has already handled these keys. Consume them, so that they are not reported as unknown.
@@ -69,7 +77,19 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
         driver
     });
     let published = ports::ports(service.take("ports"));
-    let container = container::container(scope, &mut service, definitions);
+    let mut container = container::container(scope, &mut service, definitions);
+    let build = service.take("build").and_then(|field| {
+        let has_image = !container.image.is_empty();
+        if !has_image {
+            container.image = build::default_image_name(scope.name, name);
+        }
+        match (builds, has_image) {
+            (BuildMode::Never, false) => field.error("the service has no `image`: deploy with --build to build it"),
+            (BuildMode::Never | BuildMode::IfNoImage, true) => field.note("is ignored unless you deploy with --build"),
+            _ => return Some(build::build(scope, &field, &platform, variables)),
+        }
+        None
+    });
     let mut deploy = service.section("deploy").unwrap_or_else(|| field.empty_section());
     service.ignore(IGNORED_KEYS);
     if let Some(others) = service.take("volumes_from").filter(|others| !others.one_or_many().is_empty()) {
@@ -80,7 +100,7 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
     if let Some(provider) = provider {
         provider.error("a swarm cannot run Compose provider plugins: use an `image`, or put the service into a profile that you do not deploy");
     } else if container.image.is_empty() {
-        field.error("a service requires an `image`, because a swarm does not build images");
+        field.error("a service requires an `image` or a `build` section");
     } else if !is_reference(&container.image) {
         field.error(format_args!(
             "invalid image reference `{}`: expected NAME, NAME:TAG or HOST/NAME:TAG in lowercase; check for an empty variable",
@@ -134,7 +154,7 @@ pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, defi
         field.error(error);
     }
     spec.store_host_ips();
-    StackService { spec, depends_on, optional }
+    StackService { spec, depends_on, optional, build }
 }
 
 /// Converts `depends_on`. Dependencies with `required: false` are added to `optional`.

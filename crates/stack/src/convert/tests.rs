@@ -175,12 +175,7 @@ fn keys_docker_drops_are_applied_or_noted() {
     let host = read(&web("network_mode: host"));
     assert_eq!(host.services[0].spec.task_template.networks[0].target, "host");
     let (_, notes) = convert_text(&web("build: .")).unwrap();
-    assert_eq!(
-        notes,
-        [
-            "shop.yml:4: services.web.build: is ignored: build the image, push it to a registry, and reference it in `image`"
-        ]
-    );
+    assert_eq!(notes, ["shop.yml:4: services.web.build: is ignored unless you deploy with --build"]);
 }
 
 #[test]
@@ -334,4 +329,43 @@ fn port_host_ips_become_a_label() {
     ] {
         assert_eq!(errors_of(&web(bad)).len(), 1, "{bad}");
     }
+}
+
+/// Converts files as `--build` does, and returns the first service or the first error.
+fn built(files: &[&str]) -> Result<super::StackService, String> {
+    let sources: Vec<_> = files.iter().map(|text| Source { name: "shop.yml".into(), text: (*text).into() }).collect();
+    let loaded = load(&sources, &[], &FakeFiles).unwrap();
+    let directory = ProjectDirectory { path: "/srv/shop".into(), home: "/root".into() };
+    let converted = super::convert_with("Shop", &loaded, &directory, &FakeFiles, super::BuildMode::Always);
+    converted.map(|(mut stack, _)| stack.services.remove(0)).map_err(|errors| errors[0].to_string())
+}
+
+#[test]
+fn build_sections_are_merged_and_become_docker_flags() {
+    let service = built(&[
+        "services: {web: {build: ./app}}",
+        "services: {web: {build: {dockerfile: prod/Dockerfile, args: [A=1, TOKEN, UNSET]}}}",
+        "services: {web: {build: {target: run, args: {A: '2 $$(x)'}, platforms: [linux/arm64]}}}",
+    ])
+    .unwrap();
+    assert_eq!(service.spec.task_template.container_spec.unwrap().image, "shop-web");
+    let build = service.build.unwrap();
+    assert_eq!((build.context.as_str(), build.platform.as_str()), ("/srv/shop/app", "linux/arm64"));
+    assert_eq!(
+        build.flags,
+        ["--build-arg=A=2 $(x)", "--build-arg=TOKEN=t0ken", "--target=run", "--file=/srv/shop/app/prod/Dockerfile"]
+    );
+    let remote = built(&[&web("build: {context: 'git@example.org:a/b.git', dockerfile: D}")]).unwrap().build.unwrap();
+    assert_eq!((remote.context.as_str(), remote.flags), ("git@example.org:a/b.git", vec!["--file=D".to_owned()]));
+}
+
+#[test]
+fn build_is_validated_only_when_it_is_used() {
+    let file = web("build: {secrets: [token]}");
+    assert!(built(&[&file]).unwrap_err().contains("build.secrets: is not supported by --build"));
+    assert_eq!(read(&file).services[0].build, None);
+    assert_eq!(
+        errors_of("services: {web: {build: .}}"),
+        ["shop.yml:1: services.web.build: the service has no `image`: deploy with --build to build it"]
+    );
 }

@@ -395,6 +395,7 @@ fn extended_container() -> ContainerSpec {
             apparmor: Some(AppArmor::Disabled),
             no_new_privileges: true,
         }),
+        is_image_pushed: false,
         host_access: HostAccess {
             privileged: true,
             devices: vec![Device { on_host: "/dev/a".into(), in_container: "/dev/b".into(), permissions: "rw".into() }],

@@ -18,7 +18,7 @@ pub(super) struct Author<'a> {
 
 /// Returns whether changes to objects of this kind produce events.
 pub(super) fn has_events(kind: Kind) -> bool {
-    !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment | Kind::Volume)
+    !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment | Kind::Volume | Kind::Image)
 }
 
 /// Returns the events for a change. `state` supplies the hostnames in the events of a volume operation.

@@ -88,7 +88,7 @@ pub(crate) async fn pin_image(
     match found {
         Ok(found) if found.descriptor.digest.contains(':') => {
             container.image = format!("{}@{}", container.image, found.descriptor.digest);
-            let platforms = found.platforms.into_iter().flatten().map(platform).collect();
+            let platforms = found.platforms.into_iter().flatten().map(|p| platform(p.os, p.architecture)).collect();
             task.placement.get_or_insert_default().platforms = platforms;
             Ok(())
         }
@@ -97,6 +97,15 @@ pub(crate) async fn pin_image(
             is_unauthorized: other.is_err_and(|e| is_auth_error(&e)),
         }),
     }
+}
+
+/// Returns an image's familiar name, as the Docker CLI does: without the default registry, and with a tag.
+pub(crate) fn familiar_name(image: &str) -> String {
+    let name = ["docker.io/", "index.docker.io/"].iter().find_map(|registry| image.strip_prefix(registry));
+    let name = name.unwrap_or(image);
+    let name = name.strip_prefix("library/").unwrap_or(name);
+    let has_tag = name.rsplit('/').next().unwrap_or_default().contains([':', '@']);
+    if has_tag { name.to_owned() } else { format!("{name}:latest") }
 }
 
 /// Copies the existing image into the spec, together with the platforms that were resolved with its digest.
@@ -124,9 +133,9 @@ fn is_auth_error(error: &ClientError) -> bool {
 
 /// Converts an image platform to a placement platform. The architecture `arm` is cleared, because it cannot be matched
 /// against nodes without its variant (such as `v7`).
-fn platform(p: ImagePlatform) -> Platform {
-    let architecture = if p.architecture.eq_ignore_ascii_case("arm") { String::new() } else { p.architecture };
-    Platform { architecture, os: p.os }
+pub(crate) fn platform(os: String, architecture: String) -> Platform {
+    let architecture = if architecture.eq_ignore_ascii_case("arm") { String::new() } else { architecture };
+    Platform { architecture, os }
 }
 
 // === impl UnpinnedImage ===
@@ -180,6 +189,19 @@ mod tests {
         ] {
             let error = ClientError::Daemon { status, message: message.into() };
             assert_eq!(is_auth_error(&error), expected, "{message}");
+        }
+    }
+
+    #[test]
+    fn familiar_name_matches_docker() {
+        for (image, expected) in [
+            ("nginx", "nginx:latest"),
+            ("docker.io/nginx:1", "nginx:1"),
+            ("docker.io/library/nginx", "nginx:latest"),
+            ("localhost:5000/a/b", "localhost:5000/a/b:latest"),
+            ("a/b@sha256:0", "a/b@sha256:0"),
+        ] {
+            assert_eq!(super::familiar_name(image), expected);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The `stack deploy` and `stack rollback` commands, which reconcile a stack's objects with Compose files.
 
 mod dry_run;
+mod image;
 mod undo;
 
 use super::compare::is_equivalent;
@@ -8,6 +9,8 @@ use super::files::{self, FileFlags};
 use super::record::{DeployedSpecs, DeploymentRecord};
 use super::{find_network, find_secret_or_config, list_in_stack, ports, stack_name, validate};
 use crate::client::decode;
+use crate::commands::image::export::ExportedImage;
+use crate::commands::image::push::push;
 use crate::commands::plan::{self, PlanFlag};
 use crate::commands::service::{self, auth, logs, progress, references, resolve};
 use crate::commands::why;
@@ -19,7 +22,7 @@ use docker_api::{
     GoDuration, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
     ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus, ValidateRequest,
 };
-use stack::{IMAGE_LABEL, STACK_LABEL, Stack, StackService};
+use stack::{BuildMode, STACK_LABEL, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The engine's predefined networks, which exist on every node.
@@ -38,6 +41,9 @@ pub(crate) struct DeployArgs {
     files: FileFlags,
     #[command(flatten)]
     flags: DeployFlags,
+    /// Build the images of services that have a build section, and push them to the swarm
+    #[arg(long)]
+    build: bool,
     /// Prune services that are no longer referenced
     #[arg(long)]
     prune: bool,
@@ -102,6 +108,8 @@ struct Deployment<'a> {
     to_remove: BTreeSet<String>,
     resolve_image: ResolveImage,
     with_registry_auth: bool,
+    /// The images to push before any service changes.
+    built: Vec<ExportedImage>,
     /// The stack's existing services, by name.
     existing: BTreeMap<String, Service>,
     /// The IDs of the deployed services, by name.
@@ -141,7 +149,8 @@ struct DeploySteps<'s> {
 type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 
 pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError> {
-    let stack = files::read(ctx, &args.stack, &args.files).await?;
+    let builds = if args.build { BuildMode::Always } else { BuildMode::Never };
+    let mut stack = files::read(ctx, &args.stack, &args.files, builds).await?;
     for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
         let why = match find_network(ctx, name).await? {
             Some(network) if network.scope == "swarm" => continue,
@@ -150,6 +159,7 @@ pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError
         };
         return Err(CliError::text(format!("network \"{name}\" is declared as external, but {why}")));
     }
+    let built = super::build::build_images(ctx, &mut stack, args.flags.quiet).await?;
     let new = Deployment::new(ctx, &args.stack, &args.flags).await?;
     let named = names(stack.services.iter().map(|service| &service.spec));
     let mut to_remove: BTreeSet<String> = new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect();
@@ -161,7 +171,7 @@ pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError
         ));
     }
     let (resolve_image, with_registry_auth) = (args.resolve_image, args.with_registry_auth);
-    Deployment { to_remove, resolve_image, with_registry_auth, ..new }.run(stack).await
+    Deployment { to_remove, resolve_image, with_registry_auth, built, ..new }.run(stack).await
 }
 
 /// Redeploys the previous deployment.
@@ -203,15 +213,6 @@ pub(super) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
 fn driver(mount: &Mount) -> MountDriver {
     let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.clone()).unwrap_or_default();
     if driver.name == "local" { MountDriver { name: String::new(), ..driver } } else { driver }
-}
-
-/// Returns an image's familiar name, as the Docker CLI does: without the default registry, and with a tag.
-fn familiar_name(image: &str) -> String {
-    let name = ["docker.io/", "index.docker.io/"].iter().find_map(|registry| image.strip_prefix(registry));
-    let name = name.unwrap_or(image);
-    let name = name.strip_prefix("library/").unwrap_or(name);
-    let has_tag = name.rsplit('/').next().unwrap_or_default().contains([':', '@']);
-    if has_tag { name.to_owned() } else { format!("{name}:latest") }
 }
 
 /// Removes a task's references to objects that do not exist yet, and returns whether it had any.
@@ -267,6 +268,7 @@ impl<'a> Deployment<'a> {
             to_remove: BTreeSet::new(),
             resolve_image: ResolveImage::Never,
             with_registry_auth: false,
+            built: Vec::new(),
             existing: existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect(),
             ids: BTreeMap::new(),
             changed: BTreeSet::new(),
@@ -279,6 +281,9 @@ impl<'a> Deployment<'a> {
         self.validate(&stack, &steps).await?;
         if self.flags.plan.plan {
             return self.plan(&stack, steps).await;
+        }
+        for image in std::mem::take(&mut self.built) {
+            push(self.ctx, &image, self.flags.quiet).await?;
         }
         let (is_first, mut created) = (steps.is_first, Vec::new());
         if let Err(error) = self.apply(&stack, steps, &mut created).await {
@@ -608,7 +613,8 @@ impl<'a> Deployment<'a> {
             // Fetch the service again, because another client or the swarm may have changed it.
             let existing = self.ctx.client.get::<Service>(&format!("/services/{id}"), &[]).await?;
             let mut spec = spec.clone();
-            spec.task_template.force_update = existing.spec.task_template.force_update;
+            spec.task_template.force_update =
+                spec.task_template.force_update.max(existing.spec.task_template.force_update);
             if is_equivalent(&existing.spec, &spec) {
                 return Ok(false);
             }
@@ -644,45 +650,14 @@ impl<'a> Deployment<'a> {
             false => Vec::new(),
         };
         if let Some(container) = &mut spec.task_template.container_spec {
-            container.image = familiar_name(&image);
+            container.image = resolve::familiar_name(&image);
         }
         let warning = self.pin(&mut spec, &image, &auth).await;
-        spec.task_template.force_update = existing.map_or(0, |existing| existing.spec.task_template.force_update);
+        if let Some(existing) = existing {
+            let is_rebuilt = self.is_rebuilt_locally(existing, &spec).await.unwrap_or(false);
+            spec.task_template.force_update =
+                existing.spec.task_template.force_update.saturating_add(is_rebuilt.into());
+        }
         Ok(ResolvedService { spec, auth, warning, needs_new_objects })
     }
-
-    /// Pins a service's image according to `--resolve-image`, and returns any warning.
-    async fn pin(&self, spec: &mut ServiceSpec, image: &str, auth: &[(&'static str, String)]) -> Option<String> {
-        let existing = self.existing.get(&spec.name).map(|existing| &existing.spec);
-        let same = existing.filter(|existing| existing.labels.get(IMAGE_LABEL).is_some_and(|before| before == image));
-        let should_resolve = match self.resolve_image {
-            ResolveImage::Always => true,
-            ResolveImage::Changed => same.is_none(),
-            ResolveImage::Never => false,
-        };
-        if !should_resolve {
-            if let Some(existing) = same {
-                resolve::keep_image(spec, existing);
-            }
-            return None;
-        }
-        let platforms = spec.task_template.placement.as_ref().map(|at| at.platforms.clone()).unwrap_or_default();
-        let pinned = resolve::pin_image(self.ctx, auth, spec).await;
-        if !platforms.is_empty() {
-            spec.task_template.placement.get_or_insert_default().platforms = platforms;
-        }
-        let unpinned = pinned.err()?;
-        if let Some(kept) = same.and_then(|existing| unpinned.keep_digest(auth, spec, existing)) {
-            return Some(kept);
-        }
-        Some(match unpinned.is_unauthorized {
-            true => format!(
-                "{unpinned}The registry denied access: for a private image, run `docker login` and deploy with --with-registry-auth.\n"
-            ),
-            false => unpinned.to_string(),
-        })
-    }
 }
-
-#[cfg(test)]
-mod tests;

@@ -4,7 +4,7 @@ use super::validate;
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::CliError;
 use clap::Args;
-use stack::{Diagnostic, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
+use stack::{BuildMode, Diagnostic, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};
@@ -40,7 +40,7 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
     let directory = directory(&loaded)?;
     // Use absolute paths, so that the output is valid in any directory.
     ctx.out(&stack::to_yaml(&stack::with_absolute_paths(&loaded.tree, &directory)))?;
-    let errors = match stack::convert("stack", &loaded, &directory, &files) {
+    let errors = match stack::convert_with("stack", &loaded, &directory, &files, BuildMode::IfNoImage) {
         Ok((stack, notes)) => {
             print_notes(ctx, &notes);
             validate::validate_offline(ctx, &stack)
@@ -55,10 +55,11 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
 }
 
 /// Loads the files and converts them to a stack.
-pub(super) async fn read(ctx: &Context, name: &str, flags: &FileFlags) -> Result<Stack, CliError> {
+pub(super) async fn read(ctx: &Context, name: &str, flags: &FileFlags, builds: BuildMode) -> Result<Stack, CliError> {
     let files = DiskFiles::default();
     let loaded = load(ctx, flags, Some(name), &files).await?;
-    let (stack, notes) = stack::convert(name, &loaded, &directory(&loaded)?, &files).map_err(to_cli_error)?;
+    let (stack, notes) =
+        stack::convert_with(name, &loaded, &directory(&loaded)?, &files, builds).map_err(to_cli_error)?;
     print_notes(ctx, &notes);
     Ok(stack)
 }

@@ -1,5 +1,6 @@
 //! The `swarmlite stack` command.
 
+mod build;
 mod compare;
 mod deploy;
 mod files;

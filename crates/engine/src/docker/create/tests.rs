@@ -81,6 +81,7 @@ fn every_field_maps_to_the_create_body() {
                 no_new_privileges: true,
                 ..Privileges::default()
             }),
+            is_image_pushed: false,
             host_access: HostAccess {
                 privileged: true,
                 devices: vec![Device { on_host: text("/dev/a"), in_container: text("/dev/b"), permissions: text("r") }],

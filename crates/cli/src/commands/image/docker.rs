@@ -1,0 +1,51 @@
+//! Runs the user's `docker` program, so that the user's context, registry logins and builders apply.
+
+use stack::ImageBuild;
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+
+/// The timeout for a command other than a build. Compressing a large image takes the longest.
+const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+
+fn command() -> Command {
+    let mut command = Command::new("docker");
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+fn cannot_run(error: io::Error) -> io::Error {
+    io::Error::other(format!("cannot run `docker`: {error}; install Docker on this machine"))
+}
+
+/// Runs a command and returns its output. If it fails, the error has Docker's message.
+pub(super) async fn output(args: &[&str]) -> io::Result<String> {
+    run(args, Stdio::piped()).await
+}
+
+/// Like [`output`], but sends the output to `stdout`.
+pub(super) async fn run(args: &[&str], stdout: Stdio) -> io::Result<String> {
+    let child = command().args(args).stdout(stdout).stderr(Stdio::piped()).spawn().map_err(cannot_run)?;
+    let failed = |reason: &str| io::Error::other(format!("`docker {}` failed: {reason}", args.join(" ")));
+    let output = tokio::time::timeout(TIMEOUT, child.wait_with_output()).await.map_err(|_| failed("timed out"))??;
+    if !output.status.success() {
+        return Err(failed(String::from_utf8_lossy(&output.stderr).trim()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Builds an image and tags it as `name`. Docker's progress goes to standard error.
+pub(crate) async fn build(name: &str, build: &ImageBuild, quiet: bool) -> io::Result<()> {
+    let mut command = command();
+    // Docker 20.10 includes BuildKit, but uses it only on request. Later versions use it whenever it is installed.
+    if std::env::var_os("DOCKER_BUILDKIT").is_none() && output(&["--version"]).await?.starts_with("Docker version 20.")
+    {
+        command.env("DOCKER_BUILDKIT", "1");
+    }
+    command.arg("build").arg(format!("--tag={name}")).arg(format!("--platform={}", build.platform));
+    command.args(quiet.then_some("--quiet")).args(&build.flags).arg("--").arg(&build.context);
+    command.stdout(if quiet { Stdio::null() } else { io::stderr().into() });
+    let status = command.status().await.map_err(cannot_run)?;
+    if status.success() { Ok(()) } else { Err(io::Error::other("`docker build` failed with the error above")) }
+}

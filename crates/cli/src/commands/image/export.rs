@@ -1,0 +1,176 @@
+//! Reads an image from the user's Docker Engine, without the layers that the swarm already has.
+//!
+//! The fast method is `docker push` to a temporary registry in this process, because the engine then skips known
+//! layers. Docker Desktop, rootless engines and remote engines cannot reach that registry. For them, the fallback is
+//! `docker save`, which always writes the whole image.
+
+use super::loopback_registry::{LoopbackRegistry, REPOSITORY};
+use super::spool::{SpooledBlob, temporary_file};
+use super::{docker, platform};
+use crate::client::{ClientError, decode};
+use crate::commands::service::resolve::familiar_name;
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::DigestList;
+use images::{Compression, Digest, ImageConfig, Layer, Manifest};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
+use std::net::Ipv4Addr;
+
+/// An image that is ready to be uploaded.
+pub(crate) struct ExportedImage {
+    /// The name with its tag.
+    pub(crate) name: String,
+    pub(crate) config: ImageConfig,
+    pub(super) manifest: Manifest,
+    /// The configuration, and the layers that the swarm lacks.
+    pub(super) files: Vec<SpooledBlob>,
+}
+
+/// The layers that the swarm has, by their uncompressed digests.
+type KnownLayers = BTreeMap<Digest, Layer>;
+
+impl ExportedImage {
+    /// Returns the reference that pins this image.
+    pub(crate) fn reference(&self) -> String {
+        format!("{}@{}", self.name, self.manifest.config)
+    }
+
+    /// Assembles an image from its configuration. `read_layer` is called with the index of each layer that is not known.
+    fn assemble(
+        name: &str,
+        config_file: SpooledBlob,
+        known: &KnownLayers,
+        read_layer: impl Fn(usize) -> io::Result<SpooledBlob>,
+    ) -> io::Result<ExportedImage> {
+        let config: ImageConfig = config_file.json()?;
+        let mut manifest = Manifest { config: config_file.blob.digest.clone(), layers: Vec::new() };
+        let (mut files, mut known) = (vec![config_file], known.clone());
+        for (index, diff_id) in config.diff_ids().iter().enumerate() {
+            if !known.contains_key(diff_id) {
+                let file = read_layer(index)?;
+                let compression = Compression::detect(&file.chunk(0)?).ok_or_else(|| missing("a compressed layer"))?;
+                known.insert(diff_id.clone(), Layer { diff_id: diff_id.clone(), compression, blob: file.blob.clone() });
+                files.push(file);
+            }
+            manifest.layers.push(known[diff_id].clone());
+        }
+        Ok(ExportedImage { name: name.to_owned(), config, manifest, files })
+    }
+}
+
+/// Exports an image. If the image has several platforms, `platform` is preferred.
+pub(crate) async fn export(ctx: &Context, name: &str, platform: &str) -> Result<ExportedImage, CliError> {
+    if !docker_api::is_reference(name) || name.contains('@') {
+        return Err(CliError::text(format!("invalid image name {name:?}: expected NAME or NAME:TAG in lowercase")));
+    }
+    let name = familiar_name(name);
+    let failed =
+        |error: io::Error| CliError::text(format!("cannot read image {name} from your Docker Engine: {error}"));
+    let inspected = docker::output(&["image", "inspect", &name]).await.map_err(failed)?;
+    let inspected: Value = serde_json::from_str(&inspected).map_err(|error| failed(error.into()))?;
+    let tags = strings(&inspected[0]["RepoTags"]);
+    if !tags.iter().any(|tag| familiar_name(tag) == name) {
+        return Err(CliError::text(format!("cannot push image {name} by its ID: give it a name with `docker tag`")));
+    }
+    let known = known_layers(ctx, strings(&inspected[0]["RootFS"]["Layers"])).await?;
+    match export_with_push(&name, &tags, platform, &known).await {
+        Ok(image) => Ok(image),
+        Err(_) => {
+            ctx.note(format_args!("Reading all layers of {name} with `docker save`"));
+            export_with_save(&name, &known).await.map_err(failed)
+        }
+    }
+}
+
+async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers, CliError> {
+    let path = "/swarmlite/images/known-layers";
+    let layers: Vec<Layer> = match ctx.client.post(path, &[], &DigestList { digests }).await {
+        Err(ClientError::Daemon { status: 404, .. }) => {
+            return Err(CliError::text("the manager does not support pushed images: upgrade the swarm first"));
+        }
+        response => decode(path, &response?)?,
+    };
+    Ok(layers.into_iter().map(|layer| (layer.diff_id.clone(), layer)).collect())
+}
+
+/// Exports an image with `docker push`. `tags` are the image's current tags.
+async fn export_with_push(
+    name: &str,
+    tags: &[String],
+    platform: &str,
+    known: &KnownLayers,
+) -> io::Result<ExportedImage> {
+    let listener = seams::real::env().net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
+    let registry = LoopbackRegistry::new(known.values().map(|l| (l.blob.digest.clone(), l.blob.size)).collect());
+    let suffix = format!("/{REPOSITORY}:latest");
+    let tag = format!("{}{suffix}", listener.local_addr()?);
+    docker::output(&["tag", name, &tag]).await?;
+    let push = ["push", &tag];
+    let pushed = tokio::select! {
+        biased;
+        output = docker::output(&push) => output,
+        error = registry.serve(&*listener) => Err(error),
+    };
+    // Also remove the temporary tags of interrupted pushes. A tag that remains is harmless.
+    let leftovers = tags.iter().map(String::as_str).filter(|tag| tag.ends_with(&suffix) && *tag != name);
+    let _ = docker::output(&["rmi", "--no-prune", &tag].into_iter().chain(leftovers).collect::<Vec<_>>()).await;
+
+    let pushed = pushed?;
+    let digest = pushed.split_once("latest: digest: ").and_then(|(_, rest)| rest.split(' ').next());
+    let received = |digest: Option<&str>| digest.and_then(|d| registry.get(d)).ok_or_else(|| missing("a blob"));
+    let mut manifest: Value = received(digest)?.json()?;
+    if let Some(index) = manifest["manifests"].as_array() {
+        // The entries for attestations have the operating system "unknown".
+        let images = index.iter().filter(|entry| entry["platform"]["os"] != "unknown");
+        let best = images.min_by_key(|entry| entry["platform"]["architecture"] != platform::architecture(platform));
+        manifest = received(best.and_then(|entry| entry["digest"].as_str()))?.json()?;
+    }
+    let config = received(manifest["config"]["digest"].as_str())?;
+    ExportedImage::assemble(name, config, known, |index| received(manifest["layers"][index]["digest"].as_str()))
+}
+
+/// Exports an image with `docker save`.
+async fn export_with_save(name: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
+    let archive = temporary_file()?;
+    docker::run(&["save", name], archive.try_clone()?.into()).await?;
+    let (name, known) = (name.to_owned(), known.clone());
+    // Compression can take minutes, during which the main thread must keep the connection to the swarm alive.
+    seams::DedicatedRuntime::new("compression", 1).run(async move { read_archive(&archive, &name, &known) }).await
+}
+
+fn read_archive(mut archive: &File, name: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
+    archive.rewind()?;
+    // Symbolic links can be skipped. Docker 20.10 uses them only for the repetitions of a layer, which are never read.
+    let mut extents = BTreeMap::new();
+    for entry in tar::Archive::new(archive).entries_with_seek()? {
+        let entry = entry?;
+        if entry.header().entry_type().is_file() {
+            extents.insert(entry.path()?.display().to_string(), (entry.raw_file_position(), entry.size()));
+        }
+    }
+    let open = |path: Option<&str>| {
+        let path = path.unwrap_or("a complete manifest");
+        let ((offset, size), mut archive) = (extents.get(path).ok_or_else(|| missing(path))?, archive);
+        archive.seek(SeekFrom::Start(*offset)).map(|_| BufReader::new(archive.take(*size)))
+    };
+    let manifest: Value = SpooledBlob::copy_from(open(Some("manifest.json"))?)?.json()?;
+    let config = SpooledBlob::copy_from(open(manifest[0]["Config"].as_str())?)?;
+    ExportedImage::assemble(name, config, known, |index| {
+        let mut layer = open(manifest[0]["Layers"][index].as_str())?;
+        match Compression::detect(layer.fill_buf()?) {
+            Some(_) => SpooledBlob::copy_from(layer),
+            None => SpooledBlob::copy_from(flate2::bufread::GzEncoder::new(layer, flate2::Compression::default())),
+        }
+    })
+}
+
+fn strings(list: &Value) -> Vec<String> {
+    serde_json::from_value(list.clone()).unwrap_or_default()
+}
+
+fn missing(part: &str) -> io::Error {
+    io::Error::other(format!("the exported image does not contain {part}"))
+}

@@ -1,0 +1,75 @@
+//! Builds the images for `stack deploy --build`.
+
+use crate::commands::image::docker;
+use crate::commands::image::export::{ExportedImage, export};
+use crate::commands::image::platform::NodePlatforms;
+use crate::commands::service::resolve::{self, familiar_name};
+use crate::context::Context;
+use crate::error::CliError;
+use stack::{ImageBuild, Stack};
+
+/// Builds the stack's images and pins its services to them. Returns the images, which are not pushed yet.
+pub(super) async fn build_images(
+    ctx: &Context,
+    stack: &mut Stack,
+    quiet: bool,
+) -> Result<Vec<ExportedImage>, CliError> {
+    let (builds, mut images) = (distinct_builds(stack)?, Vec::new());
+    if builds.is_empty() {
+        return Ok(images);
+    }
+    let nodes = NodePlatforms::read(ctx).await?;
+    for (name, mut build) in builds {
+        if build.platform.is_empty() {
+            build.platform = nodes.most_common().to_owned();
+        }
+        if !quiet {
+            ctx.note(format_args!("Building {name} for {}", build.platform));
+        }
+        let built = docker::build(&name, &build, quiet).await;
+        built
+            .map_err(|error| CliError::text(format!("failed to build image {name}: {error}. Nothing was deployed.")))?;
+        let image = export(ctx, &name, &build.platform).await?;
+        nodes.warn_about_mismatch(ctx, &name, &image.config.architecture);
+        pin(stack, &image);
+        images.push(image);
+    }
+    Ok(images)
+}
+
+/// Returns the name and build instructions of each image. The order is that of `depends_on`, because one service's image
+/// may be the base of another's.
+fn distinct_builds(stack: &Stack) -> Result<Vec<(String, ImageBuild)>, CliError> {
+    let mut builds: Vec<(String, ImageBuild)> = Vec::new();
+    for service in &stack.services {
+        let (Some(build), Some(container)) = (&service.build, &service.spec.task_template.container_spec) else {
+            continue;
+        };
+        let name = familiar_name(&container.image);
+        match builds.iter().find(|(other, _)| *other == name) {
+            None => builds.push((name, build.clone())),
+            Some((_, other)) if other == build => {}
+            Some(_) => {
+                return Err(CliError::text(format!(
+                    "service {} builds image {name} differently from another service: give each build its own `image`",
+                    service.spec.name
+                )));
+            }
+        }
+    }
+    Ok(builds)
+}
+
+/// Pins every service that names the image, including services that have no `build` section of their own.
+fn pin(stack: &mut Stack, image: &ExportedImage) {
+    for task in stack.services.iter_mut().map(|service| &mut service.spec.task_template) {
+        let Some(container) = task.container_spec.as_mut().filter(|c| familiar_name(&c.image) == image.name) else {
+            continue;
+        };
+        container.image = image.reference();
+        let platforms = &mut task.placement.get_or_insert_default().platforms;
+        if platforms.is_empty() {
+            platforms.push(resolve::platform(image.config.os.clone(), image.config.architecture.clone()));
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Determines which version of its image a deployed service runs.
+
+use super::{Deployment, ResolveImage};
+use crate::commands::service::resolve;
+use crate::opts;
+use docker_api::{Service, ServiceSpec};
+use serde_json::Value;
+use stack::IMAGE_LABEL;
+
+impl Deployment<'_> {
+    /// Pins a service's image according to `--resolve-image`, and returns any warning.
+    pub(super) async fn pin(
+        &self,
+        spec: &mut ServiceSpec,
+        image: &str,
+        auth: &[(&'static str, String)],
+    ) -> Option<String> {
+        let existing = self.existing.get(&spec.name).map(|existing| &existing.spec);
+        let same = existing.filter(|existing| existing.labels.get(IMAGE_LABEL).is_some_and(|before| before == image));
+        let should_resolve = match self.resolve_image {
+            ResolveImage::Always => true,
+            ResolveImage::Changed => same.is_none(),
+            ResolveImage::Never => false,
+        };
+        if !should_resolve {
+            if let Some(existing) = same {
+                resolve::keep_image(spec, existing);
+            }
+            return None;
+        }
+        let platforms = spec.task_template.placement.as_ref().map(|at| at.platforms.clone()).unwrap_or_default();
+        let pinned = resolve::pin_image(self.ctx, auth, spec).await;
+        if !platforms.is_empty() {
+            spec.task_template.placement.get_or_insert_default().platforms = platforms;
+        }
+        let unpinned = pinned.err()?;
+        if let Some(kept) = same.and_then(|existing| unpinned.keep_digest(auth, spec, existing)) {
+            return Some(kept);
+        }
+        Some(match unpinned.is_unauthorized {
+            true => format!(
+                "{unpinned}The registry denied access: for a private image, run `docker login` and deploy with --with-registry-auth.\n"
+            ),
+            false => unpinned.to_string(),
+        })
+    }
+
+    /// Returns whether the service's tag has been rebuilt on the manager's engine since the service's containers started
+    /// there. Such an image has no digest, so the spec does not show the change. Returns `None` if that is unknown.
+    pub(super) async fn is_rebuilt_locally(&self, existing: &Service, spec: &ServiceSpec) -> Option<bool> {
+        let [old, new] = [&existing.spec, spec].map(|spec| spec.task_template.container_spec.as_ref());
+        let image = &new?.image;
+        if self.resolve_image != ResolveImage::Always || image.contains('@') || old?.image != *image {
+            return Some(false);
+        }
+        let current: Value = self.ctx.client.get(&format!("/images/{image}/json"), &[]).await.ok()?;
+        let filter = opts::filters_query(&[("label".into(), format!("com.docker.swarm.service.id={}", existing.id))]);
+        let running: Vec<Value> = self.ctx.client.get("/containers/json", &filter).await.ok()?;
+        Some(running.iter().any(|container| container["ImageID"] != current["Id"]))
+    }
+}

@@ -1,0 +1,200 @@
+//! Records and removes pushed images, and resolves image references to them.
+
+use crate::images::needed_with_tasks;
+use model::{ContainerSpec, Image, NodeState, Role, Timestamp, image_key};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Snapshot, Transaction};
+
+/// The maximum number of pushed images.
+const MAX_IMAGES: usize = 2000;
+/// The maximum number of tags of one image.
+const MAX_TAGS: usize = 1000;
+/// How long an untagged image is kept after its push, because the client may not have deployed it yet.
+const DEPLOY_GRACE_PERIOD: Duration = Duration::from_secs(3600);
+/// The minimum number of digits in an abbreviated image ID.
+const MIN_ID_DIGITS: usize = 12;
+
+/// The reason why an image cannot be pushed or removed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ImageRejection {
+    /// No pushed image has this name or ID.
+    #[error("image {0} was not found in the swarm: run `swarmlite image ls` to list the pushed images")]
+    NotFound(String),
+    /// The swarm still needs the image.
+    #[error(
+        "cannot remove image {0}: a service, a running task or a rollback needs it; update or remove the service first"
+    )]
+    InUse(String),
+    /// The named node could not store or download the image.
+    #[error("node {0} runs an earlier release that does not support pushed images: upgrade that node first")]
+    OldNode(String),
+    /// There are too many images or tags.
+    #[error("the limit of {0} {1} has been reached: remove some with `swarmlite image rm`")]
+    Limit(usize, &'static str),
+}
+
+/// Returns the pushed image that a reference names by its tag or digest.
+pub fn find<'a>(state: &'a Snapshot, reference: &str) -> Option<&'a Arc<Image>> {
+    let key = image_key(reference);
+    if reference.contains('@') {
+        return state.image(&key.parse().ok()?);
+    }
+    // Two concurrent pushes can each create the same new tag. The later push wins.
+    state.images().filter(|image| image.tags.contains(&key)).max_by_key(|image| image.pushed_at)
+}
+
+/// If the container names a pushed image, pins it to that image, so that no node asks a registry for the name.
+pub fn pin(state: &Snapshot, container: &mut ContainerSpec) {
+    let Some(image) = find(state, &container.image) else { return };
+    container.is_image_pushed = true;
+    if !container.image.contains('@') {
+        container.image = format!("{}@{}", image_key(&container.image), image.id);
+    }
+}
+
+/// Checks that all managers, and all workers that are not down, support pushed images.
+pub fn check_supported(state: &Snapshot) -> Result<(), ImageRejection> {
+    let relevant = state.nodes().filter(|node| {
+        node.manager.is_some() || node.spec.role == Role::Manager || node.status.state != NodeState::Down
+    });
+    match relevant.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
+        Some(old) => Err(ImageRejection::OldNode(old.hostname.clone())),
+        None => Ok(()),
+    }
+}
+
+/// Records a pushed image and moves its tags from other images. Also removes untagged images that nothing needs.
+pub fn push(state: &Snapshot, mut image: Image, now: Timestamp) -> Result<Transaction, ImageRejection> {
+    check_supported(state)?;
+    let (mut tx, needed, mut kept) = (Transaction::new(now), needed(state), 0);
+    for other in state.images().filter(|other| other.id != image.id) {
+        let tags = &other.tags - &image.tags;
+        let is_recent = now.since(other.pushed_at) < DEPLOY_GRACE_PERIOD;
+        // An image that loses its tag in this push is kept, because a client may just have resolved the tag to it.
+        if other.tags.is_empty() && !is_recent && !needed.contains(other.id.as_str()) {
+            tx.remove(&other.id, other.meta.version);
+            continue;
+        }
+        kept += 1;
+        if tags != other.tags {
+            tx.update(Image { tags, ..Image::clone(other) });
+        }
+    }
+    match state.image(&image.id) {
+        Some(existing) => {
+            image.tags.extend(existing.tags.iter().cloned());
+            if image.tags.len() > MAX_TAGS {
+                return Err(ImageRejection::Limit(MAX_TAGS, "tags for one image"));
+            }
+            tx.update(Image { meta: existing.meta.clone(), ..image })
+        }
+        None if kept >= MAX_IMAGES => return Err(ImageRejection::Limit(MAX_IMAGES, "pushed images")),
+        None => tx.create(image),
+    };
+    Ok(tx)
+}
+
+/// Removes a tag, or an image by its ID. Removing the last tag also removes the image. With `force`, an image that the
+/// swarm still needs only loses its tags.
+pub fn remove(state: &Snapshot, name: &str, force: bool, now: Timestamp) -> Result<Transaction, ImageRejection> {
+    let digits = name.trim_start_matches("sha256:");
+    let by_id = || state.images().find(|image| digits.len() >= MIN_ID_DIGITS && image.id.hex().starts_with(digits));
+    let found = find(state, name).or_else(by_id).ok_or_else(|| ImageRejection::NotFound(name.to_owned()))?;
+    let (mut image, mut tx) = (Image::clone(found), Transaction::new(now));
+    if !image.tags.remove(&image_key(name)) {
+        image.tags.clear();
+    }
+    match (image.tags.is_empty(), needed(state).contains(image.id.as_str())) {
+        (true, false) => tx.remove(&image.id, image.meta.version),
+        (true, true) if !force || found.tags.is_empty() => return Err(ImageRejection::InUse(name.to_owned())),
+        _ => tx.update(image),
+    };
+    Ok(tx)
+}
+
+/// Returns the keys of the images that a node may still have to download.
+fn needed(state: &Snapshot) -> BTreeSet<String> {
+    needed_with_tasks(state, state.tasks().filter(|task| task.is_active()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::{Digest, Meta, Platform, testing};
+    use store::Store;
+
+    fn id(n: u8) -> Digest {
+        format!("sha256:{}", format!("{n:02x}").repeat(32)).parse().unwrap()
+    }
+
+    fn apply(store: &Store, tx: &Transaction) {
+        store.apply(store.snapshot().index() + 1, tx).unwrap();
+    }
+
+    fn push_at(store: &Store, n: u8, tag: &str, hour: u32) {
+        let pushed_at = Timestamp(0).plus(DEPLOY_GRACE_PERIOD * hour);
+        let (meta, platform) = (Meta::default(), Platform::default());
+        let image = Image { id: id(n), meta, tags: [tag.into()].into(), manifest: id(0), platform, size: 1, pushed_at };
+        apply(store, &push(&store.snapshot(), image, pushed_at).unwrap());
+    }
+
+    fn deploy(store: &Store, n: u8) {
+        let mut service = testing::service("web");
+        Arc::make_mut(&mut service.spec.task).container_mut().unwrap().image = format!("web:1@{}", id(n));
+        apply(store, Transaction::new(Timestamp(0)).create(service));
+    }
+
+    fn ids(store: &Store) -> Vec<Digest> {
+        store.snapshot().images().map(|image| image.id.clone()).collect()
+    }
+
+    #[test]
+    fn every_spelling_of_a_pushed_name_is_pinned() {
+        let store = Store::new();
+        push_at(&store, 1, "web:latest", 0);
+        let pinned = |image: &str| {
+            let mut container = ContainerSpec { image: image.into(), ..ContainerSpec::default() };
+            pin(&store.snapshot(), &mut container);
+            container.pushed_image()
+        };
+        let engine_name = format!("swarmlite.invalid/web:{}", id(1).hex());
+        for name in ["web", "web:latest", "docker.io/library/web", &format!("host:5000/a/web:2@{}", id(1))] {
+            assert_eq!(pinned(name), Some((id(1), engine_name.clone())), "{name}");
+        }
+        assert_eq!(image_key(&engine_name), id(1).as_str());
+        for name in ["web:2", "other/web", id(1).as_str(), &format!("web:latest@{}", id(2))] {
+            assert_eq!(pinned(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn push_moves_the_tag_and_prunes_old_unused_images() {
+        let store = Store::new();
+        (1..=3).for_each(|n| push_at(&store, n, "web:1", 0));
+        deploy(&store, 1);
+        push_at(&store, 4, "db:1", 0);
+        assert_eq!(ids(&store), [1, 2, 3, 4].map(id));
+        push_at(&store, 5, "web:1", 2);
+        assert_eq!(ids(&store), [1, 3, 4, 5].map(id));
+        assert_eq!(find(&store.snapshot(), "web:1").unwrap().id, id(5));
+    }
+
+    #[test]
+    fn remove_keeps_an_image_that_a_service_uses() {
+        let store = Store::new();
+        for (n, tag) in [(1, "web:1"), (1, "web:2"), (2, "db:1")] {
+            push_at(&store, n, tag, 0);
+        }
+        deploy(&store, 1);
+        let rm = |name: &str, force| remove(&store.snapshot(), name, force, Timestamp(0)).map(|tx| apply(&store, &tx));
+        assert_eq!(rm("web:2", false), Ok(()));
+        assert_eq!(rm("web:1", false), Err(ImageRejection::InUse("web:1".into())));
+        assert_eq!(rm("web:1", true), Ok(()));
+        assert_eq!(rm("02", false), Err(ImageRejection::NotFound("02".into())));
+        assert_eq!(rm("020202020202", false), Ok(()));
+        assert_eq!(ids(&store), [id(1)]);
+        assert_eq!(find(&store.snapshot(), "web:1"), None);
+    }
+}

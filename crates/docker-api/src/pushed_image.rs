@@ -1,0 +1,39 @@
+//! Images that are pushed to the swarm, a Swarmlite extension.
+
+use crate::go::GoTime;
+
+bodies! {
+    /// An entry of `GET /swarmlite/images`.
+    pub struct PushedImage {
+        /// The digest of the image's configuration.
+        "ID" id: String;
+        /// The names that refer to the image.
+        "RepoTags" tags: Vec<String>;
+        /// The platform, such as `linux/amd64`.
+        "Platform" platform: String;
+        /// The compressed size in bytes.
+        "Size" size: u64;
+        /// The time of the latest push.
+        "PushedAt" pushed_at: GoTime;
+        /// The names of the services that use the image.
+        "Services" services: Vec<String>;
+        /// The number of reachable managers that have a complete copy.
+        "Copies" copies: u64;
+        /// The number of managers.
+        "Managers" managers: u64;
+    }
+
+    /// `POST /swarmlite/images`, which completes a push.
+    pub struct ImageCommitRequest {
+        /// The name and tag.
+        "Name" name: String;
+        /// The digest of the uploaded chunk that contains the manifest.
+        "Manifest" manifest: String;
+    }
+
+    /// The request for known layers, or for missing chunks.
+    pub struct DigestList {
+        /// The digests, each as `sha256:HEX`.
+        "Digests" digests: Vec<String>;
+    }
+}

@@ -1,0 +1,137 @@
+//! The chunks on one manager's disk, one file each.
+//!
+//! A push stores its chunks before the swarm has a record of the image. To protect them from garbage collection in the
+//! meantime, each chunk has a *lease*: a time before which it is not deleted.
+
+use crate::error::ImageError;
+use crate::manifest::{CHUNK_BYTES, digest_of};
+use bytes::Bytes;
+use model::Digest;
+use seams::Disk;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, MutexGuard, OnceCell};
+use tokio::time::Instant;
+
+/// The lease of the chunks that are found at startup, which may belong to a push that is still in progress.
+const STARTUP_LEASE: Duration = Duration::from_secs(2 * 3600);
+/// The disk space that is kept free, because a manager fails if it cannot write its Raft log.
+const RESERVE_BYTES: u64 = 512 << 20;
+
+/// The end of each stored chunk's lease.
+type Leases = BTreeMap<Digest, Instant>;
+
+/// A directory of chunks.
+pub(crate) struct ChunkStore {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    /// Locked while a file is written or deleted, so that the map never lists a chunk whose file is gone.
+    leases: OnceCell<Mutex<Leases>>,
+}
+
+// === impl ChunkStore ===
+
+impl ChunkStore {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> ChunkStore {
+        ChunkStore { disk, dir, leases: OnceCell::new() }
+    }
+
+    /// Verifies a chunk and stores it durably.
+    pub(crate) async fn put(&self, digest: &Digest, data: Bytes, lease: Duration) -> Result<(), ImageError> {
+        if data.len() > CHUNK_BYTES {
+            return Err(ImageError::Invalid(format!("chunk {digest} is larger than {} MiB", CHUNK_BYTES >> 20)));
+        }
+        if digest_of(&data) != *digest {
+            return Err(ImageError::Invalid(format!("the data of chunk {digest} does not match its digest")));
+        }
+        let mut leases = self.leases().await?;
+        self.disk.create_dir(&self.dir).await.map_err(|e| self.failed("write", e))?;
+        if self.disk.free_bytes(&self.dir).await.is_some_and(|free| free < RESERVE_BYTES) {
+            let reserve = RESERVE_BYTES >> 20;
+            let reason =
+                format!("the disk is nearly full (less than {reserve} MiB free); free some space and try again");
+            return Err(self.failed("write", reason));
+        }
+        self.disk.write_atomic(&self.dir.join(digest.hex()), data, 0o600).await.map_err(|e| self.failed("write", e))?;
+        leases.insert(digest.clone(), Instant::now() + lease);
+        Ok(())
+    }
+
+    /// Reads and verifies a chunk. A corrupt chunk is deleted, so that replication or the next push replaces it.
+    pub(crate) async fn get(&self, digest: &Digest) -> Result<Bytes, ImageError> {
+        if let Some(data) = self.read_verified(digest).await? {
+            return Ok(data);
+        }
+        let mut leases = self.leases().await?;
+        // Read again under the lock, because the chunk may have been written since the first read.
+        if let Some(data) = self.read_verified(digest).await? {
+            return Ok(data);
+        }
+        if leases.contains_key(digest) {
+            tracing::warn!(%digest, "a file of a pushed image is corrupt or missing; it will be copied from another manager");
+            self.delete(&mut leases, digest).await?;
+        }
+        Err(ImageError::Missing(digest.clone()))
+    }
+
+    /// Returns the digests that are not stored. If `lease` is set, it replaces the lease of the stored chunks.
+    pub(crate) async fn missing(&self, digests: &[Digest], lease: Option<Duration>) -> Result<Vec<Digest>, ImageError> {
+        let (mut leases, mut missing) = (self.leases().await?, Vec::new());
+        for digest in digests {
+            match (leases.get_mut(digest), lease) {
+                (None, _) => missing.push(digest.clone()),
+                (Some(end), Some(lease)) => *end = Instant::now() + lease,
+                (Some(_), None) => {}
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Returns the chunks whose lease had ended at `time`.
+    pub(crate) async fn expired(&self, time: Instant) -> Result<BTreeSet<Digest>, ImageError> {
+        Ok(self.leases().await?.iter().filter(|(_, end)| **end <= time).map(|(digest, _)| digest.clone()).collect())
+    }
+
+    /// Deletes a chunk, unless its lease has been extended beyond `time`.
+    pub(crate) async fn delete_expired(&self, digest: &Digest, time: Instant) -> Result<(), ImageError> {
+        let mut leases = self.leases().await?;
+        if leases.get(digest).is_some_and(|end| *end <= time) {
+            self.delete(&mut leases, digest).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_verified(&self, digest: &Digest) -> Result<Option<Bytes>, ImageError> {
+        let data = self.disk.read(&self.dir.join(digest.hex())).await.map_err(|e| self.failed("read", e))?;
+        Ok(data.filter(|data| digest_of(data) == *digest))
+    }
+
+    async fn delete(&self, leases: &mut Leases, digest: &Digest) -> Result<(), ImageError> {
+        leases.remove(digest);
+        self.disk.remove(&self.dir.join(digest.hex())).await.map_err(|e| self.failed("delete", e))
+    }
+
+    async fn leases(&self) -> Result<MutexGuard<'_, Leases>, ImageError> {
+        Ok(self.leases.get_or_try_init(|| self.scan()).await?.lock().await)
+    }
+
+    /// Lists the directory, and deletes the temporary files of interrupted writes.
+    async fn scan(&self) -> Result<Mutex<Leases>, ImageError> {
+        let mut leases = Leases::new();
+        for path in self.disk.list(&self.dir).await.map_err(|e| self.failed("list", e))? {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            if let Ok(digest) = format!("sha256:{name}").parse() {
+                leases.insert(digest, Instant::now() + STARTUP_LEASE);
+            } else if name.ends_with(".tmp") {
+                self.disk.remove(&path).await.map_err(|e| self.failed("delete", e))?;
+            }
+        }
+        Ok(Mutex::new(leases))
+    }
+
+    fn failed(&self, verb: &str, reason: impl std::fmt::Display) -> ImageError {
+        ImageError::Disk(format!("the manager failed to {verb} image data in {}: {reason}", self.dir.display()))
+    }
+}

@@ -1,0 +1,26 @@
+//! The error type for storing and transferring images.
+
+use model::Digest;
+
+/// A failure to store, read or transfer image data.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ImageError {
+    /// The manifest, the configuration or a chunk is malformed.
+    #[error("invalid image: {0}")]
+    Invalid(String),
+    /// This manager does not have the image or chunk.
+    #[error("the manager does not have the image data {0}")]
+    Missing(Digest),
+    /// This manager's disk failed or is nearly full.
+    #[error("{0}")]
+    Disk(String),
+    /// A request to a manager failed.
+    #[error("{0}")]
+    Peer(String),
+    /// No manager supplied the data. The text has each manager's error.
+    #[error("no manager could supply the image ({0}): start the managers that are down, or push the image again")]
+    Unavailable(String),
+    /// Too few managers stored the image. The text has each manager's error.
+    #[error("the image could not be copied to a majority of the managers ({0}): fix those managers and push again")]
+    NotReplicated(String),
+}

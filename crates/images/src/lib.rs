@@ -1,0 +1,25 @@
+//! Stores pushed images on the managers, and delivers them to nodes.
+//!
+//! **Owns** the data of pushed images. An image's configuration and layers are split into *chunks*, which are named by
+//! their digests, and a [`Manifest`] lists them. Every transfer moves one chunk at a time, so it needs little memory
+//! and can continue with another manager.
+//!
+//! **Must never** put image data into the Raft log, or use a chunk without verifying its digest.
+
+#![forbid(unsafe_code)]
+
+mod archive;
+mod chunk_store;
+mod error;
+mod manifest;
+mod peer;
+mod repository;
+#[cfg(test)]
+mod tests;
+
+pub use archive::write_archive;
+pub use error::ImageError;
+pub use manifest::{Blob, BlobHasher, CHUNK_BYTES, Compression, ImageConfig, Layer, Manifest, digest_of};
+pub use model::Digest;
+pub use peer::{Downloader, ImagePeer};
+pub use repository::{REPLICATION_TIMEOUT, Repository};

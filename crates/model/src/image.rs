@@ -1,0 +1,125 @@
+//! Images that were pushed to the swarm, and the keys by which image references are compared.
+
+use crate::text::checked_text;
+use crate::{ContainerSpec, Meta, Platform, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::str::FromStr;
+use std::sync::Arc;
+
+/// The prefix of a pushed image's name on a node's engine. The domain `.invalid` never resolves (RFC 6761), so no
+/// registry can supply an image with such a name.
+pub const PUSHED_IMAGE_PREFIX: &str = "swarmlite.invalid/";
+
+/// A SHA-256 digest in the form `sha256:HEX`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Digest(Arc<str>);
+checked_text!(Digest, 0);
+
+/// An error from parsing a digest.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid digest {0:?}: expected sha256: and 64 lowercase hexadecimal digits")]
+pub struct InvalidDigest(String);
+
+/// The record of an image that was pushed to the swarm. The managers store the image's data outside the Raft log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Image {
+    /// The digest of the image's configuration. It covers the content of all layers, however they are compressed.
+    pub id: Digest,
+    /// The version and timestamps.
+    pub meta: Meta,
+    /// The names that currently refer to this image, as returned by [`image_key`].
+    pub tags: BTreeSet<String>,
+    /// The digest of the manifest that lists the image's data.
+    pub manifest: Digest,
+    /// The platform that the image was built for.
+    pub platform: Platform,
+    /// The compressed size in bytes, including layers that other images share.
+    pub size: u64,
+    /// The time of the latest push.
+    pub pushed_at: Timestamp,
+}
+
+// === impl Digest ===
+
+impl Digest {
+    /// Returns the digest with its `sha256:` prefix.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the hexadecimal digits, which are safe to use as a file name.
+    pub fn hex(&self) -> &str {
+        self.0.trim_start_matches("sha256:")
+    }
+}
+
+impl FromStr for Digest {
+    type Err = InvalidDigest;
+
+    fn from_str(text: &str) -> Result<Digest, InvalidDigest> {
+        let hex = text.strip_prefix("sha256:").unwrap_or_default();
+        let is_valid = hex.len() == 64 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+        if is_valid { Ok(Digest(text.into())) } else { Err(InvalidDigest(text.chars().take(80).collect())) }
+    }
+}
+
+impl std::borrow::Borrow<str> for Digest {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
+// === impl ContainerSpec ===
+
+impl ContainerSpec {
+    /// If the container uses a pushed image, returns the image's ID and its name on a node's engine.
+    pub fn pushed_image(&self) -> Option<(Digest, String)> {
+        let (name, id) = self.image.split_once('@').filter(|_| self.is_image_pushed)?;
+        let id: Digest = id.parse().ok()?;
+        let short_name = name.rsplit('/').next()?.split(':').next()?;
+        let engine_name = format!("{PUSHED_IMAGE_PREFIX}{short_name}:{}", id.hex());
+        Some((id, engine_name))
+    }
+}
+
+/// Returns a key that is the same for all spellings of an image reference: the digest or image ID if the reference has
+/// one, and otherwise the name and tag in Docker's short form.
+pub fn image_key(reference: &str) -> String {
+    if let Some((_, digest)) = reference.split_once('@') {
+        return digest.to_owned();
+    }
+    if let Some((_, hex)) = reference.strip_prefix(PUSHED_IMAGE_PREFIX).and_then(|name| name.split_once(':')) {
+        return format!("sha256:{hex}");
+    }
+    if reference.len() == 64 && reference.bytes().all(|b| b.is_ascii_hexdigit()) {
+        return format!("sha256:{reference}");
+    }
+    let name = ["docker.io/", "index.docker.io/"].iter().find_map(|hub| reference.strip_prefix(hub));
+    let name = name.unwrap_or(reference);
+    let name = name.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(name);
+    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    if has_tag { name.to_owned() } else { format!("{name}:latest") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_an_image_have_one_key() {
+        let hex = "a".repeat(64);
+        let id = format!("sha256:{hex}");
+        for (reference, key) in [
+            ("nginx", "nginx:latest"),
+            ("docker.io/library/nginx:1", "nginx:1"),
+            ("index.docker.io/team/app", "team/app:latest"),
+            ("registry:5000/library/app", "registry:5000/library/app:latest"),
+            ("app:v1@sha256:12", "sha256:12"),
+            (hex.as_str(), id.as_str()),
+            (id.as_str(), id.as_str()),
+        ] {
+            assert_eq!(image_key(reference), key);
+        }
+    }
+}

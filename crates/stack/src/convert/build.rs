@@ -1,0 +1,96 @@
+//! Converts a service's `build` section to the arguments of `docker build`.
+
+use super::StackScope;
+use super::reader::{Field, Section};
+use crate::file_source::Variables;
+use crate::paths::{is_remote_context, join};
+
+/// Keys whose value, or each of whose values, is passed to a flag.
+const VALUE_FLAGS: &[(&str, &str)] = &[
+    ("cache_from", "--cache-from"),
+    ("cache_to", "--cache-to"),
+    ("network", "--network"),
+    ("shm_size", "--shm-size"),
+    ("ssh", "--ssh"),
+    ("target", "--target"),
+];
+/// Keys that are rejected, because ignoring them could produce a different image.
+const UNSUPPORTED_KEYS: &[&str] =
+    &["additional_contexts", "dockerfile_inline", "entitlements", "extra_hosts", "privileged", "secrets", "ulimits"];
+/// Keys that do not affect the deployed image, each with the reason.
+const IGNORED_KEYS: &[(&str, &str)] = &[
+    ("isolation", "it applies only to Windows"),
+    ("provenance", "the swarm does not store attestations"),
+    ("sbom", "the swarm does not store attestations"),
+    ("tags", "the image is named by the service's `image` key"),
+];
+
+/// Which services' `build` sections are used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BuildMode {
+    /// None, so every service needs an `image`.
+    Never,
+    /// Those of services without an `image`.
+    IfNoImage,
+    /// All.
+    Always,
+}
+
+/// The instructions for building a service's image.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ImageBuild {
+    /// The build context: an absolute path or a URL.
+    pub context: String,
+    /// The flags for `docker build`, each as one argument.
+    pub flags: Vec<String>,
+    /// The platform, or an empty string for that of the nodes.
+    pub platform: String,
+}
+
+/// Returns the name that Compose gives to the image of a service without an `image` key.
+pub(super) fn default_image_name(stack: &str, service: &str) -> String {
+    format!("{stack}-{service}").to_lowercase()
+}
+
+/// Converts `build`. `platform` is the value of the service's `platform` key.
+pub(super) fn build(scope: StackScope<'_>, field: &Field<'_>, platform: &str, variables: &Variables<'_>) -> ImageBuild {
+    let mut section = if field.scalar().is_some() { field.empty_section() } else { field.section() };
+    let context = field.scalar().unwrap_or_else(|| section.text_or("context", "."));
+    let is_remote = is_remote_context(&context);
+    let context = if is_remote { context } else { scope.directory.absolute(&context) };
+    let mut flags = flags(&mut section, variables);
+    let dockerfile = section.text("dockerfile");
+    if !dockerfile.is_empty() {
+        // Compose resolves the path against the context, but `docker build` does so only for a remote context.
+        flags.push(format!("--file={}", if is_remote { dockerfile } else { join(&context, &dockerfile) }));
+    }
+    let platform = match section.texts("platforms").as_slice() {
+        [only] if platform.is_empty() => only.clone(),
+        _ => platform.to_owned(),
+    };
+    for unsupported in UNSUPPORTED_KEYS.iter().filter_map(|key| section.take(key)) {
+        unsupported.error(
+            "is not supported by --build: set `image`, run `docker compose build` and `swarmlite image push`, and deploy without --build",
+        );
+    }
+    section.ignore(IGNORED_KEYS);
+    section.end();
+    ImageBuild { context, flags, platform }
+}
+
+fn flags(section: &mut Section<'_>, variables: &Variables<'_>) -> Vec<String> {
+    let mut flags = Vec::new();
+    for (name, value) in section.take("args").map(|args| args.pairs()).unwrap_or_default() {
+        // An argument without a value comes from the environment. If it is unset, the Dockerfile's default applies.
+        flags.extend(value.or_else(|| variables.get(&name)).map(|value| format!("--build-arg={name}={value}")));
+    }
+    flags.extend(section.labels("labels").iter().map(|(name, value)| format!("--label={name}={value}")));
+    for (key, flag) in VALUE_FLAGS {
+        flags
+            .extend(section.texts(key).iter().filter(|value| !value.is_empty()).map(|value| format!("{flag}={value}")));
+    }
+    for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
+        flags.extend(section.flag(key).then(|| flag.to_owned()));
+    }
+    flags
+}
