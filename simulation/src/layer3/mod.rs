@@ -11,6 +11,7 @@ mod faults;
 mod host;
 mod host_network;
 mod http;
+mod image_user;
 mod intruder;
 mod net;
 mod network_checker;

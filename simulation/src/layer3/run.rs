@@ -5,13 +5,14 @@ use super::clock::{EPOCH, set_elapsed};
 use super::faults::{FaultInjector, FaultKind, NORMAL_LATENCY};
 use super::host::SimHost;
 use super::http::{ApiResponse, send_request};
+use super::image_user::ImageUser;
 use super::intruder::Intruder;
 use super::network_user::NetworkUser;
 use super::operator::{Operator, OperatorPlan};
 use super::secret_user::SecretUser;
 use super::user::{Phase, RunState, User, bootstrap};
 use super::volume_checker::VolumeChecker;
-use super::volume_coverage::VolumeCoverage;
+use super::volume_coverage::{VolumeCoverage, VolumeEvent};
 use super::volume_user::VolumeUser;
 use crate::event;
 use crate::rng::SeededRand;
@@ -111,7 +112,7 @@ pub struct Summary {
     pub leader_changes: u64,
     /// The number of faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// What happened to the database's volumes.
+    /// What happened to the database's volumes and to pushed images.
     pub volumes: VolumeCoverage,
 }
 
@@ -297,6 +298,7 @@ struct SimRun {
     injector: FaultInjector,
     checker: Checker,
     volumes: VolumeChecker,
+    images: Arc<ImageUser>,
     phase_started: Duration,
     settled_since: Option<Duration>,
     last_full_check: Duration,
@@ -324,13 +326,15 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
         .build();
     let mut run = SimRun::new(seed, options, &mut sim);
     let outcome = run.drive(&mut sim);
+    let mut coverage = run.volumes.coverage().clone();
+    (0..run.images.checked_pushes()).for_each(|_| coverage.count(VolumeEvent::ImagePush, true));
     let summary = Summary {
         fingerprint: trace::fingerprint(),
         elapsed: sim.elapsed(),
         operations: run.run_state.lock().history.len(),
         leader_changes: run.checker.leader_changes(),
         faults: run.injector.counts().iter().map(|(k, n)| (*k, *n)).collect(),
-        volumes: run.volumes.coverage().clone(),
+        volumes: coverage,
     };
     outcome.map(|()| summary)
 }
@@ -394,6 +398,13 @@ impl SimRun {
             run_state: run_state.clone(),
         };
         sim.client("fitter", network_user.run());
+        let images = Arc::new(ImageUser {
+            rand: SeededRand::new(seed, "pusher"),
+            managers: hosts[..scenario.managers].to_vec(),
+            run_state: run_state.clone(),
+            pushes: Mutex::default(),
+        });
+        sim.client("pusher", images.clone().run());
         let intruder_violations: Arc<Mutex<Vec<Violation>>> = Arc::default();
         let intruder = Intruder {
             rand: SeededRand::new(seed, "intruder"),
@@ -421,6 +432,7 @@ impl SimRun {
         let checker = Checker::new(hosts.clone());
         SimRun {
             volumes: VolumeChecker::new(hosts.clone(), backups),
+            images,
             hosts,
             scenario,
             run_state,
@@ -515,7 +527,9 @@ impl SimRun {
         if now.as_millis().is_multiple_of(WRITE_INTERVAL_MS) {
             found.extend(self.volumes.step(&self.checker.state(), self.checker.leader_changes()));
         }
-        if now >= self.last_full_check + FULL_CHECK_INTERVAL {
+        let is_full = now >= self.last_full_check + FULL_CHECK_INTERVAL;
+        found.extend(self.images.check(&self.checker.state(), is_full));
+        if is_full {
             self.last_full_check = now;
             found.extend(self.checker.check_full());
             debug_assert_eq!(self.hosts.len(), self.scenario.host_count());

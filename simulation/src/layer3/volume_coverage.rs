@@ -1,5 +1,5 @@
-//! Counts what happened to the database's volumes, because a range of seeds proves nothing about an event that never
-//! occurred (M4 in `docs/internals/specification.md`).
+//! Counts what happened to the database's volumes and to pushed images, because a range of seeds proves nothing about
+//! an event that never occurred (M4 in `docs/internals/specification.md`).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,11 +25,14 @@ pub enum VolumeEvent {
     WriteOnLostNode,
     /// Stale copies were deleted.
     Removal,
+    /// An image push was acknowledged, and its copies were checked (S44).
+    ImagePush,
 }
 
 /// The events that must occur, each with a minimum number of seeds. A range with at least that many seeds fails if the
 /// event never occurs. The numbers are high enough that a range does not miss an event by chance.
-const REQUIRED: [(VolumeEvent, u64); 9] = [
+const REQUIRED: [(VolumeEvent, u64); 10] = [
+    (VolumeEvent::ImagePush, 12),
     (VolumeEvent::Move, 12),
     (VolumeEvent::AbortedMove, 12),
     (VolumeEvent::DrainMove, 50),
@@ -93,6 +96,6 @@ mod tests {
         total.add_printed(&format!("seed 1: passed\n{run}\n{run}\n"));
         assert_eq!(total.to_string(), "volume events: Move=2");
         assert_eq!(total.missing(11), []);
-        assert_eq!(total.missing(12), [VolumeEvent::AbortedMove]);
+        assert_eq!(total.missing(12), [VolumeEvent::ImagePush, VolumeEvent::AbortedMove]);
     }
 }
