@@ -25,6 +25,8 @@ pub struct ClusterOptions {
     pub workers: usize,
     /// Whether each node gets an isolated host with its own engine, so that container traffic crosses between hosts.
     pub private_engines: bool,
+    /// Additional `dockerd` arguments for the private engines, by node index.
+    pub engine_args: Vec<Vec<String>>,
     /// How the nodes are connected.
     pub network: NetworkKind,
     /// A node index and a size in bytes. That node's data directory is placed on a file system of this size.
@@ -58,6 +60,7 @@ impl Default for ClusterOptions {
             managers: 3,
             workers: 2,
             private_engines: false,
+            engine_args: Vec::new(),
             network: NetworkKind::Namespaces,
             small_disk: None,
             embedded: false,
@@ -93,8 +96,12 @@ impl Cluster {
             mount_small_disk(&cluster.nodes[index], bytes)?;
         }
         if cluster.options.private_engines {
-            let mut engines: Vec<_> =
-                (0..count).map(|host| PrivateEngine::new(host, cluster.dir().join(format!("e{}", host + 1)))).collect();
+            let mut engines: Vec<_> = (0..count)
+                .map(|host| {
+                    let args = cluster.options.engine_args.get(host).map(Vec::as_slice).unwrap_or_default();
+                    PrivateEngine::new(host, cluster.dir().join(format!("e{}", host + 1))).with_args(args)
+                })
+                .collect();
             futures::future::try_join_all(engines.iter_mut().map(|private_engine| private_engine.up(&cluster.network)))
                 .await?;
             cluster.private_engines = engines;

@@ -18,6 +18,7 @@ pub mod external_client;
 pub mod history;
 pub mod http;
 pub mod image;
+pub mod laptop;
 pub mod network;
 pub mod node;
 pub mod postgres;

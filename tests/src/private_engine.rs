@@ -47,7 +47,7 @@ impl PrivateEngine {
     }
 
     /// Adds arguments for `dockerd`.
-    pub fn with_args(mut self, args: &[&str]) -> Self {
+    pub fn with_args(mut self, args: &[impl ToString]) -> Self {
         self.args.extend(args.iter().map(ToString::to_string));
         self
     }

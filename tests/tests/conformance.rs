@@ -14,6 +14,8 @@ mod docker_socket;
 mod exec;
 #[path = "conformance/fields.rs"]
 mod fields;
+#[path = "conformance/images.rs"]
+mod images;
 #[path = "conformance/networks.rs"]
 mod networks;
 #[path = "conformance/orchestration.rs"]

@@ -19,13 +19,14 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     16 a stack of 50 services                17 HTTPS compared with Traefik and nginx
                     18 volume moves compared with rsync      19 downtime of a database that moves
                     20 memory during volume moves            21 service ls over SSH
+                    22 a changed image until it runs         23 first delivery of an image
 --quick            run fewer rounds
 --no-swarm         measure only Swarmlite
 --no-lite          measure only Docker Swarm
 --format FORMAT    `table` (default) or `json`
 --binary PATH      measure this binary instead of building one
 
-Docker Swarm, and rows 3 to 5, 12, 13, 15, 16 and 18 to 21, require root: they start temporary engines in
+Docker Swarm, and rows 3 to 5, 12, 13, 15, 16 and 18 to 23, require root: they start temporary engines in
 network namespaces. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
 

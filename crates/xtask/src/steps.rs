@@ -94,6 +94,10 @@ const ENGINE_TEST_MODULES: [&str; 6] =
 const FIELDS_TEST: &str = "every_field";
 /// The conformance tests of overlay networks. They start their own engines.
 const OVERLAY_TESTS: &str = "overlay";
+/// The conformance test of pushed images. It starts its own engines.
+const IMAGES_TEST: &str = "built_images";
+/// The variable that makes [`IMAGES_TEST`] mix the containerd and classic image stores.
+const ENV_MIXED_STORES: &str = "SWARMLITE_TEST_MIXED_IMAGE_STORES";
 
 fn fmt(context: Context) -> StepResult {
     // `-l` lists the files instead of printing a diff.
@@ -169,6 +173,7 @@ fn power_cut(context: Context) -> StepResult {
 fn newer_engine(context: Context) -> StepResult {
     let built = context.resources.full_build()?;
     let (mut fields, mut overlay) = (context.test_command("conformance")?, context.test_command("conformance")?);
+    let mut images = context.test_command("conformance")?;
     let install_root =
         newer_engine::ensure_unpacked().map_err(|reason| Outcome::skipped(format!("newer-engine: {reason}")))?;
     docker::ensure_installed().and_then(|()| docker::ensure_busybox()).map_err(Outcome::failed)?;
@@ -187,7 +192,8 @@ fn newer_engine(context: Context) -> StepResult {
         sum = sum.and(Outcome::failed(format!("no test matches `{module}`; update ENGINE_TEST_MODULES")));
     }
     overlay.env("PATH", docker::path_with(&install_root));
-    for (command, filter) in [(&mut fields, FIELDS_TEST), (&mut overlay, OVERLAY_TESTS)] {
+    images.env("PATH", docker::path_with(&install_root)).env(ENV_MIXED_STORES, "1");
+    for (command, filter) in [(&mut fields, FIELDS_TEST), (&mut overlay, OVERLAY_TESTS), (&mut images, IMAGES_TEST)] {
         end_to_end::set_test_env(command.args(["--test-threads=1", "--nocapture", filter]), Some(&engine.host), false);
         sum = sum.and(context.logging_to(&format!("newer-engine-{filter}")).tests(command));
     }

@@ -1,16 +1,34 @@
-//! Takes two fresh machines to a swarm with `node add`, and upgrades it with `node upgrade`, over a real `sshd`.
+//! Takes two fresh machines to a swarm with `node add`, deploys an application with `stack deploy --build`, and
+//! upgrades the swarm with `node upgrade`, all over a real `sshd`.
 //!
-//! The commands run on the first machine, as a user who has an SSH key and no other privileges.
+//! The commands run on the first machine, as a user who has an SSH key and no other privileges. For the build,
+//! that user also gets access to the machine's Docker Engine.
 
 use super::{DebianHost, Outcome, clean_system, packages, run};
 use std::fs;
 use std::process::Command;
 use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::laptop::busybox;
 
 const ONE: &str = "10.98.78.1";
 const TWO: &str = "10.98.78.2";
 /// A command that prints the daemon's PID and the node ID, to detect a daemon restart or a repeated join.
 const IDENTITY: &str = "systemctl show --property MainPID swarmlite; swarmlite info --format '{{.Swarm.NodeID}}'";
+const DOCKERFILE: &str = r#"FROM scratch
+COPY busybox /busybox
+COPY index.html /www/
+CMD ["/busybox", "httpd", "-f", "-h", "/www"]
+"#;
+/// The task runs on the worker, whose engine can get the image only from the swarm.
+const STACK: &str = "services:
+  web:
+    build: .
+    stop_signal: SIGKILL
+    deploy:
+      labels: {swarmlite.route: shop.test=80}
+      placement: {constraints: [node.role==worker]}
+";
+const PAGE: &str = "built on the laptop";
 
 /// Connects the machines, and creates the user `laptop` on the first. That user can log in to both as `root`, as
 /// `admin` (with sudo) and as `guest` (without), but not as `stranger`.
@@ -39,6 +57,29 @@ fn prepare(one: &DebianHost, two: &DebianHost) -> Outcome<()> {
     Ok(())
 }
 
+/// Starts `node add`, and kills its process group while the second machine installs Docker Engine.
+fn interrupt(one: &DebianHost, two: &DebianHost, add: &str) -> Outcome<()> {
+    let group = one.sh(&format!("cd /opt; setsid unshare --mount sh laptop {add} >interrupted.log 2>&1 & echo $!"))?;
+    let installing = two.until("the engine is unpacked", "command -v dockerd");
+    let log = one.sh("cat /opt/interrupted.log")?;
+    installing.map_err(|error| format!("{error}\n{log}"))?;
+    one.sh(&format!("kill -KILL -{}", group.trim()))?;
+    assert!(!two.root.join("var/lib/swarmlite/node.json").exists(), "the machine should not have joined yet:\n{log}");
+    Ok(())
+}
+
+/// Writes the application to `/opt/shop`, and lets the user `laptop` build images.
+fn prepare_application(one: &DebianHost) -> Outcome<()> {
+    let project = one.root.join("opt/shop");
+    fs::create_dir(&project)?;
+    fs::copy(busybox()?, project.join("busybox"))?;
+    for (name, text) in [("Dockerfile", DOCKERFILE), ("compose.yaml", STACK), ("index.html", PAGE)] {
+        fs::write(project.join(name), text)?;
+    }
+    one.sh("touch /opt/docker.sock; mount --bind /run/docker.sock /opt/docker.sock")?;
+    one.sh("usermod --append --groups docker laptop").map(drop)
+}
+
 #[test]
 #[ignore = "requires root"]
 fn node_add_creates_a_swarm_and_node_upgrade_upgrades_it() -> Outcome<()> {
@@ -51,8 +92,8 @@ fn node_add_creates_a_swarm_and_node_upgrade_upgrades_it() -> Outcome<()> {
     fs::copy(second, one.root.join("opt/second_amd64.deb"))?;
     // The extra byte makes a second binary with another checksum.
     one.sh("cd /opt; dpkg-deb --extract first_amd64.deb cli; cp cli/usr/bin/swarmlite newer; echo >>newer")?;
-    // Empty directories hide the machine's own daemon from the CLI.
-    let laptop = "mount -t tmpfs none /run && mount -t tmpfs none /var/lib && \
+    // Empty directories hide the machine's own daemon from the CLI. `prepare_application` creates the link's target.
+    let laptop = "mount -t tmpfs none /run && mount -t tmpfs none /var/lib && ln -s /opt/docker.sock /run && \
                   exec runuser -u laptop -- /opt/cli/usr/bin/swarmlite \"$@\"";
     fs::write(one.root.join("opt/laptop"), laptop)?;
     let cli = |arguments: &str, code: u8| -> Outcome<String> {
@@ -80,6 +121,8 @@ fn node_add_creates_a_swarm_and_node_upgrade_upgrades_it() -> Outcome<()> {
     log_step("node add: the first machine gets the binary and creates the swarm, and the second gets the package");
     expect("node add admin@one", 0, "There is no other node to test.")?;
     let add = "node add --package first_amd64.deb admin@one root@two";
+    log_step("node add: an interrupted command completes when it is repeated");
+    interrupt(&one, &two, add)?;
     expect(add, 0, "All nodes can reach each other.")?;
     let nodes = "node ls --format '{{.Hostname}} {{.Status}} {{.ManagerStatus}}'";
     expect(nodes, 0, "slone Ready Leader\nsltwo Ready \n")?;
@@ -100,6 +143,13 @@ fn node_add_creates_a_swarm_and_node_upgrade_upgrades_it() -> Outcome<()> {
     one.sh("mv ~admin/.ssh ~admin/ssh")?;
     expect("node add root@two", 1, "--new-swarm")?;
     one.sh("mv ~admin/ssh ~admin/.ssh")?;
+
+    log_step("stack deploy --build: the application responds through its route");
+    prepare_application(&one)?;
+    cli("swarm update --route-nodes managers", 0)?;
+    expect("stack deploy --build --wait --timeout 2m -c shop/compose.yaml shop", 0, "Pushed shop-web")?;
+    let request = format!("timeout 5 /opt/shop/busybox wget -q -O - --header 'Host: shop.test' http://{ONE}/");
+    assert_eq!(one.until("the route responds", &request)?, PAGE);
 
     log_step("node upgrade: the manager and then the worker restart, and repeating it changes nothing");
     expect("node upgrade --package newer", 1, "installed from a Debian package")?;

@@ -159,6 +159,13 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(21, "ssh-list", "`service ls` over SSH", Unit::Seconds, Target::None),
     line(21, "ssh-login", "`ssh host true`", Unit::Seconds, Target::None),
     at_most(21, "ssh-ratio", "`service ls` over SSH ÷ `ssh host true`", Unit::Times, 1.2),
+    line(22, "image-change", "one line of a 200 MB image: `image push` → 3 nodes run it", Unit::Seconds, Target::None),
+    line(22, "image-change-registry", "the same change through a local registry", Unit::Seconds, Target::None),
+    at_most(22, "image-change-ratio", "time for the change: pushed image ÷ registry", Unit::Times, 1.0),
+    at_most(22, "image-change-bytes", "bytes sent ÷ compressed changed layer of 1 MB", Unit::Times, 1.1),
+    line(23, "image-first", "first delivery of a pushed 200 MB image to 5 nodes", Unit::Seconds, Target::None),
+    line(23, "image-first-registry", "the same delivery from a local registry", Unit::Seconds, Target::None),
+    at_most(23, "image-first-ratio", "first delivery: pushed image ÷ registry", Unit::Times, 1.2),
 ];
 
 // === impl Unit ===
@@ -234,7 +241,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=21).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=23).collect::<Vec<_>>());
     }
 
     #[test]

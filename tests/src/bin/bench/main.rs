@@ -15,6 +15,7 @@ mod external;
 mod failover;
 mod hosts;
 mod idle;
+mod images;
 mod lines;
 mod lite;
 mod networks;
@@ -123,6 +124,7 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     if plan.lite {
         volumes::measure(plan, table).await;
+        images::measure(plan, table).await;
     }
     if plan.lite && plan.rows.contains(&ssh::ROW) {
         ssh::measure(table).await;
