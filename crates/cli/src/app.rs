@@ -221,7 +221,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         (Host::Tls { .. }, Some(files)) => Some(Tls::load(files, &*env.disk).await?),
         _ => None,
     };
-    let client = Client::new(host, tls, env.net, tasks.clone()).with_fallbacks(endpoint.fallbacks);
+    let client = Client::new(host, tls, env.net, tasks.clone()).with_fallbacks(endpoint.fallbacks, endpoint.swarm_id);
     let ctx = Context { client, clock: env.clock, disk: env.disk, registry_timeouts: Default::default() };
     let result = client_command(&ctx, command).await;
     tasks.stop();

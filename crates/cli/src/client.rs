@@ -215,13 +215,13 @@ impl Client {
     /// Creates a client for the daemon at `host`. `tls` is used if the host requires it. Stopping `tasks` closes the
     /// connections.
     pub(crate) fn new(host: Host, tls: Option<Tls>, net: Arc<dyn Net>, tasks: Tasks) -> Client {
-        Client { host, tunnel: None, tls, net, tasks }.with_fallbacks(Vec::new())
+        Client { host, tunnel: None, tls, net, tasks }.with_fallbacks(Vec::new(), None)
     }
 
-    /// Sets the managers to try in order if an SSH host is unavailable.
-    pub(crate) fn with_fallbacks(mut self, fallbacks: Vec<Destination>) -> Client {
+    /// Sets the managers to try in order if an SSH host is unavailable, and the swarm that they must belong to.
+    pub(crate) fn with_fallbacks(mut self, fallbacks: Vec<Destination>, swarm_id: Option<String>) -> Client {
         if let Host::Ssh(first) = &self.host {
-            self.tunnel = Some(Arc::new(Tunnel::new((**first).clone(), fallbacks, self.tasks.clone())));
+            self.tunnel = Some(Arc::new(Tunnel::new((**first).clone(), fallbacks, swarm_id, self.tasks.clone())));
         }
         self
     }

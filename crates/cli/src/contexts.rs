@@ -18,6 +18,8 @@ use std::sync::Arc;
 const DEFAULT_CONTEXT: &str = "default";
 /// The field of the metadata that lists the `ssh://` URLs of the managers.
 const MANAGERS_FIELD: &str = "SwarmliteManagers";
+/// The field of the metadata with the ID of the swarm.
+const SWARM_ID_FIELD: &str = "SwarmliteSwarmID";
 
 /// The daemon that a command talks to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,6 +28,8 @@ pub(crate) struct Endpoint {
     pub(crate) host: String,
     /// The managers to try in order if `host` is unavailable.
     pub(crate) fallbacks: Vec<Destination>,
+    /// The ID of the swarm. It is checked, because a former manager may have joined another swarm.
+    pub(crate) swarm_id: Option<String>,
     /// The directory with the context's TLS files, if it has any.
     pub(crate) tls_directory: Option<PathBuf>,
 }
@@ -38,8 +42,8 @@ pub(crate) struct Store {
 }
 
 /// Creates a context for `managers`, or replaces the managers of a context that this function created.
-pub(crate) async fn save(name: &str, managers: &[Destination]) -> Result<(), CliError> {
-    Store::of_user().save(name, managers).await
+pub(crate) async fn save(name: &str, swarm_id: &str, managers: &[Destination]) -> Result<(), CliError> {
+    Store::of_user().save(name, swarm_id, managers).await
 }
 
 // === impl Endpoint ===
@@ -75,15 +79,16 @@ impl Store {
         let urls = context["Metadata"][MANAGERS_FIELD].as_array().into_iter().flatten();
         let managers: Result<Vec<Destination>, _> = urls.map(|url| url.as_str().unwrap_or_default().parse()).collect();
         let mut fallbacks = managers.map_err(|error| cannot_read(&path, error))?;
+        let mut swarm_id = context["Metadata"][SWARM_ID_FIELD].as_str().map(str::to_owned);
         // Discard the fallback managers if the context's address is not among them. `docker context update` has then
         // changed the address, so the managers may belong to a different swarm.
         match fallbacks.iter().position(|manager| host.parse::<Destination>().as_ref() == Ok(manager)) {
             Some(index) => drop(fallbacks.remove(index)),
-            None => fallbacks.clear(),
+            None => (fallbacks, swarm_id) = (Vec::new(), None),
         }
         let tls = self.directory("tls", name)?.join("docker");
         let has_tls = !self.disk.list(&tls).await.map_err(|error| cannot_read(&tls, error))?.is_empty();
-        Ok(Endpoint { host: host.to_owned(), fallbacks, tls_directory: has_tls.then_some(tls) })
+        Ok(Endpoint { host: host.to_owned(), fallbacks, swarm_id, tls_directory: has_tls.then_some(tls) })
     }
 
     /// Returns the sorted names of the contexts that [`save`] created. It skips those that cannot be read.
@@ -101,7 +106,7 @@ impl Store {
         names
     }
 
-    async fn save(&self, name: &str, managers: &[Destination]) -> Result<(), CliError> {
+    async fn save(&self, name: &str, swarm_id: &str, managers: &[Destination]) -> Result<(), CliError> {
         let failed = |reason: &str| CliError::text(format!("cannot save context {name:?}: {reason}"));
         if !is_valid_name(name) {
             return Err(failed(
@@ -117,6 +122,7 @@ impl Store {
             Some(_) => return Err(failed("another program created a context with this name; choose a different name")),
         };
         metadata[MANAGERS_FIELD] = json!(urls);
+        metadata[SWARM_ID_FIELD] = json!(swarm_id);
         let endpoints = json!({"docker": {"Host": host, "SkipTLSVerify": false}});
         let context = json!({"Name": name, "Metadata": metadata, "Endpoints": endpoints});
         let written = self.disk.write_atomic(&path, context.to_string().into(), 0o644).await;
@@ -157,10 +163,13 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let store = Store { root: Some(root.path().into()), disk: seams::real::env().disk };
         let managers: [Destination; 2] = ["root@one".parse().unwrap(), "two:2222".parse().unwrap()];
-        store.save("prod", &managers[1..]).await.unwrap();
-        store.save("prod", &managers).await.unwrap();
-        let expected =
-            Endpoint { fallbacks: managers[1..].to_vec(), ..Endpoint::at("ssh://root@one/run/swarmlite.sock") };
+        store.save("prod", "id", &managers[1..]).await.unwrap();
+        store.save("prod", "id", &managers).await.unwrap();
+        let expected = Endpoint {
+            fallbacks: managers[1..].to_vec(),
+            swarm_id: Some("id".into()),
+            ..Endpoint::at("ssh://root@one/run/swarmlite.sock")
+        };
         assert_eq!(store.endpoint("prod").await.unwrap(), expected);
 
         let write = async |name: &str, metadata: Value| {
@@ -170,7 +179,7 @@ mod tests {
         };
         write("other", json!({})).await;
         for name in ["other", "default", "x", "../x"] {
-            assert!(store.save(name, &managers).await.is_err(), "{name}");
+            assert!(store.save(name, "id", &managers).await.is_err(), "{name}");
         }
         assert_eq!(store.endpoint("other").await.unwrap(), Endpoint::at("ssh://three"));
         assert_eq!(store.saved_names().await, ["prod"]);

@@ -73,15 +73,19 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     run(&server, &format!("docker context create prod --docker host={good}"), 0)?;
     check_contains(&run(&server, "swarmlite --context prod node ls", 0)?, "Leader")?;
 
-    let write_context = |managers: &[&String]| {
+    let write_context = |managers: &[&String], swarm_id: &str| {
         let endpoints = json!({"docker": {"Host": managers[0], "SkipTLSVerify": false}});
-        let context = json!({"Name": "prod", "Metadata": {"SwarmliteManagers": managers}, "Endpoints": endpoints});
+        let metadata = json!({"SwarmliteManagers": managers, "SwarmliteSwarmID": swarm_id});
+        let context = json!({"Name": "prod", "Metadata": metadata, "Endpoints": endpoints});
         let path = server.home().join(format!(".docker/contexts/meta/{PROD_HASH}/meta.json"));
         fs::write(path, context.to_string()).unwrap();
     };
-    write_context(&[&good, &url("down", 0)]);
+    let swarm_id = run(&server, "swarmlite --context prod info --format {{.Swarm.Cluster.ID}}", 0)?;
+    write_context(&[&good], "other");
+    check_contains(&run(&server, "swarmlite --context prod node ls", 1)?, "manages a different swarm")?;
+    write_context(&[&good, &url("down", 0)], swarm_id.trim());
     check_contains(&run(&server, "docker --context prod node ls", 0)?, "Leader")?;
-    write_context(&[&url("down", 0), &url("good", 1), &good]);
+    write_context(&[&url("down", 0), &url("good", 1), &good], swarm_id.trim());
     let listed = run(&server, "swarmlite --context prod node ls", 0)?;
     for expected in ["the host is unreachable", "not an active manager", "Leader"] {
         check_contains(&listed, expected)?;

@@ -30,6 +30,9 @@ pub(crate) struct DialStdioArgs {
     /// Fail unless the daemon responds promptly and is a manager
     #[arg(long)]
     require_manager: bool,
+    /// Fail if the daemon manages a swarm with another ID
+    #[arg(long, value_name = "ID")]
+    swarm_id: Option<String>,
 }
 
 /// Relays the connections that arrive on standard input to the daemon, until the input ends.
@@ -49,6 +52,16 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
             Ok(Ok(status)) if status == "active/manager" => {}
             Ok(Ok(_)) => return fail(EXIT_UNAVAILABLE, "it is not an active manager"),
             _ => return fail(EXIT_UNAVAILABLE, "its Swarmlite daemon does not respond"),
+        }
+    }
+    if let Some(expected) = &args.swarm_id {
+        match ctx.client.get::<docker_api::ClusterInfo>("/swarm", &[("stale", "1".to_owned())]).await {
+            Ok(swarm) if swarm.id != *expected => {
+                return fail(EXIT_UNAVAILABLE, "it now manages a different swarm than the one in the context");
+            }
+            // A node that is locked or outside a swarm must stay reachable for `swarm unlock` and `init`.
+            Ok(_) | Err(ClientError::Daemon { status: 503, .. }) => {}
+            Err(error) => return fail(EXIT_UNAVAILABLE, &error.to_string()),
         }
     }
     ctx.out(READY_LINE)?;

@@ -22,6 +22,8 @@ const EXIT_NOT_FOUND: i32 = 127;
 pub(crate) struct Tunnel {
     first: Destination,
     fallbacks: Vec<Destination>,
+    /// If set, a manager of any other swarm counts as unavailable.
+    swarm_id: Option<String>,
     tasks: Tasks,
     /// `None` before the first use. If the first login fails, its error is kept and returned for all later requests, so
     /// that a refused login is not repeated.
@@ -37,8 +39,13 @@ type Link = SendRequest<Bytes>;
 
 impl Tunnel {
     /// Creates a tunnel that is not open yet. Stopping `tasks` closes it.
-    pub(crate) fn new(first: Destination, fallbacks: Vec<Destination>, tasks: Tasks) -> Tunnel {
-        Tunnel { current: first.clone().into(), first, fallbacks, tasks, state: Mutex::new(None) }
+    pub(crate) fn new(
+        first: Destination,
+        fallbacks: Vec<Destination>,
+        swarm_id: Option<String>,
+        tasks: Tasks,
+    ) -> Tunnel {
+        Tunnel { current: first.clone().into(), first, fallbacks, swarm_id, tasks, state: Mutex::new(None) }
     }
 
     /// Returns the destination that was reached last, or the first one.
@@ -88,6 +95,7 @@ impl Tunnel {
             (format!("ConnectTimeout={}", timeout.as_secs()), format!("unix://{}", destination.socket()));
         let mut words = vec!["swarmlite", "-H", &host, "dial-stdio"];
         words.extend(has_fallback.then_some("--require-manager"));
+        words.extend(self.swarm_id.iter().flat_map(|id| ["--swarm-id", id]));
         // This process is killed when the command ends, so other sessions must not share its connection.
         let mut process = SshProcess::spawn(destination, &[&timeout, "ControlMaster=no"], &words)?;
         let mut ready = process.wait_ready().await;

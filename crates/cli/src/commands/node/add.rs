@@ -232,10 +232,10 @@ async fn apply(ctx: &Context, jobs: &[Job<'_>], target: &Target, name: &str, tas
             first.machine.swarmlite("create the swarm", &["init", first.address_flag().as_str()], "").await?;
         }
         let destination = &first.machine.destination;
-        add_to_context(name, destination).await?;
-        ctx.line(format!("Saved the swarm as context {name}."))?;
         // This logs in again, because the user's new group applies only to new logins.
         client = Client::new(Host::Ssh(Box::new(destination.clone())), None, seams::real::env().net, tasks.clone());
+        add_to_context(&client, name, destination).await?;
+        ctx.line(format!("Saved the swarm as context {name}."))?;
     }
     let (clock, disk) = (ctx.clock.clone(), ctx.disk.clone());
     let ctx = &Context { client, clock, disk, registry_timeouts: parking_lot::Mutex::default() };
@@ -249,7 +249,7 @@ async fn apply(ctx: &Context, jobs: &[Job<'_>], target: &Target, name: &str, tas
     for job in jobs.iter().filter(|job| job.is_manager) {
         job.enter_swarm(ctx).await?;
         for name in &names {
-            add_to_context(name, &job.machine.destination).await?;
+            add_to_context(&ctx.client, name, &job.machine.destination).await?;
         }
     }
     run_all(MAX_PARALLEL, jobs.iter().filter(|job| !job.is_manager).map(|job| job.enter_swarm(ctx))).await?;
@@ -257,13 +257,13 @@ async fn apply(ctx: &Context, jobs: &[Job<'_>], target: &Target, name: &str, tas
     check::run(ctx, check::CheckArgs::default()).await
 }
 
-async fn add_to_context(name: &str, manager: &Destination) -> Result<(), CliError> {
+async fn add_to_context(client: &Client, name: &str, manager: &Destination) -> Result<(), CliError> {
     let mut managers = managers_of(name).await.unwrap_or_default();
-    if managers.contains(manager) {
-        return Ok(());
+    if !managers.contains(manager) {
+        managers.push(manager.clone());
     }
-    managers.push(manager.clone());
-    contexts::save(name, &managers).await
+    let swarm: docker_api::ClusterInfo = client.get("/swarm", &[]).await?;
+    contexts::save(name, &swarm.id, &managers).await
 }
 
 // === impl Job ===
