@@ -154,7 +154,9 @@ impl Error {
                  backup secret"
             ),
             Cause::LocalDiskFull => format!("the node's disk is full ({detail}); free some space and try again"),
-            Cause::RepositoryFull => format!("{at} is full ({detail}); add space, or keep fewer backups"),
+            Cause::RepositoryFull => {
+                format!("{at} is full ({detail}); add space, or delete backups with `restic forget --prune`")
+            }
             Cause::NotWritable => format!("cannot access {at} ({detail}); check its permissions and mount options"),
             Cause::Locked => format!(
                 "{at} is locked by another restic process ({detail}); wait for it to finish, or run `restic unlock \
