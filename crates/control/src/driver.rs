@@ -18,8 +18,8 @@ const SERVICES_PER_BATCH: usize = 64;
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(2) };
 /// The longest sleep. Wall-clock deadlines are then checked again, in case the clock was changed.
 const MAX_SLEEP: Duration = Duration::from_secs(30);
-/// The minimum delay before a service's timer fires after a pass that changed nothing, even if the service requested an
-/// earlier wake-up. Passes triggered by state changes are not delayed.
+/// The minimum delay of a service's timer after a reconcile pass that changed nothing. An earlier deadline is
+/// postponed. Passes triggered by state changes are not delayed.
 const MIN_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The driver pauses after a pass that took at least this long and found nothing to do.
 const SLOW_PASS: Duration = Duration::from_millis(20);

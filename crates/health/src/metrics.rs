@@ -130,7 +130,7 @@ impl VolumeMetrics {
         text.single("swarmlite_volume_stale_copies", "gauge", help, self.stale_copies);
         let help = "Volume operations in progress.";
         text.family("swarmlite_volume_operations", "gauge", help, labeled("kind", &self.operations));
-        let help = "1 for the current health of the backups of the swarm's state.";
+        let help = "Health of swarm state backups: 1 for the `health` value that applies, 0 for the others.";
         text.family("swarmlite_state_backup", "gauge", help, labeled("health", &self.state_backup_health));
         if let Some(time) = self.state_backup_time {
             let help = "Time of the last successful backup of the swarm's state.";

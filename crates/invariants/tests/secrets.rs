@@ -1,4 +1,8 @@
-//! Tests that violations of S12, S22 and S23 involving secrets and configs are detected.
+//! Tests that the checker detects violations of these invariants in `docs/internals/specification.md`:
+//!
+//! - S12: a task's identity never changes.
+//! - S22: secret and config data is kept only where and while it is in use.
+//! - S23: the secrets and configs that a service references exist, with their data.
 
 use model::*;
 use std::sync::Arc;

@@ -98,8 +98,8 @@ fn old_snapshots_still_restore() {
     }
 }
 
-/// Managers of earlier releases must read the data that this release writes. The fields of these kinds have never
-/// changed.
+/// Managers of earlier releases must read the data that this release writes. The fields of secrets and configs
+/// have never changed, so their encoding must match the golden files byte for byte.
 // Promise: store-old
 #[test]
 fn secret_and_config_encoding_is_unchanged() {

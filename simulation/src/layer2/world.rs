@@ -86,7 +86,7 @@ impl World {
             World {
                 bug,
                 started,
-                // Add a day, so that subtracting from this instant cannot depend on the host's uptime.
+                // Add a day, so that subtracting a duration cannot underflow on a host that has just booted.
                 base: tokio::time::Instant::now() + Duration::from_secs(86_400),
                 net: SimNet::new(rand("net"), scenario.conditions),
                 managers: (0..scenario.managers).map(manager).collect(),

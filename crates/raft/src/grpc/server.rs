@@ -83,7 +83,7 @@ impl RaftService {
             }
             if total > limit {
                 return Err(Status::resource_exhausted(format!(
-                    "a snapshot of {total} bytes is larger than {limit}: raise the limit on this manager"
+                    "a snapshot of {total} bytes exceeds this manager's built-in limit of {limit} bytes"
                 )));
             }
             if chunk.offset != state.len() as u64 || chunk.offset + chunk.data.len() as u64 > total {

@@ -10,7 +10,7 @@ use store::{Delta, Kind, Object, Snapshot};
 /// Who requested a change. Both fields are empty for the swarm's own changes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Author<'a> {
-    /// The attribute `by`: the name of a certificate or login, or a node's socket.
+    /// The attribute `by`: identifies the client by its certificate, its login, or the node whose API socket it used.
     pub(super) by: &'a str,
     /// The attribute `by.user`: the user who connected to that socket.
     pub(super) user: &'a str,
