@@ -42,7 +42,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The error for a container that cannot start because no manager is reachable. The engine stores it with the
 /// container, and `restart_failed_containers` searches for it, so the text must not change.
-const NO_MANAGER: &str = "the swarm's managers give the addresses on its networks, and none of them answers";
+const NO_MANAGER: &str = "cannot allocate an address on the swarm network, because no manager responded";
+/// Matches the wording of [`NO_MANAGER`] and [`driver::NO_DAEMON`] in release 377fb0c, which an engine may still have.
+const OLD_WORDING: &str = " the addresses on its networks, and ";
 
 /// The node's standalone containers. They belong to the engine, whether or not the node is in a swarm.
 #[derive(Default)]
@@ -271,7 +273,9 @@ async fn start_failed_containers(context: &AgentContext) -> Result<(), EngineErr
     let mut outcome = Ok(());
     for network in context.networks.node.attachable() {
         let name = network.spec.name.as_str();
-        for container in context.engine.network_failed_starts(name, &[driver::NO_DAEMON, NO_MANAGER]).await? {
+        for container in
+            context.engine.network_failed_starts(name, &[driver::NO_DAEMON, NO_MANAGER, OLD_WORDING]).await?
+        {
             let started = context.engine.start(&container).await;
             if started.is_ok() {
                 tracing::info!(

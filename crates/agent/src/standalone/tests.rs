@@ -151,7 +151,7 @@ fn request(address: Option<&str>) -> AddressRequest {
 async fn addresses_are_reused_without_managers() {
     let mut desired = desired_networks();
     let result = standalone_containers(&desired, driver(&[])).allocate(request(None)).await;
-    assert!(result.is_err_and(|reason| reason.contains("none of them answers")));
+    assert!(result.is_err_and(|reason| reason.contains("no manager responded")));
     for (n, address) in [(3, "10.0.1.7"), (4, "10.0.1.8"), (5, "10.0.1.9")] {
         add_endpoint(&mut desired, n, address, "192.0.2.1", true);
     }

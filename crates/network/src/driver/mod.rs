@@ -37,7 +37,8 @@ pub(crate) const MTU: &str = "com.docker.network.driver.mtu";
 
 /// The error for a container that starts while the daemon is down. The daemon recognizes this exact text later and
 /// recovers the container, so it must not change.
-pub const NO_DAEMON: &str = "the swarm's daemon gives the addresses on its networks, and is not running on this node";
+pub const NO_DAEMON: &str =
+    "cannot allocate an address on the swarm network, because the Swarmlite daemon is not running on this node";
 
 /// Returns the network and IPAM driver options for the engine's `POST /networks/create`.
 pub fn options(network: &Network) -> BTreeMap<String, String> {
