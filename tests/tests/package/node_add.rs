@@ -50,7 +50,7 @@ fn prepare(one: &DebianHost, two: &DebianHost) -> Outcome<()> {
              echo \"127.0.1.1 $(uname -n)\" >>/etc/hosts
              echo 'Acquire::Retries 0;' >/etc/apt/apt.conf.d/offline
              for user in admin guest stranger; do useradd --create-home $user; done
-             for home in /root /home/admin /home/guest; do install -D -m 644 /root/key $home/.ssh/authorized_keys; done
+             for home in ~root ~admin ~guest; do install -D -m 644 /root/key $home/.ssh/authorized_keys; done
              echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin"
         ))?;
     }
@@ -146,7 +146,6 @@ fn node_add_creates_a_swarm_and_node_upgrade_upgrades_it() -> Outcome<()> {
 
     log_step("stack deploy --build: the application responds through its route");
     prepare_application(&one)?;
-    cli("swarm update --route-nodes managers", 0)?;
     expect("stack deploy --build --wait --timeout 2m -c shop/compose.yaml shop", 0, "Pushed shop-web")?;
     let request = format!("timeout 5 /opt/shop/busybox wget -q -O - --header 'Host: shop.test' http://{ONE}/");
     assert_eq!(one.until("the route responds", &request)?, PAGE);

@@ -48,6 +48,9 @@ pub(crate) struct AddArgs {
     /// Create a separate swarm even if you have one, and save it as a context with this name
     #[arg(long, value_name = "NAME", value_parser = context_name)]
     new_swarm: Option<String>,
+    /// Nodes of a new swarm that run the reverse proxy on ports 80 and 443
+    #[arg(long, default_value = "managers", value_parser = ["managers", "all", "off"], value_name = "string")]
+    route_nodes: String,
     #[command(flatten)]
     package: PackageFlag,
     #[command(flatten)]
@@ -113,7 +116,7 @@ pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
     }
 
     let tasks = Tasks::new();
-    let result = apply(ctx, &jobs, &target, name, &tasks).await;
+    let result = apply(ctx, &jobs, &target, name, &args.route_nodes, &tasks).await;
     tasks.stop();
     result.map_err(with_advice("Correct the problem, and run the same command again to continue."))
 }
@@ -223,13 +226,22 @@ fn print_plan(ctx: &Context, jobs: &[Job<'_>]) -> Result<(), CliError> {
     if has_changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
 }
 
-async fn apply(ctx: &Context, jobs: &[Job<'_>], target: &Target, name: &str, tasks: &Tasks) -> Result<(), CliError> {
+async fn apply(
+    ctx: &Context,
+    jobs: &[Job<'_>],
+    target: &Target,
+    name: &str,
+    route_nodes: &str,
+    tasks: &Tasks,
+) -> Result<(), CliError> {
     run_all(MAX_PARALLEL, jobs.iter().map(|job| job.set_up(ctx))).await?;
     let mut client = ctx.client.clone();
     if let Some(first) = target.first_manager().and_then(|index| jobs.get(index)) {
         if first.creates_swarm {
             first.machine.report(ctx, "creating a new swarm")?;
             first.machine.swarmlite("create the swarm", &["init", first.address_flag().as_str()], "").await?;
+            let update = ["swarm", "update", "--route-nodes", route_nodes];
+            first.machine.swarmlite("configure the reverse proxy", &update, "").await?;
         }
         let destination = &first.machine.destination;
         // This logs in again, because the user's new group applies only to new logins.
