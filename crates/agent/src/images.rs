@@ -9,7 +9,7 @@ mod records;
 use crate::handle::WorkerHandle;
 use crate::{AgentContext, disk, names};
 use engine::EngineError;
-use model::{ContainerSpec, PUSHED_IMAGE_PREFIX};
+use model::{Digest, PUSHED_IMAGE_PREFIX, image_key};
 use parking_lot::Mutex;
 use records::{PRESSURE_GRACE_PERIOD, Records};
 use rpc::proto::dispatcher::CheckImagesRequest;
@@ -86,34 +86,37 @@ async fn save(context: &AgentContext) {
 
 // === Pulls ===
 
-/// Gets a container's image from its registry or, if it was pushed, from the managers. Returns its name on the engine.
-pub(crate) async fn fetch(context: &AgentContext, spec: &ContainerSpec) -> Result<String, EngineError> {
-    let Some((id, name)) = spec.pushed_image() else {
-        pull(context, &spec.image, spec.registry_auth.as_ref().map(|auth| auth.0.as_str())).await?;
-        return Ok(spec.image.clone());
-    };
+/// Pulls an image from its registry or, if `reference` is the engine's name of a pushed image, from the managers.
+pub(crate) async fn pull(context: &AgentContext, reference: &str, auth: Option<&str>) -> Result<(), EngineError> {
+    match image_key(reference).parse() {
+        Ok(id) if reference.starts_with(PUSHED_IMAGE_PREFIX) => pull_from_managers(context, &id, reference).await,
+        _ => pull_from_registry(context, reference, auth).await,
+    }
+}
+
+async fn pull_from_managers(context: &AgentContext, id: &Digest, name: &str) -> Result<(), EngineError> {
     let AgentContext { engine, images, connector, .. } = context;
     let _pulling = images.engine_access.read().await;
-    if engine.image_layers(&name).await?.is_none() {
+    if engine.image_layers(name).await?.is_none() {
         let _loading = images.loading.lock().await;
         // Another task may have loaded the image while this task waited for the lock.
-        if engine.image_layers(&name).await?.is_none() {
-            Box::pin(pushed::load(&**engine, connector.image_peers(), &id, &name)).await?;
+        if engine.image_layers(name).await?.is_none() {
+            Box::pin(pushed::load(&**engine, connector.image_peers(), id, name)).await?;
         }
     }
-    if let Some(mut image) = engine.image(&name).await? {
+    if let Some(mut image) = engine.image(name).await? {
         // If the image was built on this node, its other names belong to the user and protect it from cleanup.
         image.references.retain(|reference| reference.starts_with(PUSHED_IMAGE_PREFIX));
-        let changed = images.records.lock().add(&name, &image, None);
+        let changed = images.records.lock().add(name, &image, None);
         if changed {
             save(context).await;
         }
     }
-    Ok(name)
+    Ok(())
 }
 
 /// Pulls an image, and records it if the node did not have it.
-async fn pull(context: &AgentContext, reference: &str, auth: Option<&str>) -> Result<(), EngineError> {
+async fn pull_from_registry(context: &AgentContext, reference: &str, auth: Option<&str>) -> Result<(), EngineError> {
     let AgentContext { engine, images, config, .. } = context;
     if config.shares_engine() {
         return engine.pull(reference, auth).await;

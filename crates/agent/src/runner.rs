@@ -330,11 +330,12 @@ impl Runner {
         if !self.required_volumes_exist(directive, &container.spec.mounts).await? {
             return Ok(());
         }
-        let fetch = crate::images::fetch(&context, &container.spec);
-        let Some(image) = self.await_slow_call(directive, "pulling the image", None, fetch).await? else {
+        container.spec.image = container.spec.engine_image();
+        let auth = container.spec.registry_auth.as_ref().map(|a| a.0.as_str());
+        let pull = crate::images::pull(&context, &container.spec.image, auth);
+        if self.await_slow_call(directive, "pulling the image", None, pull).await?.is_none() {
             return Ok(());
-        };
-        container.spec.image = image;
+        }
         let Some(endpoints) = self.prepare_networks(directive).await? else { return Ok(()) };
         names::set_networks(&mut container, endpoints);
         let Some(files) = self.write_files(directive).await? else {

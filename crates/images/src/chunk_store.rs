@@ -47,16 +47,23 @@ impl ChunkStore {
             return Err(ImageError::Invalid(format!("the data of chunk {digest} does not match its digest")));
         }
         let mut leases = self.leases().await?;
-        self.disk.create_dir(&self.dir).await.map_err(|e| self.failed("write", e))?;
-        if self.disk.free_bytes(&self.dir).await.is_some_and(|free| free < RESERVE_BYTES) {
-            let reserve = RESERVE_BYTES >> 20;
-            let reason =
-                format!("the disk is nearly full (less than {reserve} MiB free); free some space and try again");
-            return Err(self.failed("write", reason));
-        }
+        self.check_space(1).await?;
         self.disk.write_atomic(&self.dir.join(digest.hex()), data, 0o600).await.map_err(|e| self.failed("write", e))?;
         leases.insert(digest.clone(), Instant::now() + lease);
         Ok(())
+    }
+
+    /// Fails unless `chunks` more chunks fit on the disk.
+    pub(crate) async fn check_space(&self, chunks: usize) -> Result<(), ImageError> {
+        if chunks == 0 {
+            return Ok(());
+        }
+        self.disk.create_dir(&self.dir).await.map_err(|e| self.failed("write", e))?;
+        let required = RESERVE_BYTES + chunks as u64 * CHUNK_BYTES as u64;
+        let Some(free) = self.disk.free_bytes(&self.dir).await.filter(|free| *free < required) else { return Ok(()) };
+        let (free, required) = (free >> 20, required >> 20);
+        let reason = format!("the disk is nearly full ({free} MiB free, {required} MiB required); free some space");
+        Err(self.failed("write", reason))
     }
 
     /// Reads and verifies a chunk. A corrupt chunk is deleted, so that replication or the next push replaces it.

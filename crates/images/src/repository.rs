@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use model::Digest;
+use model::{Digest, NodeId};
 use parking_lot::Mutex;
 use seams::Disk;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,14 +28,15 @@ const COMMIT_LEASE: Duration = REPLICATION_TIMEOUT.saturating_add(Duration::from
 /// How often a manager copies missing images and deletes unused chunks.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Returns clients for all other managers that count toward the quorum.
-type PeerSource = Box<dyn Fn() -> Vec<Arc<dyn ImagePeer>> + Send + Sync>;
+/// Returns clients for the managers that count toward the quorum, which normally include this manager.
+type VoterSource = Box<dyn Fn() -> BTreeMap<NodeId, Arc<dyn ImagePeer>> + Send + Sync>;
 
 /// The pushed images on one manager.
 pub struct Repository {
     chunks: ChunkStore,
     store: Arc<dyn StoreClient>,
-    peers: PeerSource,
+    own_id: NodeId,
+    voters: VoterSource,
     /// A cache of parsed manifests, by their digests.
     manifests: Mutex<BTreeMap<Digest, Arc<Manifest>>>,
 }
@@ -43,9 +44,15 @@ pub struct Repository {
 // === impl Repository ===
 
 impl Repository {
-    /// Creates a repository in `dir`. `peers` returns clients for the other voting managers.
-    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf, store: Arc<dyn StoreClient>, peers: PeerSource) -> Repository {
-        Repository { chunks: ChunkStore::new(disk, dir), store, peers, manifests: Mutex::default() }
+    /// Creates a repository in `dir`. `voters` returns clients for the voting managers.
+    pub fn new(
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        store: Arc<dyn StoreClient>,
+        own_id: NodeId,
+        voters: VoterSource,
+    ) -> Repository {
+        Repository { chunks: ChunkStore::new(disk, dir), store, own_id, voters, manifests: Mutex::default() }
     }
 
     // --- pushes ---
@@ -56,7 +63,9 @@ impl Repository {
         for (_, digest) in recorded(&self.store.local()) {
             let Ok(manifest) = self.manifest(&digest).await else { continue };
             for layer in &manifest.layers {
-                if wanted.contains(&layer.diff_id) && self.missing_chunks(&layer.blob.chunks).await?.is_empty() {
+                if wanted.contains(&layer.diff_id)
+                    && self.chunks.missing(&layer.blob.chunks, Some(UPLOAD_LEASE)).await?.is_empty()
+                {
                     wanted.remove(&layer.diff_id);
                     known.push(layer.clone());
                 }
@@ -65,9 +74,12 @@ impl Repository {
         Ok(known)
     }
 
-    /// Returns the chunks that the client must upload, and protects the others from garbage collection.
+    /// Returns the chunks that the client must upload, and protects the others from garbage collection. Fails if the
+    /// upload would not fit, so that an oversized image does not fill the disk.
     pub async fn missing_chunks(&self, digests: &[Digest]) -> Result<Vec<Digest>, ImageError> {
-        self.chunks.missing(digests, Some(UPLOAD_LEASE)).await
+        let missing = self.chunks.missing(digests, Some(UPLOAD_LEASE)).await?;
+        self.chunks.check_space(missing.len()).await?;
+        Ok(missing)
     }
 
     /// Verifies and stores an uploaded chunk.
@@ -86,10 +98,13 @@ impl Repository {
         if let Some(missing) = self.missing_of(digest, Some(COMMIT_LEASE)).await?.pop() {
             return Err(ImageError::Missing(missing));
         }
-        let peers = (self.peers)();
-        // This manager and half of the others, rounded up, are a majority.
-        let (mut needed, mut errors) = (peers.len().div_ceil(2), Vec::new());
-        let mut copies: FuturesUnordered<_> = peers.iter().map(|peer| peer.replicate(digest)).collect();
+        let mut voters = (self.voters)();
+        let (mut needed, mut errors) = (voters.len() / 2, Vec::new());
+        // This manager's own copy completes the majority. The others also download only from voters.
+        if voters.remove(&self.own_id).is_none() {
+            return Err(ImageError::NotReplicated("this manager is being promoted or demoted".into()));
+        }
+        let mut copies: FuturesUnordered<_> = voters.values().map(|peer| peer.replicate(digest)).collect();
         while needed > 0 {
             match copies.next().await {
                 Some(Ok(())) => needed -= 1,
@@ -101,11 +116,26 @@ impl Repository {
     }
 
     /// Returns, for each manager, the IDs of its complete images. The set of an unreachable manager is empty.
-    pub async fn copies(&self) -> Vec<BTreeSet<Digest>> {
-        let peers = (self.peers)();
-        let requests: Vec<_> =
-            peers.iter().map(|peer| peer.complete_images()).chain([self.complete_images()]).collect();
-        futures::future::join_all(requests).await.into_iter().map(Result::unwrap_or_default).collect()
+    pub async fn copies(&self) -> BTreeMap<NodeId, BTreeSet<Digest>> {
+        let (voters, mut requests) = ((self.voters)(), Vec::new());
+        for (id, peer) in &voters {
+            requests.push(if *id == self.own_id { self.complete_images() } else { peer.complete_images() });
+        }
+        let responses = futures::future::join_all(requests).await;
+        voters.into_keys().zip(responses.into_iter().map(Result::unwrap_or_default)).collect()
+    }
+
+    /// Returns an image of which `manager` has the only reachable copy, if there are other managers to copy it.
+    pub async fn only_copy_on(&self, manager: &NodeId) -> Option<Digest> {
+        let mut others = self.copies().await;
+        let own = others.remove(manager).filter(|_| !others.is_empty())?;
+        own.into_iter().find(|id| !others.values().any(|complete| complete.contains(id)))
+    }
+
+    fn downloader(&self) -> Downloader {
+        let mut voters = (self.voters)();
+        voters.remove(&self.own_id);
+        Downloader::new(voters.into_values().collect())
     }
 
     // --- maintenance ---
@@ -142,8 +172,10 @@ impl Repository {
     ) -> Result<(), ImageError> {
         // If the manifest itself is missing, the first round downloads only the manifest.
         for _ in 0..2 {
-            for digest in self.missing_of(manifest, lease).await? {
-                let data = downloader.get_or_insert_with(|| Downloader::new((self.peers)())).chunk(&digest).await?;
+            let missing = self.missing_of(manifest, lease).await?;
+            self.chunks.check_space(missing.len()).await?;
+            for digest in missing {
+                let data = downloader.get_or_insert_with(|| self.downloader()).chunk(&digest).await?;
                 self.chunks.put(&digest, data, lease.unwrap_or_default()).await?;
             }
         }

@@ -14,6 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, ProposeError, ReadError, Snapshot, Store, StoreClient, Transaction};
 
+fn node(n: usize) -> model::NodeId {
+    format!("{n:025}").parse().unwrap()
+}
+
 struct Swarm {
     store: Store,
     disks: [Arc<MemoryDisk>; 3],
@@ -63,8 +67,8 @@ impl Swarm {
         let swarm = Arc::new(Swarm { store: Store::new(), disks, managers, unreachable });
         for own in 0..3 {
             let shared = Arc::clone(&swarm);
-            let peers = Box::new(move || (0..3).filter(|n| *n != own).map(|n| shared.peer(n)).collect());
-            let manager = Repository::new(swarm.disks[own].clone(), "/images".into(), swarm.clone(), peers);
+            let peers = Box::new(move || (0..3).map(|n| (node(n), shared.peer(n))).collect());
+            let manager = Repository::new(swarm.disks[own].clone(), "/images".into(), swarm.clone(), node(own), peers);
             swarm.managers.lock().push(Arc::new(manager));
         }
         swarm
@@ -139,7 +143,9 @@ async fn push_requires_a_majority_and_survives_the_loss_of_its_manager() {
     *swarm.unreachable.lock() = vec![0];
     assert!(swarm.download(&id, 0).await.unwrap()[digest_of(&large).hex()] == large);
     assert!(swarm.manager(1).complete_images().await.unwrap().is_empty());
+    assert_eq!(swarm.manager(1).only_copy_on(&node(2)).await, Some(id.clone()));
     swarm.maintain_after(0, 1).await;
+    assert_eq!(swarm.manager(1).only_copy_on(&node(2)).await, None);
     assert_eq!(swarm.manager(1).complete_images().await.unwrap(), [id].into());
 }
 

@@ -73,6 +73,11 @@ impl std::borrow::Borrow<str> for Digest {
 // === impl ContainerSpec ===
 
 impl ContainerSpec {
+    /// Returns the reference under which a node's engine has the container's image.
+    pub fn engine_image(&self) -> String {
+        self.pushed_image().map_or_else(|| self.image.clone(), |(_, engine_name)| engine_name)
+    }
+
     /// If the container uses a pushed image, returns the image's ID and its name on a node's engine.
     pub fn pushed_image(&self) -> Option<(Digest, String)> {
         let (name, id) = self.image.split_once('@').filter(|_| self.is_image_pushed)?;

@@ -34,7 +34,7 @@ use rpc::proto::logs::{LogBatch, Subscription};
 use rpc::volume_data::DataRelay;
 use rpc::{Admission, Channels, ServeConfig, ServerLimits};
 use seams::{DedicatedRuntime, Disk, Env, Tasks};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -183,7 +183,7 @@ impl Manager {
         let logs = Relay::new(dispatcher.clone(), manager_client.clone(), parts.env.rand.clone(), tasks);
         let calls = Relay::new(dispatcher.clone(), manager_client, parts.env.rand.clone(), tasks);
         let backups = BackupSource {
-            node_id: parts.node_id,
+            node_id: parts.node_id.clone(),
             client: client.clone(),
             views: views.clone(),
             env: parts.env.clone(),
@@ -197,8 +197,13 @@ impl Manager {
             restic: parts.restic,
         });
         let peers = image_peers(views.clone(), parts.channels.clone(), parts.threads.transfers.clone());
-        let images =
-            Arc::new(Repository::new(parts.plain_disk, parts.layout.images(), client.clone(), Box::new(peers)));
+        let images = Arc::new(Repository::new(
+            parts.plain_disk,
+            parts.layout.images(),
+            client.clone(),
+            parts.node_id,
+            Box::new(peers),
+        ));
         let maintained = Arc::clone(&images);
         tasks.spawn("images", async move { maintained.maintain().await });
         let manager = Arc::new(Manager {
@@ -287,17 +292,19 @@ impl Manager {
 
 // --- connections to other managers ---
 
-/// Returns a function that creates image clients for the other voting managers.
+/// Returns a function that creates image clients for the voting managers.
 fn image_peers(
     views: watch::Receiver<RaftView>,
     channels: Channels,
     runtime: DedicatedRuntime,
-) -> impl Fn() -> Vec<Arc<dyn ImagePeer>> {
+) -> impl Fn() -> BTreeMap<NodeId, Arc<dyn ImagePeer>> {
     move || {
         let view = views.borrow();
-        let others = view.nodes.iter().filter(|(id, _)| **id != view.raft_id && view.voters.contains(id));
-        others
-            .filter_map(|(_, member)| Some(image_rpc::client(member.addr.parse().ok()?, &channels, &runtime)))
+        let voters = view.nodes.iter().filter(|(id, _)| view.voters.contains(id));
+        voters
+            .filter_map(|(_, member)| {
+                Some((member.node_id.parse().ok()?, image_rpc::client(member.addr.parse().ok()?, &channels, &runtime)))
+            })
             .collect()
     }
 }

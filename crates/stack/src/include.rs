@@ -5,7 +5,7 @@ use crate::budget::weight_of_relocation;
 use crate::key_path::KeyPath;
 use crate::loader::Loader;
 use crate::merge::{apply_resets, merge, merge_cost};
-use crate::paths::{clean, directory, join, relocate_all};
+use crate::paths::{add_default_contexts, clean, directory, join, relocate_all};
 use crate::tree::{Location, Node, Value};
 use crate::yaml::Document;
 use crate::{document, environment, extends, include_scope};
@@ -99,6 +99,7 @@ impl<'a, 'b> Includer<'a, 'b> {
         for name in own.keys() {
             self.loader.variables.defaults.remove(name);
         }
+        add_default_contexts(&mut tree, &inner);
         Some(tree)
     }
 

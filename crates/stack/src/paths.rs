@@ -42,6 +42,7 @@ pub(crate) fn clean(path: &str) -> String {
 pub fn with_absolute_paths(tree: &Node, directory: &ProjectDirectory) -> Node {
     let mut tree = tree.clone();
     relocate_all(&mut tree, &directory.path);
+    add_default_contexts(&mut tree, &directory.path);
     tree
 }
 
@@ -51,7 +52,6 @@ pub(crate) fn relocate_all(tree: &mut Node, directory: &str) {
         let Some(Value::Map(objects)) = tree.get_mut(section).map(|node| &mut node.value) else { continue };
         for object in objects {
             let file = if section == "services" {
-                add_default_context(&mut object.node);
                 relocate(&mut object.node, directory);
                 object.node.get_mut("extends").and_then(|extends| extends.get_mut("file"))
             } else {
@@ -69,15 +69,17 @@ pub(crate) fn is_remote_context(context: &str) -> bool {
     context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
 }
 
-/// Makes a service's default build context explicit, so that it can be rebased. A service that extends another may
-/// inherit its context instead.
-fn add_default_context(service: &mut Node) {
-    if service.get("extends").is_none()
-        && let Some(Node { value: Value::Map(entries), location }) = service.get_mut("build")
-        && entries.iter().all(|entry| entry.key != "context")
-    {
-        let node = Node { value: Value::Text(".".to_owned()), location: location.clone() };
-        entries.push(Entry { key: "context".to_owned(), node });
+/// Sets the build context of the services that have a `build` section without one. Call this after merging, because the
+/// default must not override the context from an earlier file.
+pub(crate) fn add_default_contexts(tree: &mut Node, directory: &str) {
+    let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
+    for service in services {
+        if let Some(Node { value: Value::Map(entries), location }) = service.node.get_mut("build")
+            && entries.iter().all(|entry| entry.key != "context")
+        {
+            let node = Node { value: Value::Text(rebase(directory, ".")), location: location.clone() };
+            entries.push(Entry { key: "context".to_owned(), node });
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use crate::{Api, convert};
+use crate::{Api, convert, state::lookup};
 use control::change::image::{self, ImageRejection};
 use docker_api::{DigestList, Failure, ImageCommitRequest, PushedImage, errors};
 use images::{ImageError, Repository};
@@ -17,7 +17,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
 /// `GET /swarmlite/images`
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let state = api.read(request).await?;
-    let copies = if state.images().len() == 0 { Vec::new() } else { repository(api)?.copies().await };
+    let copies = if state.images().len() == 0 { BTreeMap::new() } else { repository(api)?.copies().await };
     let mut services: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
     for service in state.services() {
         if let Some((id, _)) = service.spec.task.container().and_then(|container| container.pushed_image()) {
@@ -32,7 +32,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
         size: image.size,
         pushed_at: convert::time(image.pushed_at),
         services: services.remove(&image.id).unwrap_or_default(),
-        copies: copies.iter().filter(|complete| complete.contains(&image.id)).count() as u64,
+        copies: copies.values().filter(|complete| complete.contains(&image.id)).count() as u64,
         managers: copies.len() as u64,
     });
     Ok(json(&images.collect::<Vec<_>>()))
@@ -98,6 +98,16 @@ pub(crate) async fn resolve(api: &Api, mut request: Request, name: &str) -> Resu
         "Descriptor": { "mediaType": "application/vnd.oci.image.config.v1+json", "digest": image.id, "size": 0 },
         "Platforms": [{ "os": image.platform.os, "architecture": image.platform.architecture }],
     })))
+}
+
+/// Fails if demoting the node would make a pushed image unavailable.
+pub(crate) async fn check_demotion(api: &Api, node: &str) -> Result<(), Failure> {
+    let state = api.store()?.local();
+    let manager = lookup::node(&state, node).ok().filter(|node| node.manager.is_some() && state.images().len() > 0);
+    let Some(manager) = manager else { return Ok(()) };
+    let Some(id) = repository(api)?.only_copy_on(&manager.id).await else { return Ok(()) };
+    let advice = "wait until `swarmlite image ls` shows more copies";
+    Err(Failure::new(409, format_args!("cannot demote node {node}: it has the only copy of image {id}; {advice}")))
 }
 
 fn repository(api: &Api) -> Result<Arc<Repository>, Failure> {

@@ -1,12 +1,13 @@
 //! `/nodes`: list, inspect, update (availability, labels, role), remove.
 
+use crate::extensions::pushed_images;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, convert, state::lookup};
 use control::RaftGroup;
 use control::change::node::{self, NodeUpdate};
 use docker_api::{Failure, Filters};
-use model::Node;
+use model::{Node, Role};
 
 /// `GET /nodes`
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
@@ -46,6 +47,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let sent: docker_api::NodeSpec = request.json().await?;
     let version = request.query.version("node")?;
     let spec = convert::node_spec(sent)?;
+    if spec.role == Role::Worker {
+        pushed_images::check_demotion(api, id).await?;
+    }
     api.change(|state, now| {
         let node = lookup::node(state, id)?;
         let update = NodeUpdate { version, spec: spec.clone() };

@@ -4,6 +4,7 @@ use crate::handlers::services::{add_warnings, local_state_with, registry_auth};
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use crate::{Api, convert, handlers::digests, state::lookup};
+use control::change::image;
 use control::change::service::{self, AuthFrom, ServiceUpdate};
 use docker_api::{Failure, ServiceUpdateResponse};
 
@@ -31,7 +32,10 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
                 Some(auth) => Some(auth.clone()),
                 None => service::kept_auth(service, auth_from(&request)?)?,
             };
-            let spec = convert::service_spec(state, sent.clone(), auth)?;
+            let mut spec = convert::service_spec(state, sent.clone(), auth)?;
+            if let Some(requested) = &sent.task_template.container_spec {
+                image::keep_unchanged(&mut spec.task, &requested.image, &service.spec.task);
+            }
             Ok(service::update(state, service, ServiceUpdate { version, spec, rollback }, now)?)
         })
         .await;

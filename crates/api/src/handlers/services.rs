@@ -127,7 +127,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     }
     let id: ServiceId = rand.id25().parse().expect("id25 makes ids");
     let created = api
-        .change_from(Some(local_state), |state, now| {
+        .change_from(Some(local_state).filter(has_no_pushed_images), |state, now| {
             // Another request may have taken the generated name in the meantime.
             if unnamed && lookup::service_exact(state, &sent.name).is_some() {
                 sent.name = change::service::free_name(state, rand).to_string();
@@ -154,7 +154,13 @@ pub(crate) async fn remove(api: &Api, target: &str) -> Result<Reply, Failure> {
 /// then use that state, without a read from the leader.
 pub(crate) fn local_state_with(api: &Api, target: &str) -> Result<Option<Snapshot>, Failure> {
     let local_state = api.store()?.local();
-    Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state))
+    Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state).filter(has_no_pushed_images))
+}
+
+/// A swarm with pushed images must validate services against the current state, because a stale state could resolve an
+/// image name to an older push or leave it to a registry.
+fn has_no_pushed_images(state: &Snapshot) -> bool {
+    state.images().len() == 0
 }
 
 /// Returns the registry credentials if the client sent a base64-encoded JSON object with at least one non-empty value.

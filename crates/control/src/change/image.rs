@@ -1,7 +1,7 @@
 //! Records and removes pushed images, and resolves image references to them.
 
 use crate::images::needed_with_tasks;
-use model::{ContainerSpec, Image, NodeState, Role, Timestamp, image_key};
+use model::{ContainerSpec, Image, NodeState, Role, TaskSpec, Timestamp, image_key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +51,15 @@ pub fn pin(state: &Snapshot, container: &mut ContainerSpec) {
     container.is_image_pushed = true;
     if !container.image.contains('@') {
         container.image = format!("{}@{}", image_key(&container.image), image.id);
+    }
+}
+
+/// Undoes [`pin`] if an update requests the tag that the service already had before that tag was pushed. Otherwise
+/// scaling the service would replace its image.
+pub fn keep_unchanged(task: &mut Arc<TaskSpec>, requested_image: &str, current: &TaskSpec) {
+    let is_same_tag = !requested_image.contains('@') && current.container().is_some_and(|c| c.image == requested_image);
+    if is_same_tag && let Some(container) = Arc::make_mut(task).container_mut() {
+        (container.image, container.is_image_pushed) = (requested_image.to_owned(), false);
     }
 }
 
@@ -167,6 +176,20 @@ mod tests {
         for name in ["web:2", "other/web", id(1).as_str(), &format!("web:latest@{}", id(2))] {
             assert_eq!(pinned(name), None, "{name}");
         }
+    }
+
+    #[test]
+    fn update_with_the_same_tag_keeps_the_image() {
+        let store = Store::new();
+        push_at(&store, 1, "web:1", 0);
+        let mut current = TaskSpec::default();
+        current.container_mut().unwrap().image = "web:1".into();
+        let mut task = Arc::new(current.clone());
+        pin(&store.snapshot(), Arc::make_mut(&mut task).container_mut().unwrap());
+        keep_unchanged(&mut task, "web:1", &TaskSpec::default());
+        assert!(task.container().unwrap().is_image_pushed);
+        keep_unchanged(&mut task, "web:1", &current);
+        assert_eq!(*task, current);
     }
 
     #[test]

@@ -130,9 +130,8 @@ impl Attempt<'_> {
             };
             volume.staging = Some(staging);
         }
-        let specs = self.group()?.services.into_iter().map(|service| &service.spec.task);
-        let images: BTreeMap<_, _> =
-            specs.map(|spec| (spec.image_reference().to_owned(), spec.registry_auth().cloned())).collect();
+        let specs = self.group()?.services.into_iter().filter_map(|service| service.spec.task.container());
+        let images: BTreeMap<_, _> = specs.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect();
         if !images.is_empty() && self.operation.source != self.operation.target {
             let pull = self.call(target, VolumeRequest::Pull { images: images.into_iter().collect() });
             if let Ok(Err(error)) = timeout(PULL_TIMEOUT, pull).await {

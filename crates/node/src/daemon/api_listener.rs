@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn users_are_found_by_id() {
-        let text = "root:x:0:0::/root:/bin/sh\nbroken\nann:x:1000:7::/home/ann:/bin/sh\n";
+        let text = "root:x:0:0::/root:/bin/sh\nbroken\nann:x:1000:7::/srv/ann:/bin/sh\n";
         assert_eq!([0, 1000, 7].map(|uid| find_user(text, uid)), [Some("root"), Some("ann"), None]);
     }
 

@@ -44,6 +44,8 @@ pub(crate) async fn build(name: &str, build: &ImageBuild, quiet: bool) -> io::Re
         command.env("DOCKER_BUILDKIT", "1");
     }
     command.arg("build").arg(format!("--tag={name}")).arg(format!("--platform={}", build.platform));
+    // Without `--load`, a remote buildx builder would leave the old image under the tag. Only buildx has the flag.
+    command.args(output(&["build", "--help"]).await?.contains("--load").then_some("--load"));
     command.args(quiet.then_some("--quiet")).args(&build.flags).arg("--").arg(&build.context);
     command.stdout(if quiet { Stdio::null() } else { io::stderr().into() });
     let status = command.status().await.map_err(cannot_run)?;

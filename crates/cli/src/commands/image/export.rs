@@ -80,7 +80,7 @@ pub(crate) async fn export(ctx: &Context, name: &str, platform: &str) -> Result<
         Ok(image) => Ok(image),
         Err(_) => {
             ctx.note(format_args!("Reading all layers of {name} with `docker save`"));
-            export_with_save(&name, &known).await.map_err(failed)
+            export_with_save(&name, platform, &known).await.map_err(failed)
         }
     }
 }
@@ -133,9 +133,13 @@ async fn export_with_push(
 }
 
 /// Exports an image with `docker save`.
-async fn export_with_save(name: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
-    let archive = temporary_file()?;
-    docker::run(&["save", name], archive.try_clone()?.into()).await?;
+async fn export_with_save(name: &str, platform: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
+    let mut archive = temporary_file()?;
+    // This fails before Docker 28, and if the image does not have the platform.
+    if docker::run(&["save", "--platform", platform, name], archive.try_clone()?.into()).await.is_err() {
+        archive = temporary_file()?;
+        docker::run(&["save", name], archive.try_clone()?.into()).await?;
+    }
     let (name, known) = (name.to_owned(), known.clone());
     // Compression can take minutes, during which the main thread must keep the connection to the swarm alive.
     seams::DedicatedRuntime::new("compression", 1).run(async move { read_archive(&archive, &name, &known) }).await

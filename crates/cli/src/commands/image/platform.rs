@@ -44,6 +44,11 @@ impl NodePlatforms {
         self.0.iter().rev().max_by_key(|(_, nodes)| **nodes).map_or("linux", |(platform, _)| platform)
     }
 
+    /// Returns the platform of the nodes with this architecture, if there are any.
+    pub(crate) fn find(&self, wanted: &str) -> Option<&str> {
+        self.0.keys().map(String::as_str).find(|platform| architecture(platform) == wanted)
+    }
+
     /// Prints a warning for each platform whose nodes cannot run an image.
     pub(crate) fn warn_about_mismatch(&self, ctx: &Context, image: &str, image_architecture: &str) {
         for (platform, nodes) in self.0.iter().filter(|(platform, _)| architecture(platform) != image_architecture) {

@@ -3,7 +3,7 @@
 use super::flags::Flags;
 use crate::client::ClientError;
 use crate::context::Context;
-use docker_api::{Platform, ServiceSpec};
+use docker_api::{Platform, PushedImage, ServiceSpec};
 use engine::logins::{is_login, registry_of};
 use serde::Deserialize;
 use std::time::Duration;
@@ -78,13 +78,14 @@ pub(crate) async fn pin_image(
     };
     let registry = registry_of(&container.image);
     let timeouts = ctx.registry_timeouts.lock().get(&registry).copied().unwrap_or(0);
-    if timeouts >= MAX_TIMEOUTS {
+    let is_unreachable = timeouts >= MAX_TIMEOUTS;
+    if is_unreachable && !is_pushed(ctx, &container.image).await {
         return Err(UnpinnedImage { image: container.image.clone(), is_unauthorized: false });
     }
     let path = format!("/distribution/{}/json", container.image);
     let found = ctx.client.get_with_timeout::<Distribution>(&path, auth, REGISTRY_TIMEOUT).await;
     let timed_out = matches!(found, Err(ClientError::Timeout { .. }));
-    ctx.registry_timeouts.lock().insert(registry, if timed_out { timeouts + 1 } else { 0 });
+    ctx.registry_timeouts.lock().insert(registry, if timed_out || is_unreachable { timeouts + 1 } else { 0 });
     match found {
         Ok(found) if found.descriptor.digest.contains(':') => {
             container.image = format!("{}@{}", container.image, found.descriptor.digest);
@@ -97,6 +98,12 @@ pub(crate) async fn pin_image(
             is_unauthorized: other.is_err_and(|e| is_auth_error(&e)),
         }),
     }
+}
+
+/// Returns whether the image was pushed to the swarm, so that resolving it needs no registry.
+async fn is_pushed(ctx: &Context, image: &str) -> bool {
+    let pushed: Vec<PushedImage> = ctx.client.get("/swarmlite/images", &[]).await.unwrap_or_default();
+    pushed.iter().any(|pushed| pushed.tags.contains(&familiar_name(image)))
 }
 
 /// Returns an image's familiar name, as the Docker CLI does: without the default registry, and with a tag.

@@ -6,6 +6,7 @@ use crate::commands::image::platform::NodePlatforms;
 use crate::commands::service::resolve::{self, familiar_name};
 use crate::context::Context;
 use crate::error::CliError;
+use docker_api::Service;
 use stack::{ImageBuild, Stack};
 
 /// Builds the stack's images and pins its services to them. Returns the images, which are not pushed yet.
@@ -19,9 +20,12 @@ pub(super) async fn build_images(
         return Ok(images);
     }
     let nodes = NodePlatforms::read(ctx).await?;
+    let services: Vec<Service> = ctx.client.get("/services", &[]).await?;
     for (name, mut build) in builds {
         if build.platform.is_empty() {
-            build.platform = nodes.most_common().to_owned();
+            // Adding nodes of another architecture must not change the platform of a running service.
+            let deployed = services.iter().find_map(|service| nodes.find(deployed_architecture(service, &name)?));
+            build.platform = deployed.unwrap_or(nodes.most_common()).to_owned();
         }
         if !quiet {
             ctx.note(format_args!("Building {name} for {}", build.platform));
@@ -58,6 +62,13 @@ fn distinct_builds(stack: &Stack) -> Result<Vec<(String, ImageBuild)>, CliError>
         }
     }
     Ok(builds)
+}
+
+/// Returns the architecture to which a service is restricted, if the service uses a version of the image `name`.
+fn deployed_architecture<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
+    let task = &service.spec.task_template;
+    let [platform] = task.placement.as_ref()?.platforms.as_slice() else { return None };
+    (task.container_spec.as_ref()?.image.split_once('@')?.0 == name).then_some(&platform.architecture)
 }
 
 /// Pins every service that names the image, including services that have no `build` section of their own.

@@ -50,12 +50,19 @@ impl Deployment<'_> {
     pub(super) async fn is_rebuilt_locally(&self, existing: &Service, spec: &ServiceSpec) -> Option<bool> {
         let [old, new] = [&existing.spec, spec].map(|spec| spec.task_template.container_spec.as_ref());
         let image = &new?.image;
-        if self.resolve_image != ResolveImage::Always || image.contains('@') || old?.image != *image {
+        let is_updating = existing.update_status.as_ref().is_some_and(|status| status.state == "updating");
+        if self.resolve_image != ResolveImage::Always || is_updating || image.contains('@') || old?.image != *image {
             return Some(false);
         }
-        let current: Value = self.ctx.client.get(&format!("/images/{image}/json"), &[]).await.ok()?;
+        let current: Value =
+            self.ctx.client.get(&format!("/images/{image}/json"), &[("manifests", "1".into())]).await.ok()?;
         let filter = opts::filters_query(&[("label".into(), format!("com.docker.swarm.service.id={}", existing.id))]);
         let running: Vec<Value> = self.ctx.client.get("/containers/json", &filter).await.ok()?;
-        Some(running.iter().any(|container| container["ImageID"] != current["Id"]))
+        let Some(older) = running.iter().find(|container| container["ImageID"] != current["Id"]) else {
+            return Some(false);
+        };
+        // In the containerd store, even a fully cached build has a new ID, but it keeps its platform's manifest.
+        let manifest = &older["ImageManifestDescriptor"]["digest"];
+        Some(!current["Manifests"].as_array().is_some_and(|all| all.iter().any(|entry| entry["ID"] == *manifest)))
     }
 }
