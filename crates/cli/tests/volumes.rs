@@ -27,7 +27,8 @@ fn operation(kind: &str, phase: &str, outcome: &str) -> Value {
         "ID": "op1", "Kind": kind, "Phase": phase, "Outcome": outcome, "Volumes": [{"Name": "rows"}],
         "Source": node("h1"), "Target": matches!(kind, "move" | "restore").then(|| node("h2")),
         "TotalBytes": 2048, "HoldDuration": 1_250_000_123, "BackupTime": "2020-01-02T03:04:05.5Z",
-        "Error": "node h2 is full", "Removes": [{"Node": node("h1"), "Name": "rows"}],
+        "Error": if outcome == "canceled" { "" } else { "node h2 is full" },
+        "Removes": [{"Node": node("h1"), "Name": "rows"}],
     })
 }
 
