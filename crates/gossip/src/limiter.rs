@@ -1,5 +1,6 @@
 //! Rate limiting of incoming datagrams by source.
 
+use sources::RateLimit;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,51 +16,38 @@ const UNKNOWN_PER_SECOND: u32 = 2000;
 const UNKNOWN_BURST: u32 = 4000;
 /// The maximum number of tracked sources.
 const SOURCES_MAX: usize = 4096;
-/// The idle time after which a source can be evicted and becomes unauthenticated again.
+/// How long a source's bucket must have been full before the source can be evicted and becomes unauthenticated again.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-
-#[derive(Debug)]
-struct Bucket {
-    tokens: f64,
-    at: Instant,
-}
 
 /// One token bucket per authenticated source, and a shared one for all others. Source addresses are easy to spoof, so a
 /// source is tracked only after a valid datagram. A flood from spoofed addresses therefore uses no memory.
 #[derive(Debug)]
 pub(crate) struct SourceLimiter {
-    known: BTreeMap<SocketAddr, Bucket>,
-    unknown: Bucket,
-}
-
-// === impl Bucket ===
-
-impl Bucket {
-    fn take(&mut self, now: Instant, per_second: u32, burst: u32) -> bool {
-        let gained = now.saturating_duration_since(self.at).as_secs_f64() * f64::from(per_second);
-        self.tokens = (self.tokens + gained).min(f64::from(burst));
-        self.at = now;
-        if self.tokens < 1.0 {
-            return false;
-        }
-        self.tokens -= 1.0;
-        true
-    }
+    /// The time at which each authenticated source's bucket is full again.
+    known: BTreeMap<SocketAddr, Instant>,
+    /// The time at which the shared bucket is full again.
+    unknown: Instant,
 }
 
 // === impl SourceLimiter ===
 
 impl SourceLimiter {
     pub(crate) fn new(now: Instant) -> SourceLimiter {
-        SourceLimiter { known: BTreeMap::new(), unknown: Bucket { tokens: f64::from(UNKNOWN_BURST), at: now } }
+        SourceLimiter { known: BTreeMap::new(), unknown: now }
     }
 
     /// Returns true if one more datagram from `source` may be processed.
     pub(crate) fn allow(&mut self, source: SocketAddr, now: Instant) -> bool {
-        match self.known.get_mut(&source) {
-            Some(bucket) => bucket.take(now, KNOWN_PER_SECOND, KNOWN_BURST),
-            None => self.unknown.take(now, UNKNOWN_PER_SECOND, UNKNOWN_BURST),
+        let (refilled_at, per_second, burst) = match self.known.get_mut(&source) {
+            Some(refilled_at) => (refilled_at, KNOWN_PER_SECOND, KNOWN_BURST),
+            None => (&mut self.unknown, UNKNOWN_PER_SECOND, UNKNOWN_BURST),
+        };
+        let limit = RateLimit { interval: Duration::from_secs(1) / per_second, burst };
+        let is_allowed = limit.retry_after(*refilled_at, now).is_none();
+        if is_allowed {
+            *refilled_at = limit.consume(*refilled_at, now);
         }
+        is_allowed
     }
 
     /// Returns the number of authenticated sources.
@@ -74,11 +62,11 @@ impl SourceLimiter {
             return;
         }
         if self.known.len() >= SOURCES_MAX {
-            self.known.retain(|_, bucket| now.saturating_duration_since(bucket.at) < IDLE_TIMEOUT);
+            self.known.retain(|_, refilled_at| now.saturating_duration_since(*refilled_at) < IDLE_TIMEOUT);
         }
         // If the table is still full, the source keeps using the shared bucket, which is slower but does not block it.
         if self.known.len() < SOURCES_MAX {
-            self.known.insert(source, Bucket { tokens: f64::from(KNOWN_BURST), at: now });
+            self.known.insert(source, now);
         }
     }
 }
@@ -158,7 +146,7 @@ mod tests {
         assert_eq!(limiter.known.len(), SOURCES_MAX);
         assert_eq!((0..10_000).filter(|_| limiter.allow(source(1), now)).count(), KNOWN_BURST as usize);
         assert!(limiter.allow(source(2), now));
-        let later = now + IDLE_TIMEOUT;
+        let later = now + Duration::from_secs(1) * KNOWN_BURST / KNOWN_PER_SECOND + IDLE_TIMEOUT;
         limiter.mark_authenticated(source(4999), later);
         assert_eq!(limiter.known.len(), 1);
     }
