@@ -22,11 +22,11 @@ pub enum ImageRejection {
     /// No pushed image has this name or ID.
     #[error("image {0} was not found in the swarm: run `swarmlite image ls` to list the pushed images")]
     NotFound(String),
-    /// The swarm still needs the image.
+    /// The swarm still needs the image. The second field describes its user.
     #[error(
-        "cannot remove image {0}: a service, a running task or a rollback needs it; update or remove the service first"
+        "cannot remove image {0}: {1} needs it; update or remove the service first, or use --force to remove only the tag"
     )]
-    InUse(String),
+    InUse(String, String),
     /// The named node could not store or download the image.
     #[error("node {0} runs an earlier release that does not support pushed images: upgrade that node first")]
     OldNode(String),
@@ -55,10 +55,13 @@ pub fn pin(state: &Snapshot, container: &mut ContainerSpec) {
 }
 
 /// Undoes [`pin`] if an update requests the tag that the service already had before that tag was pushed. Otherwise
-/// scaling the service would replace its image.
+/// scaling the service would replace its image. A forced update does switch to the pushed image.
 pub fn keep_unchanged(task: &mut Arc<TaskSpec>, requested_image: &str, current: &TaskSpec) {
     let is_same_tag = !requested_image.contains('@') && current.container().is_some_and(|c| c.image == requested_image);
-    if is_same_tag && let Some(container) = Arc::make_mut(task).container_mut() {
+    if is_same_tag
+        && task.force_update == current.force_update
+        && let Some(container) = Arc::make_mut(task).container_mut()
+    {
         (container.image, container.is_image_pushed) = (requested_image.to_owned(), false);
     }
 }
@@ -117,10 +120,20 @@ pub fn remove(state: &Snapshot, name: &str, force: bool, now: Timestamp) -> Resu
     }
     match (image.tags.is_empty(), needed(state).contains(image.id.as_str())) {
         (true, false) => tx.remove(&image.id, image.meta.version),
-        (true, true) if !force || found.tags.is_empty() => return Err(ImageRejection::InUse(name.to_owned())),
+        (true, true) if !force || found.tags.is_empty() => {
+            return Err(ImageRejection::InUse(name.to_owned(), describe_user(state, &image)));
+        }
         _ => tx.update(image),
     };
     Ok(tx)
+}
+
+fn describe_user(state: &Snapshot, image: &Image) -> String {
+    let uses_image = |task: &TaskSpec| image_key(task.image_reference()) == image.id.as_str();
+    match state.services().find(|service| service.specs().any(|spec| uses_image(&spec.task))) {
+        Some(service) => format!("service {} or its rollback", service.spec.name),
+        None => "a running task or the rollback of a stack".to_owned(),
+    }
 }
 
 /// Returns the keys of the images that a node may still have to download.
@@ -187,6 +200,7 @@ mod tests {
         let mut task = Arc::new(current.clone());
         pin(&store.snapshot(), Arc::make_mut(&mut task).container_mut().unwrap());
         keep_unchanged(&mut task, "web:1", &TaskSpec::default());
+        keep_unchanged(&mut task, "web:1", &TaskSpec { force_update: 1, ..current.clone() });
         assert!(task.container().unwrap().is_image_pushed);
         keep_unchanged(&mut task, "web:1", &current);
         assert_eq!(*task, current);
@@ -213,7 +227,10 @@ mod tests {
         deploy(&store, 1);
         let rm = |name: &str, force| remove(&store.snapshot(), name, force, Timestamp(0)).map(|tx| apply(&store, &tx));
         assert_eq!(rm("web:2", false), Ok(()));
-        assert_eq!(rm("web:1", false), Err(ImageRejection::InUse("web:1".into())));
+        assert_eq!(
+            rm("web:1", false),
+            Err(ImageRejection::InUse("web:1".into(), "service web or its rollback".into()))
+        );
         assert_eq!(rm("web:1", true), Ok(()));
         assert_eq!(rm("02", false), Err(ImageRejection::NotFound("02".into())));
         assert_eq!(rm("020202020202", false), Ok(()));

@@ -98,7 +98,15 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
             format!("the service receives all requests on port {port}, including those for the routes of other services, such as {name}")
         })
     });
-    errors.chain(override_warnings(snapshot, id)).chain(ports).collect()
+    // Routes from Traefik labels are excluded, because the service that publishes the port is normally Traefik.
+    let has_own_routes = snapshot.service(id).is_some_and(|service| !service.spec.routes.is_empty());
+    let hidden = WEB_PORTS.into_iter().filter(|_| has_own_routes).filter_map(|port| {
+        let name = &snapshot.services().find(|other| other.id != *id && publishes(other, port))?.spec.name;
+        Some(format!(
+            "requests on port {port} do not reach the service's routes, because service {name} publishes that port"
+        ))
+    });
+    errors.chain(override_warnings(snapshot, id)).chain(ports).chain(hidden).collect()
 }
 
 /// Returns true if the service publishes this TCP port, which takes precedence over all routes.
@@ -187,7 +195,9 @@ mod tests {
         tx.create(alone);
         store.apply(1, &tx).unwrap();
         let warning = "the service receives all requests on port 443, including those for the routes of other services, such as web";
-        assert_eq!(ids.map(|id| warnings(&store.snapshot(), &id)), [vec![], vec![warning.to_owned()]]);
+        let hidden =
+            "requests on port 443 do not reach the service's routes, because service alone publishes that port";
+        assert_eq!(ids.map(|id| warnings(&store.snapshot(), &id)), [[hidden], [warning]]);
     }
 
     // Promise: route-reserved

@@ -66,14 +66,14 @@ pub(crate) async fn export(ctx: &Context, name: &str, platform: &str) -> Result<
     if !docker_api::is_reference(name) || name.contains('@') {
         return Err(CliError::text(format!("invalid image name {name:?}: expected NAME or NAME:TAG in lowercase")));
     }
-    let name = familiar_name(name);
+    let (given, name) = (name, familiar_name(name));
     let failed =
         |error: io::Error| CliError::text(format!("cannot read image {name} from your Docker Engine: {error}"));
-    let inspected = docker::output(&["image", "inspect", &name]).await.map_err(failed)?;
+    let inspected = docker::output(&["image", "inspect", given]).await.map_err(failed)?;
     let inspected: Value = serde_json::from_str(&inspected).map_err(|error| failed(error.into()))?;
     let tags = strings(&inspected[0]["RepoTags"]);
     if !tags.iter().any(|tag| familiar_name(tag) == name) {
-        return Err(CliError::text(format!("cannot push image {name} by its ID: give it a name with `docker tag`")));
+        return Err(CliError::text(format!("cannot push image {given} by its ID: give it a name with `docker tag`")));
     }
     let known = known_layers(ctx, strings(&inspected[0]["RootFS"]["Layers"])).await?;
     match export_with_push(&name, &tags, platform, &known).await {
