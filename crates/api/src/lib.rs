@@ -16,6 +16,7 @@ mod convert;
 mod engine_proxy;
 mod extensions;
 mod handlers;
+pub mod import;
 pub mod routes;
 mod state;
 mod swarm;

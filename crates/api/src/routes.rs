@@ -151,6 +151,7 @@ pub static TABLE: &[ApiRoute] = &[
     // Requires an administrator although it changes nothing, because it is as expensive as a change.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
     write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
+    write("POST", "/swarmlite/import", Admin, |api, r, _| Box::pin(crate::import::import(api, r))),
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
     write("POST", "/swarmlite/backup/upload", Admin, |api, _, _| Box::pin(operations::start_state_backup(api))),
     read("GET", "/swarmlite/volumes", Viewer, |api, r, _| Box::pin(records::list(api, r))),

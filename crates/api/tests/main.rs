@@ -16,6 +16,7 @@ mod exec;
 mod extensions;
 mod fields;
 mod http;
+mod import;
 mod lock;
 #[path = "support/log.rs"]
 mod log;

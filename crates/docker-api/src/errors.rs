@@ -18,7 +18,7 @@ pub const ALREADY_IN_SWARM: &str =
     "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 /// The local engine is a member of a Docker Swarm. Docker has no such message. The `docker` command in it must be run
 /// against the engine, not against Swarmlite.
-pub const ENGINE_IN_SWARM_MODE: &str = "The Docker Engine on this node is in Docker's own swarm mode, which conflicts with Swarmlite's ports and networks. Move the engine's services elsewhere, then run `docker swarm leave` against the engine (with --force on its last manager, which deletes that swarm's services and secrets).";
+pub const ENGINE_IN_SWARM_MODE: &str = "The Docker Engine on this node is in Docker's own swarm mode, which conflicts with Swarmlite's ports and networks. To convert the whole swarm, run `swarmlite migrate`. Otherwise, move the engine's services elsewhere, then run `docker swarm leave` against the engine (with --force on its last manager, which deletes that swarm's services and secrets).";
 /// `leave` was called on a node that is not in a swarm.
 pub const NOT_IN_SWARM: &str = "This node is not part of a swarm";
 /// The node's certificate has expired.

@@ -26,6 +26,7 @@ mod extensions;
 mod go;
 mod host_ip;
 mod image;
+mod import;
 mod login;
 mod network;
 mod node;
@@ -60,6 +61,7 @@ pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};
 pub use host_ip::{HOST_IP_LABEL, InvalidHostIp, host_prefix, parse_host_ip};
 pub use image::is_reference;
+pub use import::{ImportRequest, ImportedService, ImportedTask};
 pub use login::{LoginCreateRequest, LoginCreateResponse, LoginSummary};
 pub use network::{
     ConfigFrom, ContainerCreate, Endpoint, EndpointIpamConfig, EndpointResource, EndpointSettings, EndpointSpec,

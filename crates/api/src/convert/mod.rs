@@ -31,7 +31,7 @@ pub(crate) use network::{ignored_attachment_options, ignored_options, network, n
 pub(crate) use node::{availability, node, node_spec};
 pub(crate) use plugin::matches_runtime;
 pub(crate) use secret::{dependency, templating};
-pub(crate) use service_in::service_spec;
+pub(crate) use service_in::{port, service_spec};
 pub(crate) use service_out::{insert_defaults, service};
 pub(crate) use task::task;
 pub(crate) use versions::adjust_for_version;

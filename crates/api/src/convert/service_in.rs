@@ -260,7 +260,7 @@ fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
     Ok(EndpointSpec { mode, ports })
 }
 
-fn port(p: docker_api::PortConfig) -> Result<PortConfig, Failure> {
+pub(crate) fn port(p: docker_api::PortConfig) -> Result<PortConfig, Failure> {
     let protocol = match p.protocol.to_ascii_lowercase().as_str() {
         "" | "tcp" => Protocol::Tcp,
         "udp" => Protocol::Udp,

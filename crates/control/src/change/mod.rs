@@ -9,6 +9,7 @@
 pub mod attachment;
 pub mod cluster;
 pub mod image;
+pub mod import;
 pub mod login;
 pub mod network;
 pub mod node;

@@ -54,6 +54,18 @@ pub fn free_name(state: &Snapshot, rng: &dyn Rand) -> ServiceName {
 /// Fails if the name is taken, or if the spec references missing objects, conflicts with another service or violates a
 /// policy.
 pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp) -> Result<Transaction, Rejection> {
+    let (mut tx, service) = build(state, id, spec, now)?;
+    tx.create(service);
+    Ok(tx)
+}
+
+/// Validates a new service. Returns a transaction with the checks, and the service, which the caller must add to it.
+pub(super) fn build(
+    state: &Snapshot,
+    id: ServiceId,
+    spec: ServiceSpec,
+    now: Timestamp,
+) -> Result<(Transaction, Service), Rejection> {
     let name = spec.name.to_string();
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Service, name: name.clone() });
@@ -75,8 +87,7 @@ pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp
         endpoint: Default::default(),
     };
     depends_on::defer_change(None, &mut service);
-    tx.create(service);
-    Ok(tx)
+    Ok((tx, service))
 }
 
 /// Returns the registry credentials to keep when a request has none.
@@ -348,7 +359,12 @@ fn check_networks(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection>
 /// Checks that no other service publishes the same port. Several services can publish a port in host mode, because the
 /// scheduler keeps their tasks apart. If two requests race, the control loops assign the port to only one service.
 fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
-    let named = spec.endpoint.iter().flat_map(|e| &e.ports).filter(|p| p.published_port != 0);
+    check_ports_are_free(state, id, spec.endpoint.as_ref().map_or(&[], |endpoint| &endpoint.ports))
+}
+
+/// Like [`check_ports`], for a list of ports.
+pub(super) fn check_ports_are_free(state: &Snapshot, id: &ServiceId, ports: &[PortConfig]) -> Result<(), Rejection> {
+    let named = ports.iter().filter(|p| p.published_port != 0);
     let requested: Vec<&PortConfig> = named.collect();
     let modes: BTreeSet<_> = requested.iter().map(|p| (p.protocol, p.published_port, p.mode)).collect();
     let clashes = |other: &&PortConfig| {

@@ -62,8 +62,14 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
         let mut kept = kept_by(slot);
         let previous = slot.present().any(SlotTask::is_unplaced).then(|| previous_node(slot)).flatten();
         let full_nodes = earlier_full_nodes(snapshot, slot);
+        let origin = node_before_migration(slot).filter(|node| planner.view().takes_tasks(node));
         for item in slot.present_mut().filter(|i| i.is_unplaced()) {
-            let affinity = Affinity::of(context, planner, &item.task, previous.as_ref());
+            let affinity = match (Affinity::of(context, planner, &item.task, previous.as_ref()), &origin) {
+                (Affinity::None, Some(node)) => {
+                    Affinity::Preferred { nodes: vec![node.clone()], specs: Vec::new(), otherwise: None }
+                }
+                (affinity, _) => affinity,
+            };
             if old.is_empty()
                 && full_nodes.is_empty()
                 && item.task.for_node.is_none()
@@ -109,6 +115,13 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
     }
     fall_back_to_stop_first(context, slots, planner, &mut spread);
     standby::resolve_deadlocks(context, slots, planner, &spread);
+}
+
+/// Returns the node on which the slot ran in a Docker swarm, unless it has had another task since. That node has the
+/// image and the data of bind mounts.
+fn node_before_migration(slot: &Slot) -> Option<NodeId> {
+    let last = slot.present().rfind(|item| item.task.node_id.is_some())?;
+    last.task.node_id.as_ref().filter(|_| last.was_stopped_for_migration()).cloned()
 }
 
 /// Returns the nodes of the slot's tasks that this plan stops.

@@ -111,9 +111,9 @@ fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> boo
 
 /// Returns true if the restart policy allows a replacement for the slot's newest task. A task that was evicted from its
 /// node does not count as an attempt. As in Docker, the condition `none` allows no replacement, except for a task that
-/// was stopped for a volume operation.
+/// was stopped for a volume operation or a migration.
 pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
-    if newest.was_stopped_for_volume() {
+    if newest.was_stopped_for_volume() || newest.was_stopped_for_migration() {
         return true;
     }
     let policy = newest.task.spec.restart_policy();

@@ -12,6 +12,8 @@ use store::Snapshot;
 /// The maximum number of a slot's dead tasks in one change group, which leaves space in the transaction for other
 /// changes.
 const MAX_PRUNED_PER_GROUP: usize = 1000;
+/// The status message of a task that ran in a Docker swarm until its migration. It is stored, so it must not change.
+pub(crate) const STOPPED_FOR_MIGRATION: &str = "stopped to migrate from Docker Swarm";
 
 /// The slots of a service that have tasks.
 pub(crate) type Slots = BTreeMap<SlotKey, Slot>;
@@ -150,6 +152,11 @@ impl SlotTask {
     /// Returns true if the task was told to stop for a move, backup or restore of its volume.
     pub(crate) fn was_stopped_for_volume(&self) -> bool {
         self.task.status.stop_reason() == Some(StopReason::VolumeOperation)
+    }
+
+    /// Returns true if the migration from Docker Swarm interrupted the task.
+    pub(crate) fn was_stopped_for_migration(&self) -> bool {
+        self.task.status.state == TaskState::Shutdown && self.task.status.message == STOPPED_FOR_MIGRATION
     }
 }
 

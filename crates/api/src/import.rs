@@ -1,0 +1,137 @@
+//! `POST /swarmlite/import`: creates one object of a Docker swarm under its original ID, so that references to it stay
+//! valid and the request is safe to repeat. [`Rehearsal`] runs the same code before a swarm exists.
+
+use crate::state::rejection::ChangeError;
+use crate::transport::reply::{Reply, empty};
+use crate::transport::request::{Request, check_body_size};
+use crate::{Api, convert, handlers::secrets, state::store_access};
+use control::change::import::{self, History, PastTask};
+use control::change::{network, secret};
+use docker_api::{Failure, ImportRequest, ImportedService, ImportedTask, Secret, SwarmSpec};
+use model::{
+    Cluster, ClusterSpec, DependencyKind, JoinTokens, Meta, RegistryAuth, RootCa, ServiceId, TaskState, Timestamp,
+};
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Snapshot, Store, Transaction};
+
+/// A swarm without nodes that exists only in memory, for finding out which objects a real swarm would reject.
+pub struct Rehearsal {
+    store: Arc<Store>,
+    now: Timestamp,
+}
+
+/// `POST /swarmlite/import`
+pub(crate) async fn import(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let sent: ImportRequest = request.json().await?;
+    api.change(|state, now| build(state, sent.clone(), now)).await?;
+    Ok(empty())
+}
+
+fn build(state: &Snapshot, sent: ImportRequest, now: Timestamp) -> Result<Transaction, ChangeError> {
+    let unchanged = || Ok(Transaction::new(now));
+    let dependency = |kind: DependencyKind, spec| -> Result<Transaction, ChangeError> {
+        // All kinds of IDs have the same syntax.
+        parse::<ServiceId>(&sent.id)?;
+        let (new, data) = secrets::parse_new(kind, &sent.id, spec, now)?;
+        if state.dependency(&new.id).is_some() { unchanged() } else { Ok(secret::create(state, new, data, now)?) }
+    };
+    match (sent.network, sent.secret, sent.config, sent.service) {
+        (Some(spec), None, None, None) => match parse(&sent.id)? {
+            id if state.network(&id).is_some() => unchanged(),
+            id => Ok(network::create(state, id, convert::network_spec(spec)?, now)?),
+        },
+        (None, Some(spec), None, None) => dependency(DependencyKind::Secret, spec),
+        (None, None, Some(spec), None) => dependency(DependencyKind::Config, spec),
+        (None, None, None, Some(imported)) => match parse(&sent.id)? {
+            id if state.service(&id).is_some() => unchanged(),
+            id => service(state, id, imported, now),
+        },
+        _ => Err(Failure::bad_request("specify exactly one of Network, Secret, Config and Service").into()),
+    }
+}
+
+fn service(state: &Snapshot, id: ServiceId, sent: ImportedService, now: Timestamp) -> Result<Transaction, ChangeError> {
+    let auth = |auth: Secret| (!auth.0.is_empty()).then_some(RegistryAuth(auth.0));
+    let spec = convert::service_spec(state, sent.spec, auth(sent.registry_auth))?;
+    let previous = sent.previous_spec.map(|spec| convert::service_spec(state, spec, auth(sent.previous_registry_auth)));
+    let previous_spec = previous.transpose()?;
+    if previous_spec.as_ref().is_some_and(|old| old.name != spec.name || !old.mode.is_same_kind(&spec.mode)) {
+        return Err(Failure::bad_request("PreviousSpec must have the same name and mode as Spec").into());
+    }
+    let ports = sent.ports.into_iter().filter(|port| port.published_port != 0).map(convert::port);
+    let volumes = sent.volumes.iter().map(|(name, node)| Ok((parse(name)?, parse(node)?)));
+    let history = History {
+        previous_spec,
+        ports: ports.collect::<Result<_, _>>()?,
+        tasks: sent.tasks.into_iter().map(past_task).collect::<Result<_, _>>()?,
+        volumes: volumes.collect::<Result<_, Failure>>()?,
+    };
+    Ok(import::create(state, id, spec, history, now)?)
+}
+
+fn past_task(sent: ImportedTask) -> Result<PastTask, Failure> {
+    let id = parse(&sent.id)?;
+    let state = TaskState::parse(&sent.state).filter(|state| (TaskState::Complete..=TaskState::Failed).contains(state));
+    let state = state.ok_or_else(|| {
+        Failure::bad_request(format_args!("invalid state of task {id}: use complete, failed or shutdown"))
+    })?;
+    let node = (!sent.node_id.is_empty()).then(|| parse(&sent.node_id)).transpose()?;
+    Ok(PastTask { id, slot: sent.slot, node, state, non_local_volumes: sent.non_local_volumes })
+}
+
+fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<T, Failure> {
+    text.parse().map_err(Failure::bad_request)
+}
+
+// === impl Rehearsal ===
+
+impl Rehearsal {
+    /// Creates an empty swarm.
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid.
+    pub fn new(spec: SwarmSpec, data_path_port: u16, unix_now: Duration) -> Result<Rehearsal, Failure> {
+        let rehearsal = Rehearsal { store: Snapshot::default().into(), now: Timestamp::from_unix(unix_now) };
+        let mut tx = Transaction::new(rehearsal.now);
+        tx.create(Cluster {
+            id: parse(&"0".repeat(25))?,
+            meta: Meta::default(),
+            spec: convert::apply_swarm_spec(spec, ClusterSpec::default())?,
+            root_ca: RootCa { cert_pem: String::new(), key_pem: String::new() },
+            join_tokens: JoinTokens { worker: String::new(), manager: String::new() },
+            gossip_keys: Vec::new(),
+            default_addr_pool: vec!["10.0.0.0/8".into()],
+            subnet_size: 24,
+            data_path_port,
+            newest_vni: None,
+            ingress_made: false,
+            tunnel_keys: Default::default(),
+            acme: Default::default(),
+            state_backup: Default::default(),
+            removed_nodes: Default::default(),
+            security: Default::default(),
+        });
+        rehearsal.apply(&tx).map(|()| rehearsal)
+    }
+
+    /// Imports an object, and ignores the nodes that it names.
+    ///
+    /// # Errors
+    /// Returns the error with which a swarm would respond.
+    pub fn import(&self, mut sent: ImportRequest) -> Result<(), Failure> {
+        check_body_size(&serde_json::to_vec(&sent).map_err(Failure::bad_request)?)?;
+        if let Some(service) = &mut sent.service {
+            service.volumes.clear();
+            // Keep each node ID in another field, so that the transaction is not smaller than the real one.
+            service.tasks.iter_mut().for_each(|task| task.non_local_volumes.push(std::mem::take(&mut task.node_id)));
+        }
+        self.apply(&build(&self.store.snapshot(), sent, self.now)?)
+    }
+
+    fn apply(&self, tx: &Transaction) -> Result<(), Failure> {
+        tx.encode().map_err(|too_large| store_access::propose_failure(too_large.into()))?;
+        let applied = self.store.apply(self.store.snapshot().index() + 1, tx);
+        applied.map_err(|conflict| store_access::propose_failure(conflict.into()))
+    }
+}
