@@ -2,8 +2,8 @@
 
 use crate::client::{Client, Host};
 use crate::commands::{
-    backup, completion, config, dashboard, events, image, info, network, node, secret, service, simulate, stack, swarm,
-    system, version, volume, why,
+    backup, completion, config, dashboard, events, image, info, migrate, network, node, secret, service, simulate,
+    stack, swarm, system, version, volume, why,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -66,6 +66,8 @@ enum Command {
     Join(swarm::JoinArgs),
     /// Leave the swarm (short for `swarm leave`)
     Leave(swarm::LeaveArgs),
+    /// Convert a Docker swarm into a Swarmlite swarm, with its services, secrets and volumes
+    Migrate(Box<migrate::MigrateArgs>),
     /// Manage the nodes of the swarm
     #[command(subcommand)]
     Node(node::NodeCommand),
@@ -248,6 +250,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Init(args) => swarm::run(ctx, swarm::SwarmCommand::Init(args)).await,
         Command::Join(args) => swarm::run(ctx, swarm::SwarmCommand::Join(args)).await,
         Command::Leave(args) => swarm::run(ctx, swarm::SwarmCommand::Leave(args)).await,
+        Command::Migrate(args) => migrate::run(ctx, &args).await,
         Command::Node(command) => node::run(ctx, command).await,
         Command::Secret(command) => secret::run(ctx, command).await,
         Command::Config(command) => config::run(ctx, command).await,

@@ -31,6 +31,13 @@ pub(crate) struct Context {
 // === impl Context ===
 
 impl Context {
+    /// Returns a context for the daemon on another machine. It logs in at the first request.
+    pub(crate) fn over_ssh(&self, destination: &crate::ssh::Destination, tasks: &seams::Tasks) -> Context {
+        let host = crate::client::Host::Ssh(Box::new(destination.clone()));
+        let client = Client::new(host, None, seams::real::env().net, tasks.clone());
+        Context { client, clock: self.clock.clone(), disk: self.disk.clone(), registry_timeouts: Default::default() }
+    }
+
     /// Writes text to standard output, without adding a newline.
     pub(crate) fn out(&self, text: &str) -> Result<(), CliError> {
         self.out_bytes(text.as_bytes())

@@ -9,7 +9,7 @@ use examples::EXAMPLES;
 
 /// The heading and the top-level commands of each topic, in display order.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Getting started", &["dev", "init", "join"]),
+    ("Getting started", &["dev", "init", "join", "migrate"]),
     ("Applications", &["stack", "service", "task", "image", "network", "volume", "secret", "config"]),
     ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),
     ("Monitoring and planning", &["dashboard", "info", "events", "system", "simulate"]),

@@ -31,6 +31,7 @@ const LAYERS: &[&str] = &[
     "agent",
     "docker-api",
     "stack",
+    "migrate",
     "api",
     "health",
     "dashboard",

@@ -3,6 +3,7 @@
 mod compose;
 mod csr;
 mod dns;
+mod docker_state;
 mod frames;
 mod gossip;
 mod grants;
@@ -59,6 +60,7 @@ pub fn all() -> &'static [Target] {
         routes::LABELS,
         dns::TARGET,
         tunnel::TARGET,
+        docker_state::TARGET,
     ]
 }
 

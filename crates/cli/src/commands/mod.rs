@@ -9,6 +9,7 @@ pub(crate) mod image;
 pub(crate) mod info;
 pub(crate) mod inspect;
 pub(crate) mod join_token;
+pub(crate) mod migrate;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod plan;

@@ -1,13 +1,13 @@
 //! The `swarmlite node` command.
 
-mod add;
-mod add_plan;
+pub(super) mod add;
+pub(super) mod add_plan;
 mod address;
 mod cloud_init;
-mod facts;
-mod machine;
-mod software;
-mod upgrade;
+pub(super) mod facts;
+pub(super) mod machine;
+pub(super) mod software;
+pub(super) mod upgrade;
 
 use super::LsArgs;
 use super::inspect::{self, InspectFlags};

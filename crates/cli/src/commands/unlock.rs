@@ -96,7 +96,7 @@ fn instructions(ctx: &Context, key: &str) -> Result<(), CliError> {
 }
 
 /// Reads a line from stdin. Returns `None` on Ctrl-C.
-async fn read_key(prompt: &str) -> std::io::Result<Option<String>> {
+pub(super) async fn read_key(prompt: &str) -> std::io::Result<Option<String>> {
     let terminal = std::io::stdin();
     let mut input = BufReader::new(tokio::io::stdin().take(MAX_KEY_BYTES));
     let mut line = String::new();

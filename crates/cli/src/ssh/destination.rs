@@ -34,6 +34,11 @@ impl Destination {
         &self.socket
     }
 
+    /// Returns the destination with the same user and port on another machine.
+    pub(crate) fn with_host(&self, host: std::net::IpAddr) -> Destination {
+        Destination { host: host.to_string(), ..self.clone() }
+    }
+
     /// Returns the `ssh://` URL. It always includes the socket, because `docker` would otherwise use the engine's.
     pub(crate) fn url(&self) -> String {
         format!("ssh://{self}{}", self.socket)

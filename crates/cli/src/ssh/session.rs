@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The limit for the standard output of a command.
-const MAX_OUTPUT_BYTES: u64 = 16 << 20;
+const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 /// The length limit for the directory of control sockets. A socket's whole path must fit into 104 bytes.
 const MAX_DIRECTORY_BYTES: usize = 48;
 
@@ -78,7 +78,7 @@ impl Session {
         let read = async {
             let count = stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
             if count as u64 == MAX_OUTPUT_BYTES {
-                return Err(std::io::Error::other("its output exceeds 16 MiB"));
+                return Err(std::io::Error::other("its output exceeds 64 MiB"));
             }
             child.wait().await
         };

@@ -10,7 +10,7 @@ use super::machine::{
 };
 use super::software::{PackageFlag, Software};
 use super::{address, cloud_init, upgrade};
-use crate::client::{Client, ClientError, DEFAULT_HOST, Host, decode, escape};
+use crate::client::{Client, ClientError, DEFAULT_HOST, Host, escape};
 use crate::commands::network::check;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
 use crate::commands::swarm::Info;
@@ -19,7 +19,7 @@ use crate::contexts::{self, Store};
 use crate::error::CliError;
 use crate::ssh::Destination;
 use clap::Args;
-use docker_api::{GoDuration, Node, TokenCreateRequest, TokenCreateResponse};
+use docker_api::Node;
 use seams::Tasks;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -28,9 +28,7 @@ use std::path::Path;
 /// The limit on machines in one command. Each has an open SSH connection.
 const MAX_MACHINES: usize = 100;
 /// The name of a new swarm's context, unless `--new-swarm` gives another.
-const CONTEXT_NAME: &str = "swarmlite";
-/// How long an unused join token remains valid: 10 minutes.
-const TOKEN_TTL: GoDuration = GoDuration(600_000_000_000);
+pub(crate) const CONTEXT_NAME: &str = "swarmlite";
 /// The default port of the control plane.
 const CONTROL_PORT: u16 = 2377;
 /// The file that a node has while it is a member of a swarm.
@@ -74,7 +72,8 @@ struct Job<'a> {
     is_manager: bool,
 }
 
-fn context_name(name: &str) -> Result<String, &'static str> {
+/// Parses the value of `--new-swarm`.
+pub(crate) fn context_name(name: &str) -> Result<String, &'static str> {
     let is_valid = contexts::is_valid_name(name);
     is_valid.then(|| name.to_owned()).ok_or("use at least two letters or digits, and a name other than `default`")
 }
@@ -187,7 +186,7 @@ async fn choose_addresses(args: &AddArgs, jobs: &mut [Job<'_>], target: &Target)
 }
 
 /// Returns the managers of a context, or `None` if the context cannot be read.
-async fn managers_of(name: &str) -> Option<Vec<Destination>> {
+pub(crate) async fn managers_of(name: &str) -> Option<Vec<Destination>> {
     let endpoint = Store::of_user().endpoint(name).await.ok()?;
     Some(endpoint.host.parse().into_iter().chain(endpoint.fallbacks).collect())
 }
@@ -234,7 +233,7 @@ async fn apply(
     route_nodes: &str,
     tasks: &Tasks,
 ) -> Result<(), CliError> {
-    run_all(MAX_PARALLEL, jobs.iter().map(|job| job.set_up(ctx))).await?;
+    run_all(MAX_PARALLEL, jobs.iter().map(|job| job.machine.set_up(ctx, &job.setup))).await?;
     let mut client = ctx.client.clone();
     if let Some(first) = target.first_manager().and_then(|index| jobs.get(index)) {
         if first.creates_swarm {
@@ -294,29 +293,12 @@ impl Job<'_> {
         format!("--advertise-addr={}", self.address.map(|address| address.to_string()).unwrap_or_default())
     }
 
-    async fn set_up(&self, ctx: &Context) -> Result<(), CliError> {
-        let machine = self.machine;
-        if self.setup.prerequisites {
-            machine.report(ctx, "setting up Docker Engine and nftables")?;
-            machine.install_prerequisites().await?;
-        }
-        if let Some(software) = self.setup.software {
-            machine.report(ctx, "installing Swarmlite")?;
-            machine.install(software).await?;
-        }
-        if let Some(user) = &self.setup.user {
-            machine.report(ctx, format!("adding {user} to the group swarmlite"))?;
-            machine.grant_access(user).await?;
-        }
-        Ok(())
-    }
-
     /// Joins the swarm if necessary, waits until the node is healthy, and records its SSH destination.
     async fn enter_swarm(&self, ctx: &Context) -> Result<(), CliError> {
         let machine = self.machine;
         if self.joins() {
             machine.report(ctx, "joining the swarm")?;
-            self.join(ctx).await?;
+            machine.join(ctx, self.role(), &[self.address_flag()]).await?;
         }
         let id = machine.swarmlite("read the node ID", &["info", "--format", "{{.Swarm.NodeID}}"], "").await?;
         let deadline = tokio::time::Instant::now() + HEALTH_TIMEOUT;
@@ -330,22 +312,6 @@ impl Job<'_> {
         }
         let state = if self.facts.membership().is_some() { "already" } else { "ready as" };
         machine.report(ctx, format!("{state} a {}", self.role()))
-    }
-
-    async fn join(&self, ctx: &Context) -> Result<(), CliError> {
-        let manager = Target::Selected(ctx.client.get("/nodes", &[]).await?).manager_address();
-        let manager = manager.ok_or_else(|| self.machine.error("no manager is reachable: see `swarmlite node ls`"))?;
-        let request = TokenCreateRequest { role: self.role().into(), ttl: TOKEN_TTL, uses: 1, labels: BTreeMap::new() };
-        let response = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
-        let token: TokenCreateResponse = decode("POST /swarmlite/tokens", &response)?;
-        let (address, manager) = (self.address_flag(), manager.to_string());
-        let arguments = ["join", "--token-stdin", address.as_str(), manager.as_str()];
-        let joined = self.machine.swarmlite("join the swarm", &arguments, &token.token.0).await;
-        if joined.is_err() {
-            // Revoke the join token. An error can be ignored, because the token expires after `TOKEN_TTL`.
-            let _ = ctx.client.delete(&format!("/swarmlite/tokens/{}", escape(&token.id)), &[]).await;
-        }
-        joined.map(drop)
     }
 
     /// Stores the SSH destination in the node's label. Fails if the node is not healthy yet, or has changed meanwhile.

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 /// The swarm that the machines join.
 #[derive(Debug)]
-pub(super) enum Target {
+pub(crate) enum Target {
     /// The swarm that the CLI is connected to, with its nodes.
     Selected(Vec<Node>),
     /// An existing swarm, with the index of a machine that is one of its managers. An interrupted `node add` may have
@@ -19,7 +19,7 @@ pub(super) enum Target {
 
 /// The changes to one machine, apart from joining the swarm.
 #[derive(Debug)]
-pub(super) struct Setup<'a> {
+pub(crate) struct Setup<'a> {
     /// Whether to install Docker Engine and nftables.
     pub(super) prerequisites: bool,
     /// The file to install.
@@ -77,7 +77,7 @@ impl Target {
 
 impl<'a> Setup<'a> {
     /// Checks a machine and plans its setup. `is_explicit` is whether the user chose the software with `--package`.
-    pub(super) fn plan(
+    pub(crate) fn plan(
         facts: &Facts,
         target: &Target,
         software: &'a [Software],

@@ -17,7 +17,7 @@ const PORTS: [&str; 4] = ["2377/tcp", "7946/udp", "4789/udp", "4790/udp"];
 
 /// The state of a machine.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(crate) struct Facts {
     /// The distribution's ID, followed by those of the distributions that it derives from.
     system: String,
     /// The output of `uname -m`.
@@ -80,6 +80,13 @@ impl Facts {
         facts
     }
 
+    /// Returns the facts as they will be once the engine has left its Docker swarm.
+    pub(crate) fn without_docker_swarm(mut self) -> Facts {
+        self.engine.iter_mut().for_each(|(_, swarm_mode)| swarm_mode.clear());
+        self.ports.retain(|port| !matches!(port.as_str(), "2377/tcp" | "7946/udp" | "4789/udp"));
+        self
+    }
+
     /// Returns whether the script reported `has=NAME`.
     pub(super) fn has(&self, name: &str) -> bool {
         self.present.contains(name)
@@ -134,7 +141,10 @@ impl Facts {
         }
         if let Some((version, swarm_mode)) = &self.engine {
             if !matches!(swarm_mode.as_str(), "" | "inactive") {
-                problems.push("its Docker Engine is in swarm mode: run `docker swarm leave` on it first".into());
+                problems.push(
+                    "its Docker Engine is in swarm mode: use `swarmlite migrate`, or run `docker swarm leave` on it"
+                        .into(),
+                );
             }
             let release = version.split(['+', '-']).next().unwrap_or_default();
             if major_minor(release).is_some_and(|v| v < (20, 10)) || matches!(release, "29.0.0" | "29.0.1" | "29.0.2") {

@@ -1,31 +1,37 @@
 //! Runs the setup scripts on a machine over SSH, as root.
 
+use super::add_plan::{Setup, Target};
 use super::facts::Facts;
 use super::software::Software;
+use crate::client::{decode, escape};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::ssh::{Destination, Session};
+use docker_api::{GoDuration, TokenCreateRequest, TokenCreateResponse};
 use futures::StreamExt as _;
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// The node label that stores the node's SSH destination for `node upgrade`.
-pub(super) const SSH_LABEL: &str = "swarmlite.ssh";
+pub(crate) const SSH_LABEL: &str = "swarmlite.ssh";
 /// The number of machines that are worked on at the same time.
-pub(super) const MAX_PARALLEL: usize = 16;
+pub(crate) const MAX_PARALLEL: usize = 16;
 /// The number of logins that are in progress at the same time. They may all pass through one jump host, whose `sshd`
 /// by default drops connections at random once ten are unauthenticated (`MaxStartups`).
 const MAX_PARALLEL_LOGINS: usize = 8;
 /// How long a node may take to become healthy after it has joined or restarted.
-pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval at which a node's health is checked.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long an unused join token remains valid: 10 minutes.
+const TOKEN_TTL: GoDuration = GoDuration(600_000_000_000);
 /// The timeout for one script, including an upload and the wait for locks.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The beginning of every script.
-pub(super) const COMMON: &str = include_str!("scripts/common.sh");
+pub(crate) const COMMON: &str = include_str!("scripts/common.sh");
 /// Installs Docker Engine and nftables.
 pub(super) const PREREQUISITES: &str = include_str!("scripts/prerequisites.sh");
 /// Installs Swarmlite.
@@ -39,31 +45,31 @@ const AS_ROOT: &str = r#"[ "$(id -u)" != 0 ] || exec "$@"; sudo -n true || exit 
 const EXIT_NO_SUDO: i32 = 77;
 
 /// An open SSH connection to a machine.
-pub(super) struct Machine {
+pub(crate) struct Machine {
     /// The machine's address, which also names it in messages.
-    pub(super) destination: Destination,
+    pub(crate) destination: Destination,
     session: Session,
 }
 
 impl Machine {
     /// Logs in to the machine.
-    pub(super) async fn connect(destination: &Destination) -> Result<Machine, CliError> {
+    pub(crate) async fn connect(destination: &Destination) -> Result<Machine, CliError> {
         let session = Session::connect(destination).await.map_err(|error| CliError::text(error.to_string()))?;
         Ok(Machine { destination: destination.clone(), session })
     }
 
     /// Returns an error that names the machine.
-    pub(super) fn error(&self, reason: impl std::fmt::Display) -> CliError {
+    pub(crate) fn error(&self, reason: impl std::fmt::Display) -> CliError {
         CliError::text(format!("{}: {reason}", self.destination))
     }
 
     /// Prints a line of progress.
-    pub(super) fn report(&self, ctx: &Context, text: impl std::fmt::Display) -> Result<(), CliError> {
+    pub(crate) fn report(&self, ctx: &Context, text: impl std::fmt::Display) -> Result<(), CliError> {
         ctx.line(format!("{}: {text}", self.destination))
     }
 
     /// Collects the machine's facts.
-    pub(super) async fn inspect(&self, ctx: &Context) -> Result<Facts, CliError> {
+    pub(crate) async fn inspect(&self, ctx: &Context) -> Result<Facts, CliError> {
         let output = self.run("inspect the machine", INSPECT, &[], b"").await?;
         Ok(Facts::parse(&output, ctx.now()))
     }
@@ -93,11 +99,53 @@ impl Machine {
     }
 
     /// Runs the machine's own `swarmlite` command. `purpose` completes the phrase "failed to".
-    pub(super) async fn swarmlite(&self, purpose: &str, arguments: &[&str], input: &str) -> Result<String, CliError> {
+    pub(crate) async fn swarmlite(&self, purpose: &str, arguments: &[&str], input: &str) -> Result<String, CliError> {
         self.run(purpose, "swarmlite \"$@\"", arguments, input.as_bytes()).await
     }
 
-    async fn run(&self, purpose: &str, script: &str, arguments: &[&str], input: &[u8]) -> Result<String, CliError> {
+    /// Applies a planned setup.
+    pub(crate) async fn set_up(&self, ctx: &Context, setup: &Setup<'_>) -> Result<(), CliError> {
+        if setup.prerequisites {
+            self.report(ctx, "setting up Docker Engine and nftables")?;
+            self.install_prerequisites().await?;
+        }
+        if let Some(software) = setup.software {
+            self.report(ctx, "installing Swarmlite")?;
+            self.install(software).await?;
+        }
+        if let Some(user) = &setup.user {
+            self.report(ctx, format!("adding {user} to the group swarmlite"))?;
+            self.grant_access(user).await?;
+        }
+        Ok(())
+    }
+
+    /// Joins the swarm of `ctx` with a single-use token. `flags` are passed to `swarmlite join`.
+    pub(crate) async fn join(&self, ctx: &Context, role: &str, flags: &[String]) -> Result<(), CliError> {
+        let manager = Target::Selected(ctx.client.get("/nodes", &[]).await?).manager_address();
+        let manager = manager.ok_or_else(|| self.error("no manager is reachable: see `swarmlite node ls`"))?;
+        let request = TokenCreateRequest { role: role.into(), ttl: TOKEN_TTL, uses: 1, labels: BTreeMap::new() };
+        let response = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
+        let token: TokenCreateResponse = decode("POST /swarmlite/tokens", &response)?;
+        let manager = manager.to_string();
+        let mut arguments = vec!["join", "--token-stdin", manager.as_str()];
+        arguments.extend(flags.iter().map(String::as_str));
+        let joined = self.swarmlite("join the swarm", &arguments, &token.token.0).await;
+        if joined.is_err() {
+            // If this fails too, the token expires.
+            let _ = ctx.client.delete(&format!("/swarmlite/tokens/{}", escape(&token.id)), &[]).await;
+        }
+        joined.map(drop)
+    }
+
+    /// Runs a script as root, and returns its output.
+    pub(crate) async fn run(
+        &self,
+        purpose: &str,
+        script: &str,
+        arguments: &[&str],
+        input: &[u8],
+    ) -> Result<String, CliError> {
         let script = format!("{COMMON}{script}");
         let words = [&["sh", "-c", AS_ROOT, "sh", "sh", "-c", script.as_str(), "sh"][..], arguments].concat();
         let output = self.session.run(&words, input, SCRIPT_TIMEOUT).await;
@@ -116,12 +164,12 @@ impl Machine {
 }
 
 /// Returns how many logins may be in progress at once. On a terminal it is one, because `ssh` may prompt the user.
-pub(super) fn parallel_logins() -> usize {
+pub(crate) fn parallel_logins() -> usize {
     if std::io::stdin().is_terminal() { 1 } else { MAX_PARALLEL_LOGINS }
 }
 
 /// Runs all `jobs` to their end, at most `limit` at a time. Returns their results in order, or all errors.
-pub(super) async fn run_all<T>(
+pub(crate) async fn run_all<T>(
     limit: usize,
     jobs: impl Iterator<Item = impl Future<Output = Result<T, CliError>>>,
 ) -> Result<Vec<T>, CliError> {
@@ -131,7 +179,7 @@ pub(super) async fn run_all<T>(
 }
 
 /// Adds a final line to an error.
-pub(super) fn with_advice(advice: &'static str) -> impl Fn(CliError) -> CliError {
+pub(crate) fn with_advice(advice: &'static str) -> impl Fn(CliError) -> CliError {
     move |error| match error {
         CliError::Silent(_) => error,
         _ => CliError::text(format!("{error}\n{advice}")),

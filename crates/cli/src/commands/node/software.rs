@@ -18,7 +18,7 @@ const ARCHITECTURES: [(&str, &str, usize); 4] =
 
 /// The `--package` flag.
 #[derive(clap::Args, Debug)]
-pub(super) struct PackageFlag {
+pub(crate) struct PackageFlag {
     /// Debian package or binary to install instead of this binary; repeat the flag for several architectures
     #[arg(long, value_name = "FILE")]
     pub(super) package: Vec<PathBuf>,
@@ -26,7 +26,7 @@ pub(super) struct PackageFlag {
 
 /// A file to install.
 #[derive(Debug, Default)]
-pub(super) struct Software {
+pub(crate) struct Software {
     /// Whether the file is a Debian package rather than a binary.
     pub(super) is_package: bool,
     /// The architecture, as `uname -m` prints it.
@@ -43,7 +43,7 @@ pub(super) struct Software {
 
 impl PackageFlag {
     /// Reads the given files, or this program's own binary if there are none.
-    pub(super) async fn load(&self, ctx: &Context) -> Result<Vec<Software>, CliError> {
+    pub(crate) async fn load(&self, ctx: &Context) -> Result<Vec<Software>, CliError> {
         let mut paths = self.package.clone();
         if paths.is_empty() {
             let not_found = |e| CliError::text(format!("cannot find this program's binary: {e}; use --package"));

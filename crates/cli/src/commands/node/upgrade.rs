@@ -72,7 +72,7 @@ pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliErro
 }
 
 /// Returns why a node is not healthy, if it is not.
-pub(super) fn health_problem(node: &Node) -> Option<String> {
+pub(crate) fn health_problem(node: &Node) -> Option<String> {
     let name = if node.description.hostname.is_empty() { &node.id } else { &node.description.hostname };
     let is_reachable = node.manager_status.as_ref().is_some_and(|manager| manager.reachability == "reachable");
     // A node that is being demoted has the role of a worker, but still counts toward the quorum.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The beginning of every script that `node add` and `node upgrade` run on a machine. The scripts run as root.
+# The beginning of every script that `node add`, `node upgrade` and `migrate` run on a machine, as root.
 set -eu
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C
 export SWARMLITE_HOST=unix:///run/swarmlite.sock DOCKER_HOST=unix:///var/run/docker.sock
@@ -13,7 +13,7 @@ fail() {
 
 # A script keeps running if its SSH connection is lost. Wait for it, so that a repeated command sees its result.
 exec 9>/run/swarmlite-setup.lock
-flock --wait 600 9 || fail "another 'swarmlite node add' or 'node upgrade' is still running on this machine"
+flock --wait 600 9 || fail "another 'swarmlite node add', 'node upgrade' or 'migrate' is running on this machine"
 
 # Runs apt-get or dpkg, and waits up to 5 minutes for their locks, which a new machine often holds after it boots.
 package_tool() {

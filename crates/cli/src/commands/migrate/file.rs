@@ -1,0 +1,210 @@
+//! `migrate export` and `migrate import`, which carry a Docker swarm in an encrypted file.
+
+use super::host::{Host, MAX_FILE_BYTES};
+use super::{ask_key, ask_unlock_key, find_node, import, pair, report};
+use crate::commands::node::machine::with_advice;
+use crate::commands::node::upgrade::health_problem;
+use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
+use crate::commands::unlock;
+use crate::context::{Context, cannot_read};
+use crate::error::CliError;
+use bytes::Bytes;
+use clap::Args;
+use docker_api::{ClusterInfo, Network, Node, SecretOrConfig};
+use migrate::{DockerSwarm, Findings, NodeIds};
+use seal::{Key, KeyFormat};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// Arguments of `migrate export`.
+#[derive(Args, Debug)]
+pub(super) struct ExportArgs {
+    /// File with the encryption key (SWMBAK-1-…); by default, a new key is generated and shown once
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// File to write; must not exist yet
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+/// Arguments of `migrate import`.
+#[derive(Args, Debug)]
+pub(super) struct ImportArgs {
+    /// Confirm that Docker's tasks have stopped, and that their volumes and bind mounts are on this swarm's nodes
+    #[arg(long)]
+    data_ready: bool,
+    /// File with the encryption key; by default, the key is read from standard input
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Node of this swarm that replaces a node of the Docker swarm, if their hostnames differ
+    #[arg(long, value_name = "OLD=NEW", value_parser = pair)]
+    node: Vec<(String, String)>,
+    #[command(flatten)]
+    plan: PlanFlag,
+    /// File that `migrate export` wrote
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+/// Runs `migrate export`.
+pub(super) async fn export(ctx: &Context, args: &ExportArgs) -> Result<(), CliError> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(CliError::text("cannot read Docker's state directory: run the command as root"));
+    }
+    if args.file.exists() {
+        return Err(CliError::text(format!("{} already exists: specify a new file name", args.file.display())));
+    }
+    let key = match &args.key_file {
+        Some(path) => read_key(ctx, path).await?,
+        None => Key::generate(&seams::real::OsRand),
+    };
+    let info = Host::Local.manager_info().await?;
+    let is_locked = Host::Local.get::<ClusterInfo>("/swarm").await?.spec.encryption_config.auto_lock_managers;
+    let unlock_key = if is_locked { Some(ask_unlock_key().await?) } else { None };
+    let mut swarm = Host::Local.read_swarm(&info.state_directory(), unlock_key.as_ref()).await?;
+    let mut findings = report::check(ctx, &mut swarm);
+    findings.differences.push("anonymous volumes start empty; the nodes were not checked for them".into());
+    report::print(ctx, &swarm, &findings)?;
+    report::require_no_blockers(&findings).map_err(with_advice("No file was written."))?;
+    let content = migrate::encrypt(&swarm, &key, &seams::real::OsRand);
+    write(ctx, &args.file, content.map_err(|error| CliError::text(format!("cannot encode the swarm: {error}")))?)
+        .await?;
+    open(ctx, &args.file, &key).await?;
+    ctx.line(format!("Written to {} and verified.", args.file.display()))?;
+    if args.key_file.is_none() {
+        let key = key.to_text(KeyFormat::Backup);
+        ctx.line(format!("\nYou need this key to import the file. It will not be shown again:\n\n    {key}"))?;
+    }
+    Ok(())
+}
+
+/// Runs `migrate import`.
+pub(super) async fn import(ctx: &Context, args: &ImportArgs) -> Result<(), CliError> {
+    let key = match &args.key_file {
+        Some(path) => read_key(ctx, path).await?,
+        None => ask_key("the key of the file", KeyFormat::Backup).await?,
+    };
+    let mut swarm = open(ctx, &args.file, &key).await?;
+    if !ctx.client.is_swarmlite().await? {
+        return Err(CliError::text(format!("{} is not a Swarmlite daemon: select one with -H", ctx.client.host())));
+    }
+    let mut findings = report::check(ctx, &mut swarm);
+    let ids = match_nodes(&swarm, &ctx.client.get::<Vec<Node>>("/nodes", &[]).await?, args, &mut findings)?;
+    check_is_unused(ctx, &swarm, &mut findings).await?;
+    if !findings.data.is_empty() && !args.data_ready && !args.plan.plan {
+        findings.blockers.push("the file has no volume data: put the data on the nodes, and pass --data-ready".into());
+    }
+    report::print(ctx, &swarm, &findings)?;
+    report::require_no_blockers(&findings).map_err(with_advice("Nothing was changed."))?;
+    if args.plan.plan {
+        return Err(CliError::Silent(EXIT_CHANGES));
+    }
+    let imported = async {
+        apply_settings(ctx, &swarm).await?;
+        import::dependencies(ctx, &swarm).await?;
+        import::services(ctx, &swarm, &ids).await
+    };
+    let late =
+        imported.await.map_err(with_advice("Correct the problem, and run the same command again to continue."))?;
+    ctx.line("The swarm has been imported.")?;
+    import::require_started(&late)
+}
+
+/// Finds the node that replaces each node of the Docker swarm.
+fn match_nodes(
+    swarm: &DockerSwarm,
+    nodes: &[Node],
+    args: &ImportArgs,
+    findings: &mut Findings,
+) -> Result<NodeIds, CliError> {
+    let mut ids = NodeIds::new();
+    for (old, new) in &args.node {
+        ids.insert(find_node(&swarm.nodes, old)?.id.clone(), find_node(nodes, new)?.id.clone());
+    }
+    for old in &swarm.nodes {
+        let name = &old.description.hostname;
+        match find_node(nodes, ids.get(&old.id).unwrap_or(name)) {
+            Ok(new) => {
+                ids.insert(old.id.clone(), new.id.clone());
+                findings.blockers.extend(health_problem(new).map(|problem| problem + ": bring the node back"));
+                if new.spec.role != old.spec.role {
+                    findings.differences.push(format!("node {name} is replaced by a {}", new.spec.role));
+                }
+            }
+            Err(_) => match swarm.services.iter().find(|service| swarm.needs_node(service, &old.id)) {
+                Some(service) => findings.blockers.push(format!(
+                    "service {} needs node {name}: add that node, or name its replacement with --node {name}=NEW",
+                    service.spec.name
+                )),
+                None => findings.differences.push(format!("node {name} has no replacement, so its labels are dropped")),
+            },
+        }
+    }
+    if ids.values().collect::<BTreeSet<_>>().len() < ids.len() {
+        findings.blockers.push("one node cannot replace several: give each its own replacement with --node".into());
+    }
+    if ids.len() < nodes.len() && swarm.services.iter().any(|service| service.spec.mode.global_job.is_some()) {
+        findings.differences.push("global jobs run on the nodes that replace no node of the Docker swarm".into());
+    }
+    Ok(ids)
+}
+
+/// Checks that this swarm has only objects from the file, so that no name, subnet or port is taken.
+async fn check_is_unused(ctx: &Context, swarm: &DockerSwarm, findings: &mut Findings) -> Result<(), CliError> {
+    let mut imported: BTreeSet<String> = swarm.dependency_requests().into_iter().map(|request| request.id).collect();
+    imported.extend(swarm.services.iter().map(|service| service.id.clone()));
+    let networks = ctx.client.get::<Vec<Network>>("/networks", &[]).await?.into_iter();
+    let mut existing: Vec<_> =
+        networks.filter(|n| n.driver == "overlay" && !n.ingress).map(|n| ("network", n.id, n.name)).collect();
+    for kind in ["secret", "config", "service"] {
+        // All three have their ID and name in the same fields.
+        let objects: Vec<SecretOrConfig> = ctx.client.get(&format!("/{kind}s"), &[]).await?;
+        existing.extend(objects.into_iter().map(|object| (kind, object.id, object.spec.name)));
+    }
+    for (kind, _, name) in existing.iter().filter(|(_, id, _)| !imported.contains(id)) {
+        findings.blockers.push(format!("this swarm already has {kind} {name}: remove it, or import into a new swarm"));
+    }
+    Ok(())
+}
+
+/// Applies Docker's settings. The swarm keeps its own labels and external CAs, and autolock stays on if it is on.
+async fn apply_settings(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliError> {
+    let (current, mut spec): (ClusterInfo, _) = (ctx.client.get("/swarm", &[]).await?, swarm.settings());
+    spec.labels.extend(current.spec.labels);
+    spec.ca_config.external_cas = current.spec.ca_config.external_cas;
+    spec.encryption_config.auto_lock_managers |= current.spec.encryption_config.auto_lock_managers;
+    ctx.client.post("/swarm/update", &[("version", current.version.index.to_string())], &spec).await?;
+    if swarm.cluster.spec.encryption_config.auto_lock_managers { unlock::show(ctx).await } else { Ok(()) }
+}
+
+/// Runs `migrate rewind-tasks`.
+pub(super) async fn rewind_tasks(ctx: &Context, source: &Path, target: &Path) -> Result<(), CliError> {
+    let mut database = Vec::from(read(ctx, source).await?);
+    migrate::task_db::rewind(&mut database).map_err(|error| cannot_read(source, error))?;
+    write(ctx, target, database).await
+}
+
+async fn read_key(ctx: &Context, path: &Path) -> Result<Key, CliError> {
+    Key::parse(KeyFormat::Backup, &ctx.read_text(path).await?).map_err(|error| cannot_read(path, error))
+}
+
+async fn open(ctx: &Context, path: &Path, key: &Key) -> Result<DockerSwarm, CliError> {
+    migrate::decrypt(&read(ctx, path).await?, key)
+        .map_err(|error| cannot_read(path, format_args!("{error}; check the key, or export the swarm again")))
+}
+
+async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
+    let metadata = path.metadata().map_err(|error| cannot_read(path, error))?;
+    if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES as u64 {
+        return Err(cannot_read(
+            path,
+            format_args!("it is not a regular file of at most {} MiB", MAX_FILE_BYTES >> 20),
+        ));
+    }
+    Ok(ctx.disk.read(path).await.map_err(|error| cannot_read(path, error))?.unwrap_or_default())
+}
+
+async fn write(ctx: &Context, path: &Path, content: Vec<u8>) -> Result<(), CliError> {
+    let failed = |error: std::io::Error| CliError::text(format!("cannot write {}: {error}", path.display()));
+    ctx.disk.write_atomic(&std::path::absolute(path).map_err(failed)?, content.into(), 0o600).await.map_err(failed)
+}

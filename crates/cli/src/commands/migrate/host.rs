@@ -1,0 +1,224 @@
+//! Runs the steps of `steps.sh` on a machine, and reads a Docker swarm through them.
+
+use crate::client::escape;
+use crate::commands::node::machine::{COMMON, Machine};
+use crate::error::CliError;
+use base64::Engine as _;
+use docker_api::{Network, Service, SwarmInfo};
+use migrate::{Container, DataKeys, DockerSwarm, Inventory, ReadError, raft};
+use seal::Key;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const STEPS: &str = include_str!("steps.sh");
+/// The amount of a file that one command reads.
+const BLOCK_BYTES: usize = 4 << 20;
+/// The size limit for a file of Docker or of a migration.
+pub(super) const MAX_FILE_BYTES: usize = 1 << 30;
+/// The number of consecutive zeros that show that the rest of a log segment is unused. Its content is encrypted, so it
+/// has no such run.
+const UNUSED_BYTES: usize = 4096;
+/// The timeout for a step on this machine.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// A machine with a Docker Engine.
+#[derive(Clone, Copy)]
+pub(super) enum Host<'a> {
+    /// The machine on which the command runs. Its steps get no input.
+    Local,
+    /// A machine that is reached over SSH.
+    Remote(&'a Machine),
+}
+
+/// The response to `GET /info`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct EngineInfo {
+    docker_root_dir: String,
+    pub(super) swarm: SwarmInfo,
+}
+
+impl EngineInfo {
+    /// Returns the directory of the engine's swarm state.
+    pub(super) fn state_directory(&self) -> String {
+        format!("{}/swarm", self.docker_root_dir)
+    }
+}
+
+impl Host<'_> {
+    fn error(self, reason: String) -> CliError {
+        match self {
+            Host::Local => CliError::text(reason),
+            Host::Remote(machine) => machine.error(reason),
+        }
+    }
+
+    /// Runs a step, and returns its output. `purpose` completes the phrase "failed to".
+    pub(super) async fn step(self, purpose: &str, arguments: &[&str], input: &[u8]) -> Result<String, CliError> {
+        if let Host::Remote(machine) = self {
+            return machine.run(purpose, STEPS, arguments, input).await;
+        }
+        let mut shell = tokio::process::Command::new("sh");
+        shell.arg("-c").arg(format!("{COMMON}{STEPS}")).arg("sh").args(arguments);
+        let output = shell.stdin(std::process::Stdio::null()).kill_on_drop(true).output();
+        let reason = match tokio::time::timeout(LOCAL_TIMEOUT, output).await {
+            Ok(Ok(output)) if output.status.success() => return Ok(String::from_utf8_lossy(&output.stdout).into()),
+            Ok(Ok(output)) => format!("{} ({})", String::from_utf8_lossy(&output.stderr).trim(), output.status),
+            Ok(Err(error)) => format!("cannot run sh: {error}"),
+            Err(_) => format!("timed out after {LOCAL_TIMEOUT:?}"),
+        };
+        Err(self.error(format!("failed to {purpose}: {reason}")))
+    }
+
+    /// Sends a request to the engine.
+    pub(super) async fn get<T: DeserializeOwned>(self, path: &str) -> Result<T, CliError> {
+        self.find(path).await?.ok_or_else(|| self.error(format!("Docker Engine does not know {path}: upgrade it")))
+    }
+
+    /// Like `get`, for an object that may not exist.
+    async fn find<T: DeserializeOwned>(self, path: &str) -> Result<Option<T>, CliError> {
+        let response = self.step("query Docker Engine", &["get", path], b"").await?;
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+        let parsed = match head.split(' ').nth(1) {
+            Some("200") => serde_json::from_str(body).map(Some).map_err(|error| error.to_string()),
+            Some("404") => Ok(None),
+            _ => Err(serde_json::from_str::<Value>(body).map_or("no response".into(), |error| text(&error["message"]))),
+        };
+        parsed.map_err(|reason| self.error(format!("GET {path} failed on Docker Engine: {reason}")))
+    }
+
+    /// Returns a file's content, which is empty if the file does not exist.
+    pub(super) async fn read(self, path: &str) -> Result<Vec<u8>, CliError> {
+        let (purpose, size, mut content) = (format!("read {path}"), BLOCK_BYTES.to_string(), Vec::new());
+        for index in 0..MAX_FILE_BYTES / BLOCK_BYTES {
+            let block = self.step(&purpose, &["read", path, &size, &index.to_string()], b"").await?;
+            let block = base64::engine::general_purpose::STANDARD.decode(block);
+            let block = block.map_err(|_| self.error(format!("failed to {purpose}: the transfer was incomplete")))?;
+            content.extend_from_slice(&block);
+            if block.len() < BLOCK_BYTES || block.ends_with(&[0; UNUSED_BYTES]) {
+                return Ok(content);
+            }
+        }
+        Err(self.error(format!("failed to {purpose}: it is larger than {} MiB", MAX_FILE_BYTES >> 20)))
+    }
+
+    /// Returns the engine's description, or fails if it is not a working manager.
+    pub(super) async fn manager_info(self) -> Result<EngineInfo, CliError> {
+        let info: EngineInfo = self.get("/info").await?;
+        let problem = match info.swarm.local_node_state.as_str() {
+            "active" if info.swarm.control_available => return Ok(info),
+            "active" => "Docker Engine is a worker: use a manager".into(),
+            "inactive" => "Docker Engine is not in a swarm: use a manager of the Docker swarm, or the manager on \
+                           which an earlier migration started"
+                .into(),
+            "locked" => "the Docker swarm is locked: run `docker swarm unlock` first".into(),
+            state => format!("the swarm state of Docker Engine is {state:?}: see `docker info`"),
+        };
+        Err(self.error(problem))
+    }
+
+    /// Reads the swarm that this machine manages. `directory` is its state directory.
+    pub(super) async fn read_swarm(self, directory: &str, unlock_key: Option<&Key>) -> Result<DockerSwarm, CliError> {
+        let mut swarm = DockerSwarm {
+            cluster: self.get("/swarm").await?,
+            nodes: self.get("/nodes").await?,
+            networks: self.get("/networks").await?,
+            secrets: self.get("/secrets").await?,
+            configs: self.get("/configs").await?,
+            services: self.get("/services").await?,
+            tasks: self.get("/tasks").await?,
+            ..DockerSwarm::default()
+        };
+        let plugins = format!("/services?filters={}", escape(r#"{"runtime":{"plugin":true}}"#));
+        swarm.services.extend(self.get::<Vec<Service>>(&plugins).await?);
+        swarm.services.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+        swarm.services.dedup_by(|a, b| a.id == b.id);
+        swarm.nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
+        swarm.networks.retain(|network| network.scope == "swarm");
+        // `host` and `bridge` have separate IDs in the swarm, which the list omits.
+        let specs = swarm.services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
+        let attachments = specs.flat_map(|spec| spec.networks.iter().chain(&spec.task_template.networks));
+        for id in attachments.map(|attachment| &attachment.target).collect::<BTreeSet<_>>() {
+            if swarm.networks.iter().all(|network| network.id != *id) {
+                swarm.networks.extend(self.find::<Network>(&format!("/networks/{}", escape(id))).await?);
+            }
+        }
+
+        let mut found = self.read_credentials(directory, unlock_key).await?;
+        let missing = |kind: &str, name: &str| {
+            self.error(format!("{kind} {name} is not in this manager's Raft log: try again, or use the leader"))
+        };
+        for secret in &mut swarm.secrets {
+            secret.spec.data = found.secrets.remove(&secret.id).ok_or_else(|| missing("secret", &secret.spec.name))?;
+        }
+        for service in &swarm.services {
+            let logins = found.logins.remove(&service.id).ok_or_else(|| missing("service", &service.spec.name))?;
+            swarm.logins.insert(service.id.clone(), logins);
+        }
+        Ok(swarm)
+    }
+
+    async fn read_credentials(self, directory: &str, unlock_key: Option<&Key>) -> Result<raft::Credentials, CliError> {
+        let unreadable = |path: &str, error: ReadError| {
+            self.error(format!("cannot read {path}: {error}; try again, or use another manager"))
+        };
+        let headers = self.step("read the keys of the Raft log", &["data_keys", directory], b"").await?;
+        let mut reader = raft::Reader::new(DataKeys::parse(&headers, unlock_key).map_err(|error| match error {
+            ReadError::WrongKey => self.error("the unlock key is wrong: see `docker swarm unlock-key`".into()),
+            _ => unreadable("swarm-node.key", error),
+        })?);
+        let [snapshots, log] = ["snap", "wal"].map(|kind| format!("{directory}/raft/{kind}-v3-encrypted"));
+        let names = self.step("list the Raft snapshots", &["list", &snapshots], b"").await?;
+        if let Some(newest) = names.lines().rfind(|name| name.ends_with(".snap")) {
+            let path = format!("{snapshots}/{newest}");
+            reader.read_snapshot(&self.read(&path).await?).map_err(|error| unreadable(&path, error))?;
+        }
+        let names = self.step("list the Raft log", &["list", &log], b"").await?;
+        let names: Vec<&str> = names.lines().filter(|name| name.ends_with(".wal")).collect();
+        for name in reader.needed_segments(&names) {
+            let (path, is_last) = (format!("{log}/{name}"), names.last() == Some(name));
+            reader.read_segment(&self.read(&path).await?, is_last).map_err(|error| unreadable(&path, error))?;
+        }
+        Ok(reader.finish())
+    }
+
+    /// Lists the engine's volumes and running containers.
+    pub(super) async fn inventory(self) -> Result<Inventory, CliError> {
+        let (volumes, containers): (Value, Value) = (self.get("/volumes").await?, self.get("/containers/json").await?);
+        let (mut inventory, mut anonymous) = (Inventory::default(), BTreeMap::new());
+        for volume in items(&volumes["Volumes"]) {
+            let name = text(&volume["Name"]);
+            if name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                anonymous.insert(name, text(&volume["Mountpoint"]));
+            } else {
+                let options = serde_json::from_value(volume["Options"].clone()).unwrap_or_default();
+                inventory.add_volume(name, &text(&volume["Driver"]), &options);
+            }
+        }
+        let directory = |mount: &Value| anonymous.get(mount["Name"].as_str()?).map(|path| format!("{path}\n"));
+        let mounted: String = items(&containers).flat_map(|c| items(&c["Mounts"])).filter_map(directory).collect();
+        let with_files = self.step("inspect the anonymous volumes", &["with_files"], mounted.as_bytes()).await?;
+        for container in items(&containers) {
+            let has_files = |mount: &&Value| directory(mount).is_some_and(|line| with_files.contains(&line));
+            let mounts = items(&container["Mounts"]).filter(has_files);
+            let networks = container["NetworkSettings"]["Networks"].as_object();
+            inventory.containers.push(Container {
+                name: text(&container["Names"][0]).trim_start_matches('/').into(),
+                service: container["Labels"]["com.docker.swarm.service.name"].as_str().map(Into::into),
+                networks: networks.into_iter().flat_map(|networks| networks.keys().cloned()).collect(),
+                anonymous_volumes: mounts.map(|mount| (text(&mount["Destination"]), text(&mount["Name"]))).collect(),
+            });
+        }
+        Ok(inventory)
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}

@@ -1,0 +1,140 @@
+//! Creates the objects of a Docker swarm through Swarmlite's API. Every function is safe to repeat.
+
+use crate::client::escape;
+use crate::commands::node::machine::{HEALTH_TIMEOUT, POLL_INTERVAL};
+use crate::commands::node::upgrade::health_problem;
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::{ImportRequest, Network, Node, NodeSpec, Service, Task};
+use migrate::{DockerSwarm, NodeIds};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long the tasks may take to run again.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// The interval at which a joining node is checked. It is short, because the services are down meanwhile.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Imports the networks, secrets and configs. Docker's ingress network replaces the one of the new swarm.
+pub(super) async fn dependencies(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliError> {
+    let networks: Vec<Network> = ctx.client.get("/networks", &[]).await?;
+    for network in networks.iter().filter(|new| new.ingress && swarm.networks.iter().all(|old| old.id != new.id)) {
+        ctx.client.delete(&format!("/networks/{}", escape(&network.id)), &[]).await?;
+    }
+    for request in swarm.dependency_requests() {
+        send(ctx, &request).await?;
+    }
+    Ok(())
+}
+
+/// Applies the settings of the nodes, imports the services, and waits for the tasks that were running. Returns the
+/// services that did not start in time.
+pub(super) async fn services(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Result<Vec<String>, CliError> {
+    ctx.line("Starting the services")?;
+    let nodes = || swarm.nodes.iter().filter_map(|node| Some((node, ids.get(&node.id)?)));
+    // A paused node keeps its tasks, but must be active to get them back.
+    let pauses_later = |node: &Node| {
+        node.spec.availability == "pause" && swarm.tasks.iter().any(|task| task.node_id == node.id && is_running(task))
+    };
+    for (old, id) in nodes() {
+        let apply = |spec: &mut NodeSpec| {
+            spec.name.clone_from(&old.spec.name);
+            spec.labels.extend(old.spec.labels.clone());
+            spec.availability = if pauses_later(old) { "active".into() } else { old.spec.availability.clone() };
+        };
+        update_node(ctx, id, apply).await?;
+    }
+    // Tasks that were pending must not take the resources of those that were running.
+    let mut services: Vec<&Service> = swarm.services.iter().collect();
+    services.sort_by_cached_key(|service| swarm.tasks_of(service).any(|task| task.status.state == "pending"));
+    for service in services {
+        send(ctx, &swarm.service_request(service, ids)).await?;
+    }
+    let late = wait_for_tasks(ctx, swarm, ids).await;
+    for (_, id) in nodes().filter(|(old, _)| pauses_later(old)) {
+        update_node(ctx, id, |spec| spec.availability = "pause".into()).await?;
+    }
+    late
+}
+
+/// Fails if [`services`] has returned any names.
+pub(super) fn require_started(late: &[String]) -> Result<(), CliError> {
+    if late.is_empty() {
+        return Ok(());
+    }
+    let names = late.join(", ");
+    Err(CliError::text(format!(
+        "these services lack tasks after {START_TIMEOUT:?}: {names}; see `swarmlite service why`"
+    )))
+}
+
+async fn send(ctx: &Context, request: &ImportRequest) -> Result<(), CliError> {
+    let sent = ctx.client.post("/swarmlite/import", &[], request).await;
+    sent.map(drop).map_err(|error| CliError::text(format!("failed to import {}: {error}", request.label())))
+}
+
+/// Waits until a node is healthy, and changes its spec.
+pub(super) async fn update_node(ctx: &Context, id: &str, change: impl Fn(&mut NodeSpec)) -> Result<(), CliError> {
+    let (path, deadline) = (format!("/nodes/{}", escape(id)), Instant::now() + HEALTH_TIMEOUT);
+    let attempt = async || {
+        let node: Node = ctx.client.get(&path, &[]).await?;
+        if let Some(problem) = health_problem(&node) {
+            return Err(CliError::text(problem));
+        }
+        let mut spec = node.spec.clone();
+        change(&mut spec);
+        if spec != node.spec {
+            ctx.client.post(&format!("{path}/update"), &[("version", node.version.index.to_string())], &spec).await?;
+        }
+        Ok(())
+    };
+    while let Err(error) = attempt().await {
+        if Instant::now() >= deadline {
+            return Err(CliError::text(format!("failed to update node {id}: {error}; see `swarmlite node ls`")));
+        }
+        sleep(JOIN_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns whether a task is running, and is meant to be.
+pub(super) fn is_running(task: &Task) -> bool {
+    task.status.state == "running" && task.desired_state == "running"
+}
+
+async fn wait_for_tasks(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Result<Vec<String>, CliError> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let current: Vec<Service> = ctx.client.get("/services", &[("status", "true".into())]).await?;
+        let is_late = |service: &&Service| {
+            let before = swarm.tasks_of(service).filter(|task| is_running(task)).count() as u64;
+            let now = service.service_status.clone().unwrap_or_default();
+            // A global service desires no tasks until it is first reconciled.
+            now.running_tasks < before.min(now.desired_tasks.max(service.spec.mode.global.is_some().into()))
+        };
+        let late: Vec<String> = current.iter().filter(is_late).map(|service| service.spec.name.clone()).collect();
+        if late.is_empty() || Instant::now() >= deadline {
+            for moved in moved_tasks(swarm, ids, &ctx.client.get::<Vec<Task>>("/tasks", &[]).await?, &current) {
+                ctx.note(format_args!("Warning: {moved}"));
+            }
+            return Ok(late);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Describes the tasks with data on their node's disk that run on another node than they did in the Docker swarm.
+pub(super) fn moved_tasks(swarm: &DockerSwarm, ids: &NodeIds, tasks: &[Task], services: &[Service]) -> Vec<String> {
+    let mut moved = Vec::new();
+    for old in swarm.services.iter().filter(|service| service.spec.mode.replicated.is_some()) {
+        let Some(new) = services.iter().find(|new| new.spec.name == old.spec.name) else { continue };
+        for (before, _) in swarm.last_tasks(old).into_iter().filter(|(task, _)| swarm.has_data(old, &task.node_id)) {
+            let mut now = tasks.iter().filter(|t| t.service_id == new.id && t.slot == before.slot && is_running(t));
+            if now.any(|task| ids.get(&before.node_id) != Some(&task.node_id)) {
+                let host = swarm.hostname(&before.node_id);
+                moved.push(format!("task {}.{} has left node {host}, where it had data", old.spec.name, before.slot));
+            }
+        }
+    }
+    moved
+}

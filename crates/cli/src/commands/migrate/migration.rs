@@ -1,0 +1,219 @@
+//! A migration over SSH: its machines, and the record from which it can be resumed or undone.
+//!
+//! The record is stored on the manager that the user named, so any computer can continue. It is protected like Docker's
+//! own state: with the unlock key if the swarm has one, and otherwise with a key that is stored next to it.
+
+use super::host::Host;
+use super::{MigrateArgs, ask_unlock_key, destination, find_node};
+use crate::commands::node::machine::{Machine, parallel_logins, run_all, with_advice};
+use crate::error::CliError;
+use docker_api::{Node, SwarmInfo};
+use migrate::DockerSwarm;
+use seal::{Key, KeyFormat};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+/// The directory on each node that `steps.sh` calls `$saved`.
+pub(super) const DIRECTORY: &str = "/var/lib/swarmlite-migration";
+/// The limit on nodes. Each has an open SSH connection, and all of them switch at the same time.
+pub(super) const MAX_NODES: usize = 100;
+
+/// How far a migration has come. Each phase is stored before its first change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Phase {
+    /// Docker runs the services, but its nodes may be paused.
+    Preparing,
+    /// Every node has a copy of its state, and may have left the Docker swarm.
+    Switching,
+    /// Swarmlite has all services.
+    Done,
+    /// The nodes are leaving whichever swarm they are in.
+    Undoing,
+    /// The nodes are starting from their copies.
+    Restoring,
+    /// Docker runs the services again, and only the cleanup remains.
+    Restored,
+}
+
+/// The stored part of a migration.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The swarm, with the availability that its nodes had before they were paused.
+    pub(super) swarm: DockerSwarm,
+    /// The nodes, beginning with the manager that stores the record.
+    pub(super) members: Vec<Member>,
+}
+
+/// A node of the Docker swarm, and its local settings.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Member {
+    pub(super) node: Node,
+    pub(super) destination: String,
+    pub(super) state_directory: String,
+    pub(super) advertise_addr: String,
+    pub(super) listen_addr: String,
+    pub(super) data_path_addr: String,
+}
+
+/// A migration with open connections to all nodes.
+pub(super) struct Migration {
+    pub(super) record: Record,
+    /// The machines, in the order of the record's members.
+    machines: Vec<Machine>,
+    key: Key,
+}
+
+impl Phase {
+    /// Returns the phase of the migration that this manager has started, if there is one.
+    pub(super) async fn read(manager: &Machine) -> Result<Option<Phase>, CliError> {
+        let content = Host::Remote(manager).read(&format!("{DIRECTORY}/phase")).await?;
+        let phase = (!content.is_empty()).then(|| serde_json::from_slice(&content)).transpose();
+        phase.map_err(|_| manager.error(format!("cannot read {DIRECTORY}/phase: use the release that wrote it")))
+    }
+}
+
+impl Migration {
+    /// Reads the record from the manager, and connects to the other nodes.
+    pub(super) async fn load(manager: Machine, args: &MigrateArgs) -> Result<Migration, CliError> {
+        let host = Host::Remote(&manager);
+        let key = match host.read(&format!("{DIRECTORY}/key")).await?.try_into() {
+            Ok(bytes) => Key::from_bytes(bytes),
+            Err(_) => ask_unlock_key().await?,
+        };
+        let path = format!("{DIRECTORY}/record");
+        let record = migrate::decrypt(&host.read(&path).await?, &key).map_err(|error| {
+            manager.error(format!("cannot read {path}: {error}; with autolock, enter Docker's key, not Swarmlite's"))
+        })?;
+        Migration::connect(manager, args, record, key).await
+    }
+
+    /// Connects to the other nodes, and checks that each machine is the expected node.
+    pub(super) async fn connect(
+        manager: Machine,
+        args: &MigrateArgs,
+        mut record: Record,
+        key: Key,
+    ) -> Result<Migration, CliError> {
+        for (name, destination) in &args.ssh {
+            let id = &find_node(&record.swarm.nodes, name)?.id;
+            record.members.iter_mut().filter(|m| m.node.id == *id).for_each(|m| m.destination.clone_from(destination));
+        }
+        let logins = record.members.iter().skip(1).map(async |member| {
+            let named = |error| CliError::text(format!("node {}: {error}", member.node.description.hostname));
+            let machine = Machine::connect(&destination(&member.destination).map_err(named)?).await.map_err(named)?;
+            let id = Host::Remote(&machine).step("read its node ID", &["node_id"], b"").await.map_err(named)?;
+            if id.trim() == member.node.id { Ok(machine) } else { Err(named(machine.error("it is another machine"))) }
+        });
+        let advice = with_advice("Every node must be reachable. To use another address, pass --ssh NODE=DESTINATION.");
+        let others = run_all(parallel_logins(), logins).await.map_err(advice)?;
+        Ok(Migration { record, machines: [manager].into_iter().chain(others).collect(), key })
+    }
+
+    /// Returns the manager that stores the record.
+    pub(super) fn manager(&self) -> &Machine {
+        &self.machines[0]
+    }
+
+    /// Returns all nodes, beginning with [`Migration::manager`].
+    pub(super) fn nodes(&self) -> impl Iterator<Item = (&Member, &Machine)> {
+        self.record.members.iter().zip(&self.machines)
+    }
+
+    /// Returns the Docker swarm's unlock key, if it has one.
+    pub(super) fn unlock_key(&self) -> Option<&Key> {
+        self.record.swarm.cluster.spec.encryption_config.auto_lock_managers.then_some(&self.key)
+    }
+
+    /// Runs a step on all nodes at the same time. Its arguments are the node's state directory and ID.
+    pub(super) async fn everywhere(&self, purpose: &str, step: &str, input: &str) -> Result<Vec<String>, CliError> {
+        let steps = self.nodes().map(async |(member, machine)| {
+            let arguments = [step, &member.state_directory, &member.node.id];
+            Host::Remote(machine).step(purpose, &arguments, input.as_bytes()).await
+        });
+        run_all(MAX_NODES, steps).await
+    }
+
+    /// Runs a step that removes the record, so the manager goes last.
+    pub(super) async fn finish(&self, step: &str) -> Result<(), CliError> {
+        let run = async |machine| Host::Remote(machine).step("clean up", &[step], b"").await;
+        run_all(MAX_NODES, self.machines.iter().skip(1).map(|machine| run(machine))).await?;
+        run(self.manager()).await.map(drop)
+    }
+
+    /// Sets the availability of the Docker nodes that were active before the migration.
+    pub(super) async fn set_availability(&self, availability: &str) -> Result<(), CliError> {
+        let active = self.record.swarm.nodes.iter().filter(|node| node.spec.availability == "active");
+        let mut arguments = vec!["set_availability", availability];
+        arguments.extend(active.map(|node| node.id.as_str()));
+        let purpose = format!("set the availability of the nodes to {availability}");
+        Host::Remote(self.manager()).step(&purpose, &arguments, b"").await.map(drop)
+    }
+
+    /// Returns the input of the steps that stop tasks.
+    pub(super) fn grace_periods(&self) -> String {
+        let line =
+            |service: &docker_api::Service| format!("{} {}\n", service.id, super::report::grace_seconds(service));
+        self.record.swarm.services.iter().map(line).collect()
+    }
+
+    /// Fails if the user has put the Docker swarm back into service after an interruption. Tasks may then have moved,
+    /// so neither the record nor the copies may be used.
+    pub(super) async fn require_paused(&self) -> Result<(), CliError> {
+        // The request fails once the manager has left or lost its quorum.
+        let nodes: Vec<Node> = Host::Remote(self.manager()).get("/nodes").await.unwrap_or_default();
+        if nodes.iter().all(|node| node.spec.availability != "active") {
+            return Ok(());
+        }
+        Err(CliError::text(format!(
+            "the Docker swarm has active nodes again, so the saved state is out of date: to discard the interrupted \
+             migration, remove {DIRECTORY} on every node"
+        )))
+    }
+
+    /// Stops Docker's tasks gracefully, and takes all nodes out of the Docker swarm.
+    pub(super) async fn leave_docker(&self) -> Result<(), CliError> {
+        self.everywhere("stop the tasks", "stop_docker_tasks", &self.grace_periods()).await?;
+        self.everywhere("leave the Docker swarm", "leave_docker", "").await.map(drop)
+    }
+
+    /// Starts the engines at the same time, because a leader replaces the tasks of nodes that are late.
+    pub(super) async fn start_docker(&self) -> Result<(), CliError> {
+        let starts = self.nodes().map(async |(member, machine)| {
+            let key = self.unlock_key().filter(|_| member.node.manager_status.is_some());
+            let key = key.map(|key| key.to_text(KeyFormat::Unlock) + "\n").unwrap_or_default();
+            Host::Remote(machine).step("start Docker Engine", &["start_docker"], key.as_bytes()).await
+        });
+        run_all(MAX_NODES, starts).await.map(drop)
+    }
+
+    /// Stores the record, and then the phase.
+    pub(super) async fn save(&self, phase: Phase) -> Result<(), CliError> {
+        let record = migrate::encrypt(&self.record, &self.key, &seams::real::OsRand);
+        let record = record.map_err(|error| CliError::text(format!("cannot encode the migration: {error}")))?;
+        self.write("key", if self.unlock_key().is_some() { &[] } else { self.key.as_bytes() }).await?;
+        self.write("record", &record).await?;
+        self.enter(phase).await
+    }
+
+    /// Stores the phase.
+    pub(super) async fn enter(&self, phase: Phase) -> Result<(), CliError> {
+        self.write("phase", serde_json::json!(phase).to_string().as_bytes()).await
+    }
+
+    async fn write(&self, name: &str, content: &[u8]) -> Result<(), CliError> {
+        let (purpose, checksum) = (format!("write {DIRECTORY}/{name}"), format!("{:x}", Sha256::digest(content)));
+        Host::Remote(self.manager()).step(&purpose, &["write", name, &checksum], content).await.map(drop)
+    }
+}
+
+/// Returns a machine's node ID in Swarmlite, or `None` if it is not in a swarm.
+pub(super) async fn new_node_id(machine: &Machine) -> Result<Option<String>, CliError> {
+    let output = machine.swarmlite("query the daemon", &["info", "--format", "{{json .Swarm}}"], "").await?;
+    let info: SwarmInfo = crate::client::decode("GET /info", output.as_bytes())?;
+    match info.local_node_state.as_str() {
+        "active" => Ok(Some(info.node_id)),
+        "inactive" => Ok(None),
+        "locked" => Err(machine.error("it is a locked manager: run `swarmlite swarm unlock` on it")),
+        state => Err(machine.error(format!("its swarm state is {state:?}: see `swarmlite info` on it"))),
+    }
+}

@@ -1,0 +1,154 @@
+//! The `swarmlite migrate` command, which turns a Docker swarm into a Swarmlite swarm.
+
+mod file;
+mod host;
+mod import;
+mod migration;
+mod prepare;
+mod report;
+mod switch;
+mod undo;
+
+use super::node::add::{CONTEXT_NAME, context_name};
+use super::node::machine::{Machine, with_advice};
+use super::node::software::PackageFlag;
+use super::plan::{EXIT_CHANGES, PlanFlag};
+use crate::context::Context;
+use crate::error::{CliError, EXIT_INTERRUPTED};
+use crate::ssh::Destination;
+use clap::{Args, Subcommand};
+use migration::{Migration, Phase};
+use seal::{Key, KeyFormat};
+use seams::Tasks;
+use std::path::PathBuf;
+
+/// Arguments of `migrate`.
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct MigrateArgs {
+    #[command(subcommand)]
+    command: Option<MigrateCommand>,
+    /// With --undo, continue even if tasks may start without their latest data
+    #[arg(long)]
+    force: bool,
+    /// Migrate even if tasks have data in anonymous volumes, which their new containers do not mount
+    #[arg(long)]
+    ignore_anonymous_volumes: bool,
+    /// Name of the context to save the swarm as
+    #[arg(long, value_name = "NAME", value_parser = context_name, default_value = CONTEXT_NAME)]
+    new_swarm: String,
+    #[command(flatten)]
+    package: PackageFlag,
+    #[command(flatten)]
+    plan: PlanFlag,
+    /// SSH destination of a node, if it is not the node's address with the manager's user and port
+    #[arg(long, value_name = "NODE=DESTINATION", value_parser = pair)]
+    ssh: Vec<(String, String)>,
+    /// Return to the Docker swarm as it was before the migration
+    #[arg(long)]
+    undo: bool,
+    /// SSH destination of a manager of the Docker swarm
+    #[arg(value_name = "[USER@]HOST[:PORT]", required = true)]
+    manager: Option<String>,
+}
+
+#[derive(Subcommand, Debug)]
+enum MigrateCommand {
+    /// Write a Docker swarm, including its secrets, to an encrypted file (run as root on one of its managers)
+    Export(file::ExportArgs),
+    /// Create the contents of an exported Docker swarm in this swarm
+    Import(file::ImportArgs),
+    /// Copy a Docker node's task database, so that its tasks start again after an undo (run by `migrate`)
+    #[command(hide = true)]
+    RewindTasks {
+        /// The database to read
+        source: PathBuf,
+        /// The database to write
+        target: PathBuf,
+    },
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    let (node, value) = text.split_once('=').ok_or("expected a node's hostname or ID, `=` and a value")?;
+    Ok((node.to_owned(), value.to_owned()))
+}
+
+/// Runs the command.
+pub(crate) async fn run(ctx: &Context, args: &MigrateArgs) -> Result<(), CliError> {
+    match &args.command {
+        Some(MigrateCommand::Export(args)) => file::export(ctx, args).await,
+        Some(MigrateCommand::Import(args)) => file::import(ctx, args).await,
+        Some(MigrateCommand::RewindTasks { source, target }) => file::rewind_tasks(ctx, source, target).await,
+        None => {
+            let tasks = Tasks::new();
+            let result = Box::pin(over_ssh(ctx, args, &tasks)).await;
+            tasks.stop();
+            result
+        }
+    }
+}
+
+async fn over_ssh(ctx: &Context, args: &MigrateArgs, tasks: &Tasks) -> Result<(), CliError> {
+    if args.force && !args.undo {
+        return Err(CliError::text("--force applies only to --undo: resolve the problems that --plan lists instead"));
+    }
+    let manager = Machine::connect(&destination(args.manager.as_deref().unwrap_or_default())?).await?;
+    let remote = &ctx.over_ssh(&manager.destination, tasks);
+    let phase = Phase::read(&manager).await?;
+    let migration = match (phase, args.undo) {
+        (None, true) => return Err(manager.error("there is no migration to undo: use the manager that started it")),
+        (Some(phase), true) => return undo::run(remote, args, &Migration::load(manager, args).await?, phase).await,
+        (Some(Phase::Done), false) => return manager.report(ctx, "the swarm has already been migrated"),
+        (Some(Phase::Undoing | Phase::Restoring | Phase::Restored), false) => {
+            return Err(manager.error("an undo was interrupted: complete it with --undo first"));
+        }
+        (Some(_), false) if args.plan.plan => {
+            manager.report(ctx, "would continue an interrupted migration")?;
+            return Err(CliError::Silent(EXIT_CHANGES));
+        }
+        (Some(Phase::Switching), false) => {
+            let interrupted = Migration::load(manager, args).await?;
+            interrupted.require_paused().await?;
+            interrupted
+        }
+        (Some(Phase::Preparing), false) => {
+            // The Docker swarm has kept running, so start over from its current state.
+            let interrupted = Migration::load(manager, args).await?;
+            prepare::cancel(&interrupted).await?;
+            let manager = Machine::connect(&interrupted.manager().destination).await?;
+            prepare::run(remote, args, manager, interrupted.unlock_key().cloned()).await?
+        }
+        (None, false) => prepare::run(remote, args, manager, None).await?,
+    };
+    let late = switch::run(remote, args, &migration).await.map_err(with_advice(
+        "Correct the problem, and run the same command again to continue. To return to Docker Swarm, add --undo.",
+    ))?;
+    import::require_started(&late)?;
+    super::network::check::run(remote, Default::default()).await
+}
+
+fn destination(text: &str) -> Result<Destination, CliError> {
+    text.parse::<Destination>().map_err(|error| CliError::text(error.to_string()))
+}
+
+/// Prompts for a key, or reads it from standard input.
+async fn ask_key(name: &str, format: KeyFormat) -> Result<Key, CliError> {
+    let failed = |reason: String| CliError::text(format!("cannot read {name} from standard input: {reason}"));
+    let text = super::unlock::read_key(&format!("Enter {name}: ")).await.map_err(|error| failed(error.to_string()))?;
+    Key::parse(format, &text.ok_or(CliError::Silent(EXIT_INTERRUPTED))?).map_err(|error| failed(error.to_string()))
+}
+
+/// Asks for Docker's unlock key. A running manager would reveal it, but the user must have it to resume or undo.
+async fn ask_unlock_key() -> Result<Key, CliError> {
+    ask_key("the Docker swarm's unlock key", KeyFormat::Unlock).await
+}
+
+/// Returns the only node that has this ID or hostname.
+fn find_node<'a>(nodes: &'a [docker_api::Node], name: &str) -> Result<&'a docker_api::Node, CliError> {
+    let found: Vec<_> = nodes.iter().filter(|node| node.id == name || node.description.hostname == name).collect();
+    match found[..] {
+        [node] => Ok(node),
+        [] => Err(CliError::text(format!("node {name} not found: use a hostname or a full ID from `node ls`"))),
+        _ => Err(CliError::text(format!("several nodes have the hostname {name}: use a node ID"))),
+    }
+}

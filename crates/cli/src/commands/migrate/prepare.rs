@@ -1,0 +1,186 @@
+//! The part of a migration in which the services keep running: the checks, the installation, and the copy of Docker's
+//! state on every node.
+
+use super::host::{EngineInfo, Host};
+use super::migration::{MAX_NODES, Member, Migration, Phase, Record};
+use super::{MigrateArgs, ask_unlock_key, report};
+use crate::commands::node::add::managers_of;
+use crate::commands::node::add_plan::{Setup, Target};
+use crate::commands::node::machine::{MAX_PARALLEL, Machine, run_all, with_advice};
+use crate::commands::node::upgrade::health_problem;
+use crate::commands::plan::EXIT_CHANGES;
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::{ClusterInfo, Node};
+use migrate::{DockerSwarm, Findings};
+use seal::Key;
+use serde_json::Value;
+use std::net::SocketAddr;
+
+/// How often to copy Docker's state before giving up because it keeps changing.
+const SAVE_ATTEMPTS: usize = 10;
+
+/// Prepares a migration up to [`Phase::Switching`]. With `--plan`, ends the command after the report.
+pub(super) async fn run(
+    ctx: &Context,
+    args: &MigrateArgs,
+    manager: Machine,
+    unlock_key: Option<Key>,
+) -> Result<Migration, CliError> {
+    let unchanged = with_advice("The Docker swarm was not changed.");
+    let software = args.package.load(ctx).await?;
+    let mut migration = discover(args, manager, unlock_key).await.map_err(&unchanged)?;
+    let plans = migration.nodes().map(async |(member, machine)| {
+        let facts = machine.inspect(ctx).await?.without_docker_swarm();
+        Host::Remote(machine).step("pass the checks", &["check", &member.state_directory], b"").await?;
+        // An installed package may be too old, so always require this release.
+        Setup::plan(&facts, &Target::New, &software, true).map_err(|problems| machine.error(problems.join("; ")))
+    });
+    let setups = run_all(MAX_PARALLEL, plans).await;
+
+    let mut findings = check(ctx, args, &mut migration.record.swarm);
+    if let Err(error) = &setups {
+        findings.blockers.extend(error.to_string().lines().map(str::to_owned));
+    }
+    let name = &args.new_swarm;
+    if managers_of(name).await.is_some_and(|managers| !managers.contains(&migration.manager().destination)) {
+        findings.blockers.push(format!("context {name:?} already exists: choose another name with --new-swarm"));
+    }
+    report::print(ctx, &migration.record.swarm, &findings)?;
+    report::print_downtime(ctx, &migration.record.swarm)?;
+    report::require_no_blockers(&findings).map_err(&unchanged)?;
+    if args.plan.plan {
+        return Err(CliError::Silent(EXIT_CHANGES));
+    }
+
+    let setups = setups?;
+    let installations = migration.nodes().zip(&setups).map(|((_, machine), setup)| machine.set_up(ctx, setup));
+    run_all(MAX_PARALLEL, installations).await.map_err(&unchanged)?;
+    // Open the tunnel to the new daemon now, because the login may prompt or fail.
+    ctx.client.server_name().await.map_err(|error| unchanged(error.into()))?;
+
+    ctx.line("Saving Docker's state on every node")?;
+    let interrupted = with_advice(
+        "The services are running, but Docker's nodes may be paused. Run the same command again, or add --undo.",
+    );
+    migration.save(Phase::Preparing).await.map_err(&unchanged)?;
+    if let Err(error) = save_state(ctx, args, &mut migration).await {
+        return Err(if cancel(&migration).await.is_ok() { unchanged(error) } else { interrupted(error) });
+    }
+    migration.save(Phase::Switching).await.map_err(interrupted)?;
+    Ok(migration)
+}
+
+/// Reverts the changes of [`Phase::Preparing`].
+pub(super) async fn cancel(migration: &Migration) -> Result<(), CliError> {
+    migration.set_availability("active").await?;
+    migration.finish("discard").await
+}
+
+/// Reads the swarm, and connects to its nodes.
+async fn discover(args: &MigrateArgs, manager: Machine, mut unlock_key: Option<Key>) -> Result<Migration, CliError> {
+    let host = Host::Remote(&manager);
+    let info = host.manager_info().await?;
+    if !host.get::<ClusterInfo>("/swarm").await?.spec.encryption_config.auto_lock_managers {
+        unlock_key = None;
+    } else if unlock_key.is_none() {
+        unlock_key = Some(ask_unlock_key().await?);
+    }
+    let swarm = host.read_swarm(&info.state_directory(), unlock_key.as_ref()).await?;
+    if swarm.nodes.len() > MAX_NODES {
+        return Err(CliError::text(format!("the swarm has more than {MAX_NODES} nodes: use `migrate export`")));
+    }
+    require_healthy(&swarm.nodes)?;
+    let member = |node: &Node| {
+        // The status of a manager may have the address 0.0.0.0 or 127.0.0.1.
+        let control = node.manager_status.as_ref().and_then(|manager| manager.addr.parse::<SocketAddr>().ok());
+        let address = control.map(|control| control.ip()).or_else(|| node.status.addr.parse().ok());
+        let destination = address.map(|address| manager.destination.with_host(address).to_string());
+        Member { node: node.clone(), destination: destination.unwrap_or_default(), ..Member::default() }
+    };
+    let mut members: Vec<Member> = swarm.nodes.iter().map(member).collect();
+    members.sort_by_key(|member| member.node.id != info.swarm.node_id);
+    let key = unlock_key.unwrap_or_else(|| Key::generate(&seams::real::OsRand));
+    let mut migration = Migration::connect(manager, args, Record { swarm, members }, key).await?;
+    let described = run_all(MAX_PARALLEL, migration.nodes().map(|(member, machine)| describe(&member.node, machine)));
+    migration.record.members = described.await?;
+    read_inventories(&mut migration).await?;
+    Ok(migration)
+}
+
+fn require_healthy(nodes: &[Node]) -> Result<(), CliError> {
+    let advise = |problem| format!("{problem}: bring the node back, or remove it with `docker node rm`");
+    let problems: Vec<String> = nodes.iter().filter_map(health_problem).map(advise).collect();
+    if problems.is_empty() { Ok(()) } else { Err(CliError::text(problems.join("\n"))) }
+}
+
+/// Reads the addresses with which a node joined the Docker swarm.
+async fn describe(node: &Node, machine: &Machine) -> Result<Member, CliError> {
+    let host = Host::Remote(machine);
+    let info: EngineInfo = host.get("/info").await?;
+    let path = format!("{}/docker-state.json", info.state_directory());
+    let settings: Value = serde_json::from_slice(&host.read(&path).await?)
+        .map_err(|error| machine.error(format!("cannot read {path}: {error}; join the node to its swarm again")))?;
+    let setting = |name: &str| settings[name].as_str().unwrap_or_default().to_owned();
+    Ok(Member {
+        node: node.clone(),
+        destination: machine.destination.to_string(),
+        state_directory: info.state_directory(),
+        advertise_addr: node.manager_status.as_ref().map_or(info.swarm.node_addr, |manager| manager.addr.clone()),
+        listen_addr: setting("ListenAddr"),
+        data_path_addr: setting("DataPathAddr"),
+    })
+}
+
+async fn read_inventories(migration: &mut Migration) -> Result<(), CliError> {
+    let inventories =
+        run_all(MAX_PARALLEL, migration.nodes().map(|(_, machine)| Host::Remote(machine).inventory())).await?;
+    let ids = migration.record.members.iter().map(|member| member.node.id.clone());
+    migration.record.swarm.inventories = ids.zip(inventories).collect();
+    Ok(())
+}
+
+fn check(ctx: &Context, args: &MigrateArgs, swarm: &mut DockerSwarm) -> Findings {
+    let mut findings = report::check(ctx, swarm);
+    for volume in std::mem::take(&mut findings.anonymous_volumes) {
+        if args.ignore_anonymous_volumes {
+            findings.differences.push(volume);
+        } else {
+            findings.blockers.push(volume + ": copy it to a named volume, or pass --ignore-anonymous-volumes");
+        }
+    }
+    findings
+}
+
+/// Copies the state directory of every running node, and updates the record to the same moment.
+///
+/// The nodes are paused first, so that Docker moves no task from here on, including after an undo. If no directory
+/// changes between the last copy and the first comparison, the copies are as consistent as after a power failure.
+async fn save_state(ctx: &Context, args: &MigrateArgs, migration: &mut Migration) -> Result<(), CliError> {
+    let specs = |nodes: &[Node]| -> std::collections::BTreeMap<_, _> {
+        nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect()
+    };
+    let changed = || CliError::text("the nodes of the Docker swarm have changed: run the command again");
+    if specs(&Host::Remote(migration.manager()).get::<Vec<Node>>("/nodes").await?)
+        != specs(&migration.record.swarm.nodes)
+    {
+        return Err(changed());
+    }
+    migration.set_availability("pause").await?;
+    read_inventories(migration).await?;
+    for _ in 0..SAVE_ATTEMPTS {
+        migration.everywhere("copy Docker's state", "save", "").await?;
+        let directory = &migration.record.members[0].state_directory;
+        let current = Host::Remote(migration.manager()).read_swarm(directory, migration.unlock_key()).await?;
+        if migration.everywhere("verify the copy", "confirm_saved", "").await?.iter().all(String::is_empty) {
+            require_healthy(&current.nodes)?;
+            if current.nodes.iter().any(|node| node.spec.availability == "active") {
+                return Err(changed());
+            }
+            let swarm = &mut migration.record.swarm;
+            *swarm = DockerSwarm { nodes: swarm.nodes.clone(), inventories: swarm.inventories.clone(), ..current };
+            return report::require_no_blockers(&check(ctx, args, swarm));
+        }
+    }
+    Err(CliError::text("the state of the Docker swarm keeps changing: stop the tools that update it, and try again"))
+}

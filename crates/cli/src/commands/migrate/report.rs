@@ -1,0 +1,98 @@
+//! Checks a Docker swarm, and describes what its migration does.
+
+use crate::context::Context;
+use crate::error::CliError;
+use api::import::Rehearsal;
+use docker_api::{Failure, Service};
+use migrate::{DockerSwarm, Findings, NodeIds};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Docker's default for `--stop-grace-period`.
+const DEFAULT_GRACE_SECONDS: u64 = 10;
+/// An estimate of the time to leave one swarm and form the other.
+const SWITCH_SECONDS: usize = 10;
+
+/// Runs all checks, including an import into a swarm in memory. Removes the previous specs that cannot be imported.
+pub(super) fn check(ctx: &Context, swarm: &mut DockerSwarm) -> Findings {
+    let mut findings = Findings::of(swarm);
+    let reason = |failure: Failure| crate::client::without_rpc_prefix(&failure.message);
+    let rehearsal = match Rehearsal::new(swarm.settings(), swarm.data_path_port(), ctx.now()) {
+        Ok(rehearsal) => rehearsal,
+        Err(failure) => {
+            findings.blockers.push(format!("swarm settings: {}; use `docker swarm update`", reason(failure)));
+            return findings;
+        }
+    };
+    for request in swarm.dependency_requests() {
+        let label = request.label();
+        findings.blockers.extend(rehearsal.import(request).err().map(|error| format!("{label}: {}", reason(error))));
+    }
+    let ids: NodeIds = swarm.nodes.iter().map(|node| (node.id.clone(), node.id.clone())).collect();
+    for index in 0..swarm.services.len() {
+        let import = |swarm: &DockerSwarm| rehearsal.import(swarm.service_request(&swarm.services[index], &ids));
+        let Err(first) = import(swarm) else { continue };
+        swarm.services[index].previous_spec = None;
+        let name = &swarm.services[index].spec.name;
+        match import(swarm) {
+            Ok(()) => {
+                findings.differences.push(format!("service {name}: its previous spec is dropped: {}", reason(first)))
+            }
+            Err(failure) => findings.blockers.push(format!("service {name}: {}", reason(failure))),
+        }
+    }
+    findings
+}
+
+/// Prints what is carried over, and what is different afterward.
+pub(super) fn print(ctx: &Context, swarm: &DockerSwarm, findings: &Findings) -> Result<(), CliError> {
+    let stacks: BTreeSet<_> =
+        swarm.services.iter().filter_map(|service| service.spec.labels.get("com.docker.stack.namespace")).collect();
+    let logins: BTreeSet<_> = swarm.logins.values().flatten().map(|login| &login.0).filter(|l| !l.is_empty()).collect();
+    let counts = [
+        (swarm.nodes.len(), "node"),
+        (stacks.len(), "stack"),
+        (swarm.services.len(), "service"),
+        (swarm.own_networks().count(), "network"),
+        (swarm.secrets.len(), "secret"),
+        (swarm.configs.len(), "config"),
+        (logins.len(), "registry login"),
+    ];
+    let counts = counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+    let sections = [
+        ("Carried over", &vec![counts.join(", ")]),
+        ("Data on the nodes", &findings.data),
+        ("Differences", &findings.differences),
+    ];
+    for (heading, lines) in sections.into_iter().filter(|(_, lines)| !lines.is_empty()) {
+        ctx.line(format!("{heading}:\n  {}\n", lines.join("\n  ")))?;
+    }
+    Ok(())
+}
+
+/// Prints an estimate of the outage, which allows two seconds for each container of the busiest node.
+pub(super) fn print_downtime(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliError> {
+    let mut containers: BTreeMap<&str, usize> = BTreeMap::new();
+    for task in swarm.tasks.iter().filter(|task| task.status.state == "running") {
+        *containers.entry(&task.node_id).or_default() += 1;
+    }
+    let switch = SWITCH_SECONDS + 2 * containers.into_values().max().unwrap_or(0);
+    let grace = swarm.services.iter().map(grace_seconds).max().unwrap_or(0);
+    ctx.line(format!(
+        "Expected downtime:\n  about {switch} s, plus the time that containers take to stop (at most {grace} s) and to \
+         become healthy\n"
+    ))
+}
+
+/// Returns how long a service's containers may take to stop.
+pub(super) fn grace_seconds(service: &Service) -> u64 {
+    let period = service.spec.task_template.container_spec.as_ref().and_then(|c| c.stop_grace_period?.to_std());
+    period.map_or(DEFAULT_GRACE_SECONDS, |period| period.as_secs() + u64::from(period.subsec_nanos() > 0))
+}
+
+/// Fails with the list of blockers, if there are any.
+pub(super) fn require_no_blockers(findings: &Findings) -> Result<(), CliError> {
+    match &findings.blockers[..] {
+        [] => Ok(()),
+        blockers => Err(CliError::text(format!("Cannot migrate the swarm:\n  {}", blockers.join("\n  ")))),
+    }
+}

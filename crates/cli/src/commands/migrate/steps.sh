@@ -1,0 +1,231 @@
+# shellcheck shell=sh
+# The steps of `swarmlite migrate` on one machine. Arguments: the step's name, and its arguments. Every step is safe to
+# repeat.
+
+umask 077
+unset DOCKER_CONTEXT DOCKER_TLS DOCKER_TLS_VERIFY
+saved=/var/lib/swarmlite-migration
+
+engine() {
+    timeout 60 docker info --format "$1"
+}
+
+# Runs a command up to 600 times, until it succeeds.
+retry() {
+    attempts=600
+    until "$@"; do
+        attempts=$((attempts - 1))
+        [ "$attempts" -gt 0 ] || return 1
+        sleep 0.1
+    done
+}
+
+# Lists the ID and the service ID of task containers. A container from a `docker commit` of a task has the same labels,
+# so the name must match too.
+tasks() {
+    listed=$(docker ps "$@" --format \
+        '{{.ID}} {{.Names}} {{.Label "com.docker.swarm.task.name"}} {{.Label "com.docker.swarm.service.id"}}')
+    echo "$listed" | awk 'NF == 4 && $2 == $3 { print $1, $4 }'
+}
+
+# Stops the tasks with a label, all at once. Standard input has a line "SERVICE-ID SECONDS" for each grace period.
+stop_tasks() {
+    periods=$(cat)
+    running=$(tasks --filter "label=$1")
+    printf '%s\n-\n%s\n' "$periods" "$running" | awk '
+        $1 == "-" { is_task = 1 }
+        NF == 2 && !is_task { period[$1] = $2 }
+        NF == 2 && is_task { seconds = ($2 in period) ? period[$2] : 10; ids[seconds] = ids[seconds] " " $1 }
+        END { for (seconds in ids) print seconds ids[seconds] }' |
+        xargs -r -L 1 -P 0 docker stop -t >/dev/null ||
+        [ -z "$(tasks --filter "label=$1")" ] || fail "some containers did not stop: see 'docker ps'"
+}
+
+# === Steps that change nothing ===
+
+# Sends a GET request to the engine. `docker inspect` would add defaults to the specs.
+step_get() {
+    # The engine cancels a request when its input ends, so use a pipe that stays open.
+    pipe=$(mktemp -d)
+    mkfifo "$pipe/request"
+    exec 8<>"$pipe/request"
+    rm -r "$pipe"
+    printf 'GET %s HTTP/1.0\r\n\r\n' "$1" >&8
+    timeout 120 docker system dial-stdio <&8
+}
+
+step_list() {
+    [ ! -d "$1" ] || ls "$1"
+}
+
+# Prints one block of a file in base64, or nothing if the file does not exist. Arguments: path, block size, index.
+step_read() {
+    [ ! -e "$1" ] || dd if="$1" bs="$2" skip="$3" count=1 iflag=fullblock status=none | base64 -w 0
+}
+
+# Prints the data keys without the private key that shares their file.
+step_data_keys() {
+    grep '^raft-dek' "$1/certificates/swarm-node.key"
+}
+
+# Prints the directories on standard input that contain files.
+step_with_files() {
+    while read -r directory; do
+        [ -z "$(find "$directory" -type f -print -quit)" ] || echo "$directory"
+    done
+}
+
+# Prints the machine's node ID in the Docker swarm, even if it has left.
+step_node_id() {
+    cat "$saved/node-id" 2>/dev/null || engine '{{.Swarm.NodeID}}'
+}
+
+step_check() {
+    [ ! -e "$saved/left" ] && [ ! -e "$saved/phase" ] ||
+        fail "it is part of another migration: use the manager that started it, or move $saved away"
+    systemctl --quiet is-active docker.service || fail "Docker Engine does not run as docker.service: use 'migrate export'"
+    ! grep -Eqs '^ *data-dir *=' /etc/swarmlite/daemon.toml || fail "remove data-dir from /etc/swarmlite/daemon.toml"
+    needed=$(du -sk "$1" | awk '{ print 2 * $1 }')
+    [ "$(df -Pk /var/lib | awk 'NR > 1 { print $4 }')" -gt "$needed" ] ||
+        fail "the copies of $1 need $((needed / 1024)) MiB in /var/lib: free some disk space"
+}
+
+# === Migration ===
+
+# Replaces a file of the migration with standard input. Arguments: its name and its checksum.
+step_write() {
+    mkdir -p "$saved"
+    cat >"$saved/new"
+    [ "$(checksum "$saved/new")" = "$2" ] || fail "the file arrived incomplete"
+    sync "$saved/new"
+    mv "$saved/new" "$saved/$1"
+    sync "$saved"
+}
+
+# Arguments: an availability, and node IDs.
+step_set_availability() {
+    availability=$1
+    shift
+    for node; do
+        timeout 60 docker node update --availability "$availability" -- "$node" >/dev/null
+    done
+}
+
+# Copies Docker's state. Arguments: the state directory and the node ID.
+step_save() {
+    [ ! -e "$saved/left" ] || fail "another 'swarmlite migrate' has begun to stop this node"
+    mkdir -p "$saved"
+    rm -rf "$saved/swarm"
+    cp --archive --sparse=always "$1/." "$saved/swarm"
+    echo "$2" >"$saved/node-id"
+}
+
+# Prints "changed" if the copy is out of date. Otherwise, prepares the task database for an undo.
+step_confirm_saved() {
+    if ! diff --recursive --brief "$1" "$saved/swarm" >/dev/null; then
+        echo changed
+        return
+    fi
+    swarmlite migrate rewind-tasks "$saved/swarm/worker/tasks.db" "$saved/tasks.db"
+    sync --file-system "$saved"
+}
+
+step_discard() {
+    [ ! -e "$saved/left" ] || fail "another 'swarmlite migrate' has begun to stop this node"
+    rm -rf "$saved"
+}
+
+step_stop_docker_tasks() {
+    [ -s "$saved/tasks.db" ] || fail "the copy of Docker's state in $saved is missing"
+    touch "$saved/left"
+    # Leaving the swarm would kill the containers.
+    stop_tasks "com.docker.swarm.node.id=$(cat "$saved/node-id")"
+}
+
+has_no_overlay_networks() {
+    networks=$(docker network ls --quiet --filter driver=overlay) && [ -z "$networks" ]
+}
+
+# Argument: the state directory. `docker info` is avoided, because it blocks on a manager without a quorum.
+step_leave_docker() {
+    if [ -e "$1/docker-state.json" ]; then
+        cmp -s "$1/certificates/swarm-root-ca.crt" "$saved/swarm/certificates/swarm-root-ca.crt" ||
+            fail "the engine has joined another Docker swarm: run 'docker swarm leave' on it"
+        timeout 120 docker swarm leave --force >/dev/null
+    fi
+    tasks --all --filter "label=com.docker.swarm.node.id=$(cat "$saved/node-id")" | cut -d ' ' -f 1 |
+        xargs -r docker rm --force >/dev/null
+    retry has_no_overlay_networks || fail "the engine still has overlay networks: run 'systemctl restart docker'"
+}
+
+# === Undo ===
+
+step_check_undo() {
+    [ -s "$saved/tasks.db" ] && [ -d "$saved/swarm" ] || fail "the copy of Docker's state in $saved is missing"
+    if command -v openssl >/dev/null; then
+        openssl x509 -checkend 600 -in "$saved/swarm/certificates/swarm-node.crt" >/dev/null ||
+            fail "its certificate for the Docker swarm has expired, so that swarm cannot start again"
+    fi
+    for network in $(docker network ls --quiet --filter label=com.swarmlite.network); do
+        names=$(docker ps --filter "network=$network" --format '{{.Names}} {{.Label "com.docker.swarm.task.name"}}' |
+            awk '$1 != $2 { printf " %s", $1 }')
+        [ -z "$names" ] || fail "disconnect these containers from the swarm's networks first:$names"
+    done
+}
+
+step_stop_daemon() {
+    systemctl stop swarmlite.socket swarmlite.service
+}
+
+# Removes the node's containers and networks, and sets its state aside. Volumes stay, including anonymous ones.
+step_leave_swarmlite() {
+    stop_tasks com.swarmlite.node
+    swarmlite proxy --retire
+    tasks --all --filter label=com.swarmlite.node | cut -d ' ' -f 1 | xargs -r docker rm --force >/dev/null
+    docker network ls --quiet --filter label=com.swarmlite.network | xargs -r docker network rm >/dev/null
+    swarmlite data-path --retire
+    umount /run/swarmlite/* 2>/dev/null || true
+    rm -rf /run/swarmlite
+    if [ -e /var/lib/swarmlite/node.json ]; then
+        # The directory itself may be a mount point.
+        find /var/lib/swarmlite -mindepth 1 -maxdepth 1 -exec mv -t "$(mktemp -d "$saved/swarmlite.XXXX")" {} +
+    fi
+}
+
+# Puts Docker's state back, and restarts the engine, which reads it only at startup. Argument: the state directory.
+step_restore() {
+    systemctl start docker.service
+    state=$(engine '{{.Swarm.LocalNodeState}}')
+    if [ "$state" = inactive ]; then
+        docker ps --quiet >>"$saved/standalone"
+        mkdir -p "$1"
+        find "$1/" -mindepth 1 -delete
+        cp --archive "$saved/swarm/." "$1"
+        cp "$saved/tasks.db" "$1/worker/tasks.db"
+        sync --file-system "$1"
+        systemctl stop docker.service 2>/dev/null
+    fi
+}
+
+# Standard input has the unlock key, if there is one.
+step_start_docker() {
+    systemctl reset-failed docker.service
+    systemctl start docker.service || fail "Docker Engine did not start: see 'journalctl -u docker'"
+    [ "$(engine '{{.Swarm.LocalNodeState}}')" != locked ] || timeout 120 docker swarm unlock
+    # A container that was run with --rm no longer exists.
+    xargs -r docker start <"$saved/standalone" >/dev/null 2>&1 || true
+}
+
+# Arguments: a service ID and a node ID.
+step_constrain() {
+    timeout 60 docker service update --detach --no-resolve-image --constraint-add "node.id==$2" -- "$1" >/dev/null
+}
+
+step_finish_undo() {
+    systemctl start swarmlite-network.service swarmlite.service
+    [ ! -e "$saved" ] || mv "$saved" "$saved.undone-$(date +%Y%m%d-%H%M%S)"
+}
+
+step=$1
+shift
+"step_$step" "$@"

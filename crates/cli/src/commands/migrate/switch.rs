@@ -1,0 +1,75 @@
+//! The part of a migration in which the services are down. Each step skips what has been done already.
+
+use super::migration::{DIRECTORY, MAX_NODES, Member, Migration, Phase, new_node_id};
+use super::{MigrateArgs, import};
+use crate::commands::node::machine::{Machine, SSH_LABEL, run_all};
+use crate::commands::unlock;
+use crate::context::Context;
+use crate::contexts;
+use crate::error::CliError;
+use docker_api::InitRequest;
+use migrate::NodeIds;
+
+/// Replaces the Docker swarm. `ctx` is connected to the daemon of the migration's manager. Returns the services that
+/// did not start.
+pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration) -> Result<Vec<String>, CliError> {
+    let swarm = &migration.record.swarm;
+    ctx.line("Stopping the Docker swarm")?;
+    migration.leave_docker().await?;
+
+    ctx.line("Creating the Swarmlite swarm")?;
+    if new_node_id(migration.manager()).await?.is_none() {
+        let (first, cluster) = (&migration.record.members[0], &swarm.cluster);
+        let request = InitRequest {
+            listen_addr: Some(first.listen_addr.clone()),
+            advertise_addr: first.advertise_addr.clone(),
+            data_path_addr: first.data_path_addr.clone(),
+            data_path_port: cluster.data_path_port,
+            default_addr_pool: Some(cluster.default_addr_pool.clone()),
+            subnet_size: cluster.subnet_size,
+            spec: swarm.settings(),
+            ..InitRequest::default()
+        };
+        let created = ctx.client.post("/swarm/init", &[], &request).await;
+        created.map_err(|error| migration.manager().error(format!("failed to create the swarm: {error}")))?;
+    }
+    if migration.unlock_key().is_some() {
+        unlock::show(ctx).await?;
+    }
+    import::dependencies(ctx, swarm).await?;
+    let with_role = |role: &'static str| migration.nodes().filter(move |(member, _)| member.node.spec.role == role);
+    let join_all = |role, limit| run_all(limit, with_role(role).map(|(member, machine)| join(ctx, member, machine)));
+    // Each new manager changes the quorum, so they join one at a time.
+    let (managers, workers) = tokio::join!(join_all("manager", 1), join_all("worker", MAX_NODES));
+    let ids: NodeIds = managers?.into_iter().chain(workers?).collect();
+
+    let managers: Vec<_> = with_role("manager").map(|(_, machine)| machine.destination.clone()).collect();
+    let created: docker_api::ClusterInfo = ctx.client.get("/swarm", &[]).await?;
+    // A problem on this computer must not prolong the outage.
+    match contexts::save(&args.new_swarm, &created.id, &managers).await {
+        Ok(()) => ctx.line(format!("Saved the swarm as context {}", args.new_swarm))?,
+        Err(error) => ctx.note(format_args!("Warning: {error}")),
+    }
+    let late = import::services(ctx, swarm, &ids).await?;
+    migration.enter(Phase::Done).await?;
+    ctx.line(format!("The swarm has been migrated. Every node keeps Docker's state in {DIRECTORY}, for --undo.\n"))?;
+    Ok(late)
+}
+
+/// Joins a machine unless it is a member. Returns its old and its new node ID, once the node is healthy.
+async fn join(ctx: &Context, member: &Member, machine: &Machine) -> Result<(String, String), CliError> {
+    let mut id = new_node_id(machine).await?;
+    if id.is_none() {
+        let flags = [
+            format!("--advertise-addr={}", member.advertise_addr),
+            format!("--listen-addr={}", member.listen_addr),
+            format!("--data-path-addr={}", member.data_path_addr),
+        ];
+        machine.join(ctx, &member.node.spec.role, &flags).await?;
+        id = new_node_id(machine).await?;
+    }
+    let id = id.ok_or_else(|| machine.error("it did not join the swarm: see `journalctl -u swarmlite` on it"))?;
+    let label = [(SSH_LABEL.to_owned(), machine.destination.to_string())];
+    import::update_node(ctx, &id, |spec| spec.labels.extend(label.clone())).await?;
+    Ok((member.node.id.clone(), id))
+}

@@ -1,0 +1,153 @@
+//! `migrate --undo`: starts the Docker swarm again from the copy of its state on every node.
+
+use super::host::Host;
+use super::import::{START_TIMEOUT, is_running, moved_tasks};
+use super::migration::{DIRECTORY, MAX_NODES, Migration, Phase, new_node_id};
+use super::{MigrateArgs, prepare};
+use crate::commands::node::machine::{POLL_INTERVAL, run_all, with_advice};
+use crate::commands::plan::EXIT_CHANGES;
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::{Node, Service, SwarmVolume, Task};
+use migrate::NodeIds;
+use tokio::time::{Instant, sleep};
+
+/// Undoes a migration from any phase. `ctx` is connected to the daemon of the migration's manager.
+pub(super) async fn run(
+    ctx: &Context,
+    args: &MigrateArgs,
+    migration: &Migration,
+    phase: Phase,
+) -> Result<(), CliError> {
+    if matches!(phase, Phase::Switching | Phase::Done) {
+        migration.require_paused().await?;
+        migration.everywhere("pass the checks", "check_undo", "").await.map_err(with_advice("Nothing was changed."))?;
+        if !args.force {
+            let advice = "Nothing was changed. To undo even if tasks may start with outdated data, add --force.";
+            check_locations(ctx, migration).await.map_err(with_advice(advice))?;
+        }
+    }
+    if args.plan.plan {
+        ctx.line("Would restore the Docker swarm as it was before the migration. Volumes keep their current data.")?;
+        return Err(CliError::Silent(EXIT_CHANGES));
+    }
+    let undone = match phase {
+        Phase::Preparing => prepare::cancel(migration).await,
+        _ => restore(ctx, args, migration, phase).await,
+    };
+    undone.map_err(with_advice("Correct the problem, and run the same command again to continue."))?;
+    ctx.line("The Docker swarm has been restored.")
+}
+
+/// Fails if data is no longer on the nodes where Docker expects it, or if a new node would keep running tasks.
+async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), CliError> {
+    let swarm = &migration.record.swarm;
+    let found = run_all(MAX_NODES, migration.nodes().map(|(_, machine)| new_node_id(machine))).await?;
+    let ids: NodeIds = migration.nodes().zip(found).filter_map(|((m, _), id)| Some((m.node.id.clone(), id?))).collect();
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
+    let services: Vec<Service> = ctx.client.get("/services", &[]).await?;
+    let mut problems = moved_tasks(swarm, &ids, &ctx.client.get::<Vec<Task>>("/tasks", &[]).await?, &services);
+    for volume in ctx.client.get::<Vec<SwarmVolume>>("/swarmlite/volumes", &[]).await? {
+        let name = &volume.name;
+        if volume.operation.is_some() {
+            problems.push(format!("volume {name} has an operation in progress: wait for it, or cancel it"));
+        }
+        for service in &swarm.services {
+            let Some(copy) = volume.copies.iter().find(|copy| copy.services.contains(&service.spec.name)) else {
+                continue;
+            };
+            let tasks = swarm.last_tasks(service);
+            if let Some((task, _)) = tasks.first()
+                && tasks.iter().all(|(task, _)| ids.get(&task.node_id) != Some(&copy.node.id))
+            {
+                let host = swarm.hostname(&task.node_id);
+                problems.push(format!("volume {name} has moved: run `swarmlite volume move {name} {host}` first"));
+            }
+        }
+    }
+    for node in nodes.iter().filter(|node| node.status.state == "ready" && !ids.values().any(|id| *id == node.id)) {
+        problems.push(format!("node {} joined after the migration: remove it first", node.description.hostname));
+    }
+    if problems.is_empty() { Ok(()) } else { Err(CliError::text(problems.join("\n"))) }
+}
+
+async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase: Phase) -> Result<(), CliError> {
+    if phase <= Phase::Undoing {
+        ctx.line("Stopping the Swarmlite swarm")?;
+        migration.enter(Phase::Undoing).await?;
+        // All daemons stop first, so that none replaces a stopped task.
+        migration.everywhere("stop the daemon", "stop_daemon", "").await?;
+        migration.everywhere("leave the Swarmlite swarm", "leave_swarmlite", &migration.grace_periods()).await?;
+        // After an interrupted switch, some nodes may still be in the Docker swarm, with a state newer than the copies.
+        migration.leave_docker().await?;
+        migration.enter(Phase::Restoring).await?;
+    }
+    if phase <= Phase::Restoring {
+        ctx.line("Restarting Docker Engine on every node")?;
+        migration.everywhere("restore Docker's state", "restore", "").await?;
+        migration.start_docker().await?;
+        ctx.line("Starting the services")?;
+        let tasks = wait_for_tasks(migration).await?;
+        if !args.force {
+            keep_tasks_with_data(ctx, migration, &tasks).await?;
+        }
+        migration.set_availability("active").await?;
+        migration.enter(Phase::Restored).await?;
+    }
+    migration.finish("finish_undo").await?;
+    ctx.line(format!("Every node keeps Swarmlite's state in {DIRECTORY}.undone-*."))
+}
+
+/// Returns whether a task has a new container yet, or `None` if the task has ended.
+fn has_restarted(before: &Task, tasks: &[Task]) -> Option<bool> {
+    let now = tasks.iter().find(|task| task.id == before.id && is_running(task));
+    let container = |task: &Task| task.status.container_status.as_ref().map(|status| status.container_id.clone());
+    now.map(|now| container(now) != container(before))
+}
+
+/// Waits until each task that was running has started again or ended, or until the timeout. Returns the current tasks.
+async fn wait_for_tasks(migration: &Migration) -> Result<Vec<Task>, CliError> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let tasks = Host::Remote(migration.manager()).get::<Vec<Task>>("/tasks").await;
+        let mut before = migration.record.swarm.tasks.iter().filter(|task| is_running(task));
+        let is_settled = tasks.as_ref().is_ok_and(|tasks| before.all(|task| has_restarted(task, tasks) != Some(false)));
+        if is_settled || Instant::now() >= deadline {
+            return tasks;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Handles the tasks that did not start again. Once the nodes are active, Docker may replace them on any node.
+async fn keep_tasks_with_data(ctx: &Context, migration: &Migration, tasks: &[Task]) -> Result<(), CliError> {
+    let (swarm, mut problems) = (&migration.record.swarm, Vec::new());
+    for service in &swarm.services {
+        let (name, replicas) = (&service.spec.name, service.spec.mode.replicated.as_ref().and_then(|m| m.replicas));
+        for task in swarm.tasks_of(service).filter(|task| is_running(task) && has_restarted(task, tasks) != Some(true))
+        {
+            let host = swarm.hostname(&task.node_id);
+            ctx.note(format_args!("Warning: a task did not start again on {host}: see `docker service ps {name}`"));
+            match replicas.filter(|_| swarm.has_data(service, &task.node_id)) {
+                None => {}
+                Some(1) => {
+                    let arguments = ["constrain", &service.id, &task.node_id];
+                    Host::Remote(migration.manager()).step(&format!("update service {name}"), &arguments, b"").await?;
+                    ctx.line(format!("Added the constraint node.id=={} to {name}, whose data is there", task.node_id))?;
+                }
+                Some(_) => problems.push(format!("task {name}.{} has its data on {host}", task.slot)),
+            }
+        }
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::text(format!(
+        "The nodes remain paused, because Docker could start these tasks without their data:\n  {}\nConstrain their \
+         services or scale them to zero, and then add --force to activate the nodes.",
+        problems.join("\n  ")
+    )))
+}

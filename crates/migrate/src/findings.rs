@@ -1,0 +1,138 @@
+//! Finds what prevents the migration of a swarm, and what is different afterward.
+
+use crate::DockerSwarm;
+use crate::translate::{data_mounts, is_live, node_in_constraint};
+use docker_api::{Service, Task};
+use std::collections::BTreeSet;
+
+/// The result of the checks, as lines for the user.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// The reasons why the migration cannot start, each with a remedy.
+    pub blockers: Vec<String>,
+    /// The changes in behavior.
+    pub differences: Vec<String>,
+    /// The anonymous volumes with data, which new tasks do not mount.
+    pub anonymous_volumes: Vec<String>,
+    /// The data on the nodes' disks, and its locations.
+    pub data: Vec<String>,
+}
+
+impl Findings {
+    /// Runs the checks that the API's own validation does not cover.
+    pub fn of(swarm: &DockerSwarm) -> Findings {
+        let mut findings = Findings::default();
+        if !swarm.cluster.spec.ca_config.external_cas.is_empty() {
+            findings.blockers.push(
+                "the swarm uses an external CA: switch to a built-in one with `docker swarm ca --rotate`, and configure \
+                 the external CA again after the migration"
+                    .into(),
+            );
+        }
+        findings.differences.push("node IDs, join tokens, the root CA and the addresses of tasks are new".into());
+        findings.differences.push("the logs of existing containers are not carried over".into());
+        if swarm.cluster.spec.encryption_config.auto_lock_managers {
+            findings.differences.push("the managers get a new unlock key".into());
+        }
+        if swarm.networks.iter().any(|network| network.options.contains_key("encrypted")) {
+            let port = model::encrypted_port(swarm.data_path_port());
+            findings.differences.push(format!("encrypted networks use {port}/udp: open it between the nodes first"));
+        }
+        if swarm.services.iter().any(|service| !service.endpoint.ports.is_empty()) {
+            findings.differences.push("published ports are also open over IPv6: check your firewall first".into());
+        }
+        if swarm.uses_traefik() {
+            findings.differences.push("the built-in proxy ignores Traefik labels, so Traefik keeps its routes".into());
+        }
+        for service in &swarm.services {
+            findings.check_service(swarm, service);
+            findings.check_data(swarm, service);
+        }
+        if !findings.data.is_empty() {
+            findings.differences.push("if the node of a volume fails, its task waits instead of starting empty".into());
+        }
+        findings.check_containers(swarm);
+        findings
+    }
+
+    fn check_service(&mut self, swarm: &DockerSwarm, service: &Service) {
+        let (name, template) = (&service.spec.name, &service.spec.task_template);
+        let mut block = |text: &str| self.blockers.push(format!("service {name}: {text}"));
+        let Some(container) = &template.container_spec else {
+            return block("it installs an engine plugin: remove it, and create it again after the migration");
+        };
+        let live = || swarm.tasks_of(service).filter(|task| is_live(task));
+        let is_outdated = |task: &Task| task.spec.container_spec.as_ref() != Some(container);
+        match service.update_status.as_ref().map(|status| status.state.as_str()) {
+            Some("updating" | "rollback_started") => block("an update is in progress: wait until it has finished"),
+            Some("paused" | "rollback_paused") if live().any(is_outdated) => {
+                block("its update is paused, and all tasks would start with the failed spec: fix it or roll it back");
+            }
+            _ => {}
+        }
+        if service.job_status.is_some() && live().any(|task| !matches!(task.status.state.as_str(), "new" | "pending")) {
+            block("the job is running: wait until it has finished, or remove it");
+        }
+        // In a global service, the slot is the node's ID.
+        let is_global = service.spec.mode.global.is_some() || service.spec.mode.global_job.is_some();
+        let changing = [".Node.ID", ".Task.ID", ".Task.Name"].into_iter().chain(is_global.then_some(".Task.Slot"));
+        for field in changing {
+            for mount in container.mounts.iter().filter(|m| m.source.contains("{{") && m.source.contains(field)) {
+                block(&format!(
+                    "the mount source {} would get a new name: copy the data to a source without {field}",
+                    mount.source
+                ));
+            }
+        }
+        let mut differ = |text: &str| self.differences.push(format!("service {name}: {text}"));
+        if template.placement.iter().flat_map(|p| &p.constraints).any(|c| node_in_constraint(c).is_some()) {
+            differ("its node.id constraint gets the node's new ID; change it in your stack file too");
+        }
+        if !container.image.contains("sha256:") && live().next().is_some() {
+            differ(&format!("{} has no digest, so nodes pull it if the tag has moved", container.image));
+        }
+        let mut ports = service.spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
+        if ports.any(|port| port.publish_mode == "host" && port.published_port == 0) {
+            differ("the engine assigns a new number to its host-mode port");
+        }
+    }
+
+    fn check_data(&mut self, swarm: &DockerSwarm, service: &Service) {
+        let name = &service.spec.name;
+        let hosts = |nodes: &mut dyn Iterator<Item = &str>| {
+            Vec::from_iter(nodes.map(|id| swarm.hostname(id)).collect::<BTreeSet<_>>()).join(", ")
+        };
+        let nodes = hosts(&mut swarm.last_tasks(service).into_iter().map(|(task, _)| task.node_id.as_str()));
+        for mount in data_mounts(&service.spec).filter(|_| !nodes.is_empty()) {
+            self.data.push(format!("service {name}: {} on {nodes}", mount.source));
+        }
+        for (volume, nodes) in swarm.idle_volumes(service) {
+            let places = hosts(&mut nodes.iter().copied());
+            match nodes.len() {
+                1 => self.data.push(format!("service {name}: {volume} on {places}")),
+                count => self.differences.push(format!(
+                    "service {name}: it has no tasks, and volume {volume} {}; add a constraint before you start it",
+                    if count == 0 { "was not located".into() } else { format!("exists on {places}") }
+                )),
+            }
+        }
+    }
+
+    fn check_containers(&mut self, swarm: &DockerSwarm) {
+        for (node, inventory) in &swarm.inventories {
+            let host = swarm.hostname(node);
+            for container in &inventory.containers {
+                if let Some(service) = &container.service {
+                    self.anonymous_volumes.extend(container.anonymous_volumes.iter().map(|(path, volume)| {
+                        format!("service {service}: {path} would start empty; its data is in anonymous volume {volume} on {host}")
+                    }));
+                } else if let Some(network) = swarm.own_networks().find(|n| container.networks.contains(&n.name)) {
+                    self.blockers.push(format!(
+                        "container {} on {host} uses swarm network {}: disconnect it, and connect it again afterward",
+                        container.name, network.name
+                    ));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The parts of `swarmlite migrate` that need no I/O: Docker's private file formats, and the translation of a Docker
+//! swarm into API requests.
+//!
+//! **Must never** open a file or a socket, or put secret data into an error.
+
+#![forbid(unsafe_code)]
+
+pub mod raft;
+pub mod task_db;
+
+mod envelope;
+mod export;
+mod findings;
+mod protobuf;
+mod translate;
+
+pub use envelope::DataKeys;
+pub use export::{Container, DockerSwarm, Inventory, decrypt, encrypt};
+pub use findings::Findings;
+pub use translate::NodeIds;
+
+/// The reason why a file cannot be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The content does not match the format.
+    #[error("it is damaged or has an unknown format ({0})")]
+    Malformed(&'static str),
+    /// Decryption failed.
+    #[error("the key does not decrypt it")]
+    WrongKey,
+    /// The file uses a cipher other than NaCl secretbox.
+    #[error("its cipher is not supported (swarms in FIPS mode cannot be migrated)")]
+    UnsupportedCipher,
+}

@@ -1,0 +1,113 @@
+//! Tests of the file readers and the translation.
+//!
+//! Docker Engine 20.10 wrote the files in `data`, for a throwaway swarm with one running task. The swarm had the secret
+//! `first` (`plain.*`), and then got autolock and the secret `second` (`locked.*`). The logs' trailing zeros are cut off.
+
+use seal::{Key, KeyFormat};
+use serde_json::{Value, json};
+use swarmlite_migrate::{DataKeys, DockerSwarm, Findings, NodeIds, ReadError, decrypt, encrypt, raft::Reader, task_db};
+
+const LOG: &[u8] = include_bytes!("data/plain.wal");
+
+fn plain_reader() -> Reader {
+    Reader::new(DataKeys::parse(include_str!("data/plain.keys"), None).unwrap())
+}
+
+fn secrets(reader: Reader) -> Vec<String> {
+    let mut all: Vec<_> = reader.finish().secrets.into_values().map(|d| String::from_utf8(d.0).unwrap()).collect();
+    all.sort();
+    all
+}
+
+#[test]
+fn log_may_end_in_an_incomplete_record() {
+    let cut = &LOG[..LOG.len() - 20];
+    for log in [LOG, cut, &[cut, &[0; 4096]].concat()] {
+        let mut reader = plain_reader();
+        reader.read_segment(log, true).unwrap();
+        assert_eq!(secrets(reader), ["first"]);
+    }
+    assert!(plain_reader().read_segment(cut, false).is_err());
+}
+
+#[test]
+fn damaged_log_is_rejected() {
+    let mut log = LOG.to_vec();
+    log[1000..1100].fill(1);
+    assert!(plain_reader().read_segment(&log, true).is_err());
+}
+
+#[test]
+fn locked_state_needs_the_unlock_key() {
+    let keys = |key| DataKeys::parse(include_str!("data/locked.keys"), Some(&key));
+    assert_eq!(keys(Key::from_bytes([0; 32])).unwrap_err(), ReadError::WrongKey);
+    let mut reader =
+        Reader::new(keys(Key::parse(KeyFormat::Unlock, include_str!("data/unlock-key")).unwrap()).unwrap());
+    reader.read_snapshot(include_bytes!("data/locked.snap")).unwrap();
+    assert_eq!(reader.needed_segments(&["0-0.wal", "1-2.wal", "2-ff.wal"]), ["1-2.wal", "2-ff.wal"]);
+    reader.read_segment(include_bytes!("data/locked.wal"), true).unwrap();
+    assert_eq!(secrets(reader), ["first", "second"]);
+}
+
+#[test]
+fn rewinding_changes_only_two_states() {
+    let original = include_bytes!("data/tasks.db");
+    let mut database = original.to_vec();
+    assert_eq!(task_db::rewind(&mut database), Ok(1));
+    assert_eq!(database.iter().zip(original).filter(|(new, old)| new != old).count(), 4);
+    assert!(task_db::rewind(&mut database[..8192]).is_err());
+}
+
+/// Returns a swarm with a service that mounts a volume. Each task is a slot, a node, a desired state and a state.
+fn swarm(mode: Value, volume: &str, tasks: &[(u64, &str, &str, &str)]) -> DockerSwarm {
+    let tasks = tasks.iter().enumerate().map(|(age, (slot, node, desired, state))| {
+        json!({"ServiceID": "s", "Slot": slot, "NodeID": node, "DesiredState": desired,
+            "CreatedAt": format!("2026-01-01T00:00:0{age}Z"),
+            "Status": {"State": state, "ContainerStatus": {"ContainerID": "c"}}})
+    });
+    let template = json!({"ContainerSpec": {"Mounts": [{"Type": "volume", "Source": volume}]}});
+    let service = json!({"ID": "s", "Spec": {"Name": "db", "Mode": mode, "TaskTemplate": template}});
+    serde_json::from_value(json!({"services": [service], "tasks": tasks.collect::<Vec<_>>()})).unwrap()
+}
+
+#[test]
+fn restarting_slot_continues_where_it_last_ran() {
+    let tasks = [
+        (1, "a", "shutdown", "failed"),
+        (2, "a", "shutdown", "failed"),
+        (2, "b", "shutdown", "failed"),
+        (2, "c", "ready", "ready"),
+    ];
+    let swarm = swarm(json!({"Replicated": {"Replicas": 1}}), "rows", &tasks);
+    let last = swarm.last_tasks(&swarm.services[0]);
+    assert_eq!(last, [(&swarm.tasks[2], "shutdown")]);
+}
+
+#[test]
+fn idle_volume_is_located_only_if_unambiguous() {
+    let mut swarm = swarm(json!({"Replicated": {"Replicas": 0}}), "rows", &[]);
+    let ids = NodeIds::from([("a".into(), "new-a".into()), ("b".into(), "new-b".into())]);
+    for (node, expected) in [("a", Some("new-a")), ("b", None)] {
+        swarm.inventories.entry(node.into()).or_default().add_volume("rows".into(), "local", &Default::default());
+        let volumes = swarm.service_request(&swarm.services[0], &ids).service.unwrap().volumes;
+        assert_eq!(volumes.get("rows").map(String::as_str), expected);
+    }
+    assert!(Findings::of(&swarm).differences.concat().contains("volume rows exists on a, b"));
+}
+
+#[test]
+fn volume_named_after_a_node_id_blocks() {
+    for (mode, volume, blockers) in
+        [("Global", "{{.Task.Slot}}", 1), ("Replicated", "{{.Task.Slot}}", 0), ("Replicated", "{{.Node.ID}}", 1)]
+    {
+        assert_eq!(Findings::of(&swarm(json!({mode: {}}), volume, &[])).blockers.len(), blockers, "{mode} {volume}");
+    }
+}
+
+#[test]
+fn export_is_authenticated() {
+    let (swarm, key) = (swarm(json!({"Global": {}}), "rows", &[]), Key::from_bytes([1; 32]));
+    let file = encrypt(&swarm, &key, &seams::real::OsRand).unwrap();
+    assert_eq!(decrypt(&file, &key), Ok(swarm));
+    assert_eq!(decrypt::<DockerSwarm>(&file[..file.len() - 1], &key), Err(ReadError::WrongKey));
+}
