@@ -6,6 +6,7 @@
 use super::host::Host;
 use super::{MigrateArgs, ask_unlock_key, destination, find_node};
 use crate::commands::node::machine::{Machine, parallel_logins, run_all, with_advice};
+use crate::context::Context;
 use crate::error::CliError;
 use docker_api::{Node, SwarmInfo};
 use migrate::DockerSwarm;
@@ -171,9 +172,27 @@ impl Migration {
     }
 
     /// Stops Docker's tasks gracefully, and takes all nodes out of the Docker swarm.
-    pub(super) async fn leave_docker(&self) -> Result<(), CliError> {
+    pub(super) async fn leave_docker(&self, ctx: &Context) -> Result<(), CliError> {
         self.everywhere("stop the tasks", "stop_docker_tasks", &self.grace_periods()).await?;
-        self.everywhere("leave the Docker swarm", "leave_docker", "").await.map(drop)
+        // An engine that leaves together with all of its peers may need a restart. Nodes with standalone containers
+        // therefore go first, a few at a time.
+        let (first, rest): (Vec<_>, Vec<_>) = self.nodes().partition(|(member, _)| {
+            let inventory = self.record.swarm.inventories.get(&member.node.id);
+            inventory.is_some_and(|node| node.containers.iter().any(|container| container.service.is_none()))
+        });
+        for (nodes, limit) in [(first, self.machines.len().div_ceil(5)), (rest, MAX_NODES)] {
+            let steps = nodes.into_iter().map(async |(member, machine)| {
+                let arguments = ["leave_docker", member.state_directory.as_str()];
+                let output = Host::Remote(machine).step("leave the Docker swarm", &arguments, b"").await?;
+                if output.is_empty() {
+                    Ok(())
+                } else {
+                    machine.report(ctx, "restarted Docker Engine to free its ports")
+                }
+            });
+            run_all(limit, steps).await?;
+        }
+        Ok(())
     }
 
     /// Starts the engines at the same time, because a leader replaces the tasks of nodes that are late.

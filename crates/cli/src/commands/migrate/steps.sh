@@ -10,9 +10,9 @@ engine() {
     timeout 60 docker info --format "$1"
 }
 
-# Runs a command up to 600 times, until it succeeds.
+# Runs a command up to 15 times, until it succeeds.
 retry() {
-    attempts=600
+    attempts=15
     until "$@"; do
         attempts=$((attempts - 1))
         [ "$attempts" -gt 0 ] || return 1
@@ -39,6 +39,21 @@ stop_tasks() {
         END { for (seconds in ids) print seconds ids[seconds] }' |
         xargs -r -L 1 -P 0 docker stop -t >/dev/null ||
         [ -z "$(tasks --filter "label=$1")" ] || fail "some containers did not stop: see 'docker ps'"
+}
+
+stop_engine() {
+    docker ps --quiet >>"$saved/standalone"
+    systemctl stop docker.service 2>/dev/null
+}
+
+# Starts the engine, and the containers that ran before `stop_engine`.
+start_engine() {
+    [ -e "$saved/standalone" ] || return 0
+    systemctl reset-failed docker.service
+    systemctl start docker.service || fail "Docker Engine did not start: see 'journalctl -u docker'"
+    # A container that was run with --rm no longer exists.
+    xargs -r docker start <"$saved/standalone" >/dev/null 2>&1 || true
+    rm "$saved/standalone"
 }
 
 # === Steps that change nothing ===
@@ -138,11 +153,13 @@ step_discard() {
 step_stop_docker_tasks() {
     [ -s "$saved/tasks.db" ] || fail "the copy of Docker's state in $saved is missing"
     touch "$saved/left"
+    start_engine
     # Leaving the swarm would kill the containers.
     stop_tasks "com.docker.swarm.node.id=$(cat "$saved/node-id")"
 }
 
-has_no_overlay_networks() {
+has_released_networks() {
+    ! ss -Hlunp 'sport = :7946' | grep -q '"dockerd"' || return 1
     networks=$(docker network ls --quiet --filter driver=overlay) && [ -z "$networks" ]
 }
 
@@ -155,7 +172,13 @@ step_leave_docker() {
     fi
     tasks --all --filter "label=com.docker.swarm.node.id=$(cat "$saved/node-id")" | cut -d ' ' -f 1 |
         xargs -r docker rm --force >/dev/null
-    retry has_no_overlay_networks || fail "the engine still has overlay networks: run 'systemctl restart docker'"
+    # If its peers leave at the same moment, the engine may keep the gossip port open until it exits.
+    if ! retry has_released_networks; then
+        echo restarted
+        stop_engine
+    fi
+    start_engine
+    has_released_networks || fail "the engine still has overlay networks or port 7946: see 'journalctl -u docker'"
 }
 
 # === Undo ===
@@ -192,28 +215,24 @@ step_leave_swarmlite() {
     fi
 }
 
-# Puts Docker's state back, and restarts the engine, which reads it only at startup. Argument: the state directory.
+# Puts Docker's state back, and stops the engine, which reads it only at startup. Argument: the state directory.
 step_restore() {
     systemctl start docker.service
     state=$(engine '{{.Swarm.LocalNodeState}}')
     if [ "$state" = inactive ]; then
-        docker ps --quiet >>"$saved/standalone"
         mkdir -p "$1"
         find "$1/" -mindepth 1 -delete
         cp --archive "$saved/swarm/." "$1"
         cp "$saved/tasks.db" "$1/worker/tasks.db"
         sync --file-system "$1"
-        systemctl stop docker.service 2>/dev/null
+        stop_engine
     fi
 }
 
 # Standard input has the unlock key, if there is one.
 step_start_docker() {
-    systemctl reset-failed docker.service
-    systemctl start docker.service || fail "Docker Engine did not start: see 'journalctl -u docker'"
+    start_engine
     [ "$(engine '{{.Swarm.LocalNodeState}}')" != locked ] || timeout 120 docker swarm unlock
-    # A container that was run with --rm no longer exists.
-    xargs -r docker start <"$saved/standalone" >/dev/null 2>&1 || true
 }
 
 # Arguments: a service ID and a node ID.

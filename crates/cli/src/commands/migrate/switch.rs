@@ -15,7 +15,7 @@ use migrate::NodeIds;
 pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration) -> Result<Vec<String>, CliError> {
     let swarm = &migration.record.swarm;
     ctx.line("Stopping the Docker swarm")?;
-    migration.leave_docker().await?;
+    migration.leave_docker(ctx).await?;
 
     ctx.line("Creating the Swarmlite swarm")?;
     if new_node_id(migration.manager()).await?.is_none() {

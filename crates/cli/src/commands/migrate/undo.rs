@@ -82,7 +82,7 @@ async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase
         migration.everywhere("stop the daemon", "stop_daemon", "").await?;
         migration.everywhere("leave the Swarmlite swarm", "leave_swarmlite", &migration.grace_periods()).await?;
         // After an interrupted switch, some nodes may still be in the Docker swarm, with a state newer than the copies.
-        migration.leave_docker().await?;
+        migration.leave_docker(ctx).await?;
         migration.enter(Phase::Restoring).await?;
     }
     if phase <= Phase::Restoring {
