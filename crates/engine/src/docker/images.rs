@@ -8,7 +8,7 @@
 //! - Removing the last reference deletes the image, and fails if a container uses it. Any other reference is removed
 //!   even if a container uses the image, so containers must be checked first.
 
-use super::pull::PULL_TIMEOUT;
+use super::pull::{PULL_TIMEOUT, check_reference};
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::{DiskSpace, EngineError, ImageState, Images};
@@ -53,12 +53,6 @@ impl DockerEngine {
             }
         }
     }
-}
-
-/// Rejects a reference with a character that could change the path or query of a request.
-pub(super) fn check_reference(image: &str) -> Result<(), EngineError> {
-    let is_safe = image.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-+:/@[]".contains(&b));
-    if is_safe { Ok(()) } else { Err(EngineError::Rejected(format!("invalid reference format: {image:?}"))) }
 }
 
 /// Converts the description of an image, or an entry of the image list.

@@ -61,6 +61,12 @@ impl RecentPulls {
     }
 }
 
+/// Rejects a reference with a character that could change the path or query of a request.
+pub(super) fn check_reference(image: &str) -> Result<(), EngineError> {
+    let is_safe = image.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-+:/@[]".contains(&b));
+    if is_safe { Ok(()) } else { Err(EngineError::Rejected(format!("invalid reference format: {image:?}"))) }
+}
+
 fn is_fresh(ended: Instant) -> bool {
     ended.elapsed() < RESULT_TTL
 }
@@ -139,7 +145,7 @@ impl DockerEngine {
     /// Returns how much of the image the engine has. Uses a raw request, because bollard rejects the `"RootFS": {}` of
     /// an image for another platform.
     async fn local_image(&self, image: &str) -> Result<LocalImage, EngineError> {
-        super::images::check_reference(image)?;
+        check_reference(image)?;
         let version = self.client().await?.client_version();
         let request = http::Request::get(format!("/v{version}/images/{image}/json"));
         match self.raw_request("inspect an image", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {
