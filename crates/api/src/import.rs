@@ -131,6 +131,8 @@ impl Rehearsal {
 
     fn apply(&self, tx: &Transaction) -> Result<(), Failure> {
         tx.encode().map_err(|too_large| store_access::propose_failure(too_large.into()))?;
+        control::check_state_quota(&self.store.snapshot(), tx)
+            .map_err(|full| store_access::propose_failure(full.into()))?;
         let applied = self.store.apply(self.store.snapshot().index() + 1, tx);
         applied.map_err(|conflict| store_access::propose_failure(conflict.into()))
     }

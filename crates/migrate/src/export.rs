@@ -42,6 +42,8 @@ pub struct Inventory {
     pub local_volumes: BTreeSet<String>,
     /// All other volumes.
     pub shared_volumes: BTreeSet<String>,
+    /// The names of the networks that do not belong to the swarm.
+    pub local_networks: BTreeSet<String>,
     /// The running containers.
     pub containers: Vec<Container>,
 }

@@ -121,6 +121,12 @@ impl Findings {
     fn check_containers(&mut self, swarm: &DockerSwarm) {
         for (node, inventory) in &swarm.inventories {
             let host = swarm.hostname(node);
+            for network in swarm.own_networks().filter(|network| inventory.local_networks.contains(&network.name)) {
+                self.blockers.push(format!(
+                    "local network {} on {host} has the same name as a swarm network: remove the local one",
+                    network.name
+                ));
+            }
             for container in &inventory.containers {
                 if let Some(service) = &container.service {
                     self.anonymous_volumes.extend(container.anonymous_volumes.iter().map(|(path, volume)| {

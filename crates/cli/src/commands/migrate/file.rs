@@ -104,10 +104,10 @@ pub(super) async fn import(ctx: &Context, args: &ImportArgs) -> Result<(), CliEr
         import::dependencies(ctx, &swarm).await?;
         import::services(ctx, &swarm, &ids).await
     };
-    let late =
+    let problems =
         imported.await.map_err(with_advice("Correct the problem, and run the same command again to continue."))?;
     ctx.line("The swarm has been imported.")?;
-    import::require_started(&late)
+    import::require_started(&problems)
 }
 
 /// Finds the node that replaces each node of the Docker swarm.

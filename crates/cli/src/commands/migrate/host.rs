@@ -79,14 +79,18 @@ impl Host<'_> {
 
     /// Like `get`, for an object that may not exist.
     async fn find<T: DeserializeOwned>(self, path: &str) -> Result<Option<T>, CliError> {
+        self.request(path).await?.map_err(|reason| self.error(format!("GET {path} failed on Docker Engine: {reason}")))
+    }
+
+    /// Like `find`, but returns an error response of the engine as the inner error.
+    pub(super) async fn request<T: DeserializeOwned>(self, path: &str) -> Result<Result<Option<T>, String>, CliError> {
         let response = self.step("query Docker Engine", &["get", path], b"").await?;
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-        let parsed = match head.split(' ').nth(1) {
+        Ok(match head.split(' ').nth(1) {
             Some("200") => serde_json::from_str(body).map(Some).map_err(|error| error.to_string()),
             Some("404") => Ok(None),
             _ => Err(serde_json::from_str::<Value>(body).map_or("no response".into(), |error| text(&error["message"]))),
-        };
-        parsed.map_err(|reason| self.error(format!("GET {path} failed on Docker Engine: {reason}")))
+        })
     }
 
     /// Returns a file's content, which is empty if the file does not exist.
@@ -197,6 +201,9 @@ impl Host<'_> {
                 inventory.add_volume(name, &text(&volume["Driver"]), &options);
             }
         }
+        let networks: Value = self.get("/networks").await?;
+        inventory.local_networks =
+            items(&networks).filter(|n| n["Scope"] == "local").map(|n| text(&n["Name"])).collect();
         let directory = |mount: &Value| anonymous.get(mount["Name"].as_str()?).map(|path| format!("{path}\n"));
         let mounted: String = items(&containers).flat_map(|c| items(&c["Mounts"])).filter_map(directory).collect();
         let with_files = self.step("inspect the anonymous volumes", &["with_files"], mounted.as_bytes()).await?;

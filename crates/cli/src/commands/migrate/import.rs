@@ -27,8 +27,8 @@ pub(super) async fn dependencies(ctx: &Context, swarm: &DockerSwarm) -> Result<(
     Ok(())
 }
 
-/// Applies the settings of the nodes, imports the services, and waits for the tasks that were running. Returns the
-/// services that did not start in time.
+/// Applies the settings of the nodes, imports the services, and waits for the tasks that were running. Returns a line
+/// for each service that did not start in time or has left its data.
 pub(super) async fn services(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Result<Vec<String>, CliError> {
     ctx.line("Starting the services")?;
     let nodes = || swarm.nodes.iter().filter_map(|node| Some((node, ids.get(&node.id)?)));
@@ -50,22 +50,19 @@ pub(super) async fn services(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) 
     for service in services {
         send(ctx, &swarm.service_request(service, ids)).await?;
     }
-    let late = wait_for_tasks(ctx, swarm, ids).await;
+    let problems = wait_for_tasks(ctx, swarm, ids).await;
     for (_, id) in nodes().filter(|(old, _)| pauses_later(old)) {
         update_node(ctx, id, |spec| spec.availability = "pause".into()).await?;
     }
-    late
+    problems
 }
 
-/// Fails if [`services`] has returned any names.
-pub(super) fn require_started(late: &[String]) -> Result<(), CliError> {
-    if late.is_empty() {
+/// Fails if [`services`] has returned any problems.
+pub(super) fn require_started(problems: &[String]) -> Result<(), CliError> {
+    if problems.is_empty() {
         return Ok(());
     }
-    let names = late.join(", ");
-    Err(CliError::text(format!(
-        "these services lack tasks after {START_TIMEOUT:?}: {names}; see `swarmlite service why`"
-    )))
+    Err(CliError::text(format!("check these services with `swarmlite service why`:\n  {}", problems.join("\n  "))))
 }
 
 async fn send(ctx: &Context, request: &ImportRequest) -> Result<(), CliError> {
@@ -114,10 +111,9 @@ async fn wait_for_tasks(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Re
         };
         let late: Vec<String> = current.iter().filter(is_late).map(|service| service.spec.name.clone()).collect();
         if late.is_empty() || Instant::now() >= deadline {
-            for moved in moved_tasks(swarm, ids, &ctx.client.get::<Vec<Task>>("/tasks", &[]).await?, &current) {
-                ctx.note(format_args!("Warning: {moved}"));
-            }
-            return Ok(late);
+            let mut problems = moved_tasks(swarm, ids, &ctx.client.get::<Vec<Task>>("/tasks", &[]).await?, &current);
+            problems.extend(late.iter().map(|name| format!("service {name} lacks tasks after {START_TIMEOUT:?}")));
+            return Ok(problems);
         }
         sleep(POLL_INTERVAL).await;
     }

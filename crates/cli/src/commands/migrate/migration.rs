@@ -8,7 +8,7 @@ use super::{MigrateArgs, ask_unlock_key, destination, find_node};
 use crate::commands::node::machine::{Machine, parallel_logins, run_all, with_advice};
 use crate::context::Context;
 use crate::error::CliError;
-use docker_api::{Node, SwarmInfo};
+use docker_api::{ClusterInfo, Node, SecretOrConfig, Service, SwarmInfo};
 use migrate::DockerSwarm;
 use seal::{Key, KeyFormat};
 use serde::{Deserialize, Serialize};
@@ -99,6 +99,17 @@ impl Migration {
             let id = &find_node(&record.swarm.nodes, name)?.id;
             record.members.iter_mut().filter(|m| m.node.id == *id).for_each(|m| m.destination.clone_from(destination));
         }
+        for name in &args.skip_node {
+            let id = &find_node(&record.swarm.nodes, name)?.id;
+            if record.members[0].node.id == *id {
+                return Err(manager.error("cannot skip this node, because it stores the migration's record"));
+            }
+            record.members.retain(|member| member.node.id != *id);
+        }
+        let managers = record.swarm.nodes.iter().filter(|node| node.manager_status.is_some()).count();
+        if 2 * record.members.iter().filter(|member| member.node.manager_status.is_some()).count() <= managers {
+            return Err(CliError::text("cannot skip these nodes: the Docker swarm needs a majority of its managers"));
+        }
         let logins = record.members.iter().skip(1).map(async |member| {
             let named = |error| CliError::text(format!("node {}: {error}", member.node.description.hostname));
             let machine = Machine::connect(&destination(&member.destination).map_err(named)?).await.map_err(named)?;
@@ -152,22 +163,33 @@ impl Migration {
 
     /// Returns the input of the steps that stop tasks.
     pub(super) fn grace_periods(&self) -> String {
-        let line =
-            |service: &docker_api::Service| format!("{} {}\n", service.id, super::report::grace_seconds(service));
+        let line = |service: &Service| format!("{} {}\n", service.id, super::report::grace_seconds(service));
         self.record.swarm.services.iter().map(line).collect()
     }
 
     /// Fails if the user has put the Docker swarm back into service after an interruption. Tasks may then have moved,
     /// so neither the record nor the copies may be used.
     pub(super) async fn require_paused(&self) -> Result<(), CliError> {
-        // The request fails once the manager has left or lost its quorum.
-        let nodes: Vec<Node> = Host::Remote(self.manager()).get("/nodes").await.unwrap_or_default();
-        if nodes.iter().all(|node| node.spec.availability != "active") {
+        let (host, saved) = (Host::Remote(self.manager()), &self.record.swarm);
+        // The engine rejects the request once the manager has left or lost its quorum.
+        let Ok(Some(cluster)) = host.request::<ClusterInfo>("/swarm").await? else { return Ok(()) };
+        if cluster.id != saved.cluster.id {
+            let advice = format!("run `docker swarm leave --force` on it, and keep {DIRECTORY}");
+            return Err(self.manager().error(format!("the engine is now in a different Docker swarm: {advice}")));
+        }
+        let nodes: Vec<Node> = host.get("/nodes").await?;
+        let services: Vec<Service> = host.get("/services").await?;
+        let files: [Vec<SecretOrConfig>; 2] = [host.get("/secrets").await?, host.get("/configs").await?];
+        if nodes.iter().all(|node| node.spec.availability != "active")
+            && services.len() == saved.services.len()
+            && services.iter().all(|now| saved.services.iter().any(|old| old.id == now.id && old.spec == now.spec))
+            && files.iter().flatten().all(|now| saved.secrets.iter().chain(&saved.configs).any(|old| old.id == now.id))
+        {
             return Ok(());
         }
         Err(CliError::text(format!(
-            "the Docker swarm has active nodes again, so the saved state is out of date: to discard the interrupted \
-             migration, remove {DIRECTORY} on every node"
+            "the Docker swarm has changed since the migration was interrupted, so the saved state is out of date: to \
+             start over, rename {DIRECTORY} on every node, and activate the paused nodes with `docker node update`"
         )))
     }
 

@@ -31,6 +31,9 @@ pub(crate) struct MigrateArgs {
     /// With --undo, continue even if tasks may start without their latest data
     #[arg(long)]
     force: bool,
+    /// With --undo, leave out a node that is permanently lost
+    #[arg(long, value_name = "NODE")]
+    skip_node: Vec<String>,
     /// Migrate even if tasks have data in anonymous volumes, which their new containers do not mount
     #[arg(long)]
     ignore_anonymous_volumes: bool,
@@ -89,6 +92,9 @@ pub(crate) async fn run(ctx: &Context, args: &MigrateArgs) -> Result<(), CliErro
 }
 
 async fn over_ssh(ctx: &Context, args: &MigrateArgs, tasks: &Tasks) -> Result<(), CliError> {
+    if !args.skip_node.is_empty() && !args.undo {
+        return Err(CliError::text("--skip-node applies only to --undo: undo, remove the node, and migrate again"));
+    }
     if args.force && !args.undo {
         return Err(CliError::text("--force applies only to --undo: resolve the problems that --plan lists instead"));
     }
@@ -120,10 +126,10 @@ async fn over_ssh(ctx: &Context, args: &MigrateArgs, tasks: &Tasks) -> Result<()
         }
         (None, false) => prepare::run(remote, args, manager, None).await?,
     };
-    let late = switch::run(remote, args, &migration).await.map_err(with_advice(
+    let problems = switch::run(remote, args, &migration).await.map_err(with_advice(
         "Correct the problem, and run the same command again to continue. To return to Docker Swarm, add --undo.",
     ))?;
-    import::require_started(&late)?;
+    import::require_started(&problems)?;
     super::network::check::run(remote, Default::default()).await
 }
 

@@ -217,16 +217,23 @@ step_leave_swarmlite() {
 
 # Puts Docker's state back, and stops the engine, which reads it only at startup. Argument: the state directory.
 step_restore() {
-    systemctl start docker.service
-    state=$(engine '{{.Swarm.LocalNodeState}}')
-    if [ "$state" = inactive ]; then
-        mkdir -p "$1"
-        find "$1/" -mindepth 1 -delete
-        cp --archive "$saved/swarm/." "$1"
-        cp "$saved/tasks.db" "$1/worker/tasks.db"
-        sync --file-system "$1"
-        stop_engine
+    if [ -e "$saved/restoring" ]; then
+        # The last attempt was interrupted, so the engine may have started with a partial copy.
+        systemctl stop docker.service 2>/dev/null
+    else
+        systemctl start docker.service
+        state=$(engine '{{.Swarm.LocalNodeState}}')
+        [ "$state" = inactive ] || return 0
+        touch "$saved/restoring" "$saved/standalone"
+        sync "$saved"
     fi
+    mkdir -p "$1"
+    find "$1/" -mindepth 1 -delete
+    cp --archive "$saved/swarm/." "$1"
+    cp "$saved/tasks.db" "$1/worker/tasks.db"
+    sync --file-system "$1"
+    ! systemctl --quiet is-active docker.service || stop_engine
+    rm "$saved/restoring"
 }
 
 # Standard input has the unlock key, if there is one.
@@ -242,6 +249,8 @@ step_constrain() {
 
 step_finish_undo() {
     systemctl start swarmlite-network.service swarmlite.service
+    # Docker's task database contains unencrypted registry logins.
+    rm -f "$saved/tasks.db" "$saved/swarm/worker/tasks.db"
     [ ! -e "$saved" ] || mv "$saved" "$saved.undone-$(date +%Y%m%d-%H%M%S)"
 }
 

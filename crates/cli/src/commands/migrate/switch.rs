@@ -10,8 +10,8 @@ use crate::error::CliError;
 use docker_api::InitRequest;
 use migrate::NodeIds;
 
-/// Replaces the Docker swarm. `ctx` is connected to the daemon of the migration's manager. Returns the services that
-/// did not start.
+/// Replaces the Docker swarm. `ctx` is connected to the daemon of the migration's manager. Returns a line for
+/// each service that did not start or has left its data.
 pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration) -> Result<Vec<String>, CliError> {
     let swarm = &migration.record.swarm;
     ctx.line("Stopping the Docker swarm")?;
@@ -50,10 +50,10 @@ pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration
         Ok(()) => ctx.line(format!("Saved the swarm as context {}", args.new_swarm))?,
         Err(error) => ctx.note(format_args!("Warning: {error}")),
     }
-    let late = import::services(ctx, swarm, &ids).await?;
+    let problems = import::services(ctx, swarm, &ids).await?;
     migration.enter(Phase::Done).await?;
     ctx.line(format!("The swarm has been migrated. Every node keeps Docker's state in {DIRECTORY}, for --undo.\n"))?;
-    Ok(late)
+    Ok(problems)
 }
 
 /// Joins a machine unless it is a member. Returns its old and its new node ID, once the node is healthy.

@@ -91,9 +91,7 @@ async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase
         migration.start_docker().await?;
         ctx.line("Starting the services")?;
         let tasks = wait_for_tasks(migration).await?;
-        if !args.force {
-            keep_tasks_with_data(ctx, migration, &tasks).await?;
-        }
+        keep_tasks_with_data(ctx, migration, &tasks, args.force).await?;
         migration.set_availability("active").await?;
         migration.enter(Phase::Restored).await?;
     }
@@ -123,12 +121,18 @@ async fn wait_for_tasks(migration: &Migration) -> Result<Vec<Task>, CliError> {
 }
 
 /// Handles the tasks that did not start again. Once the nodes are active, Docker may replace them on any node.
-async fn keep_tasks_with_data(ctx: &Context, migration: &Migration, tasks: &[Task]) -> Result<(), CliError> {
+async fn keep_tasks_with_data(
+    ctx: &Context,
+    migration: &Migration,
+    tasks: &[Task],
+    force: bool,
+) -> Result<(), CliError> {
     let (swarm, mut problems) = (&migration.record.swarm, Vec::new());
     for service in &swarm.services {
         let (name, replicas) = (&service.spec.name, service.spec.mode.replicated.as_ref().and_then(|m| m.replicas));
-        for task in swarm.tasks_of(service).filter(|task| is_running(task) && has_restarted(task, tasks) != Some(true))
-        {
+        // These include slots whose task had just exited, and whose replacement has no node yet.
+        let to_run = swarm.last_tasks(service).into_iter().filter(|(_, state)| *state == "shutdown");
+        for (task, _) in to_run.filter(|(task, _)| has_restarted(task, tasks) != Some(true)) {
             let host = swarm.hostname(&task.node_id);
             ctx.note(format_args!("Warning: a task did not start again on {host}: see `docker service ps {name}`"));
             match replicas.filter(|_| swarm.has_data(service, &task.node_id)) {
@@ -142,7 +146,7 @@ async fn keep_tasks_with_data(ctx: &Context, migration: &Migration, tasks: &[Tas
             }
         }
     }
-    if problems.is_empty() {
+    if problems.is_empty() || force {
         return Ok(());
     }
     Err(CliError::text(format!(
