@@ -46,14 +46,20 @@ pub struct RowWriter {
 /// A connection that uses the simple query protocol.
 struct Session(BufReader<TcpStream>);
 
-/// Imports the image into every private engine of a cluster. The first call builds it in the target directory.
-pub async fn import_image(cluster: &Cluster) -> Outcome<()> {
+/// Returns the archive of the image's file system. The first call builds it in the target directory.
+pub fn layer() -> Outcome<PathBuf> {
     let sources = concat!(include_str!("../image/postgres-build.sh"), include_str!("../image/postgres-entrypoint.sh"));
     let dir = programs::fetch(&format!("postgres-image-{}", image::hash(sources)), |into| {
         let scripts = ["postgres-build.sh", "postgres-entrypoint.sh"].map(image::source_path);
         programs::run(Command::new("sh").args(scripts).current_dir(into))
     })?;
-    let layer = std::fs::read(dir.join("layer.tar")).map_err(|error| format!("{}: {error}", dir.display()))?;
+    Ok(dir.join("layer.tar"))
+}
+
+/// Imports the image into every private engine of a cluster.
+pub async fn import_image(cluster: &Cluster) -> Outcome<()> {
+    let path = layer()?;
+    let layer = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     let changes = ["ENTRYPOINT [\"/entrypoint\"]".to_string()];
     for engine in &cluster.private_engines {
         image::import(&engine.api().with_timeout(START_TIMEOUT), IMAGE, &changes, layer.clone()).await?;
@@ -91,6 +97,11 @@ impl Database {
     /// Returns a client for a database that listens on one of these addresses.
     pub fn at(cluster: &Cluster, addresses: Vec<SocketAddr>) -> Self {
         Self { namespace: cluster.network().namespace_path(cluster.nodes.len()), addresses }
+    }
+
+    /// Like [`Database::at`], for a client in this network namespace.
+    pub fn from_namespace(namespace: PathBuf, addresses: Vec<SocketAddr>) -> Self {
+        Self { namespace, addresses }
     }
 
     /// Waits until the database accepts a connection, runs `sql` once, and returns the first column of each row.

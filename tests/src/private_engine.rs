@@ -177,7 +177,7 @@ impl Drop for PrivateEngine {
 }
 
 /// Removes a cgroup and its descendants, innermost first.
-fn remove_cgroup(path: &Path) {
+pub fn remove_cgroup(path: &Path) {
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_cgroup(&entry.path());

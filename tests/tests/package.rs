@@ -6,6 +6,8 @@
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+#[path = "package/migrate.rs"]
+mod migrate;
 #[path = "package/node_add.rs"]
 mod node_add;
 
@@ -86,8 +88,11 @@ impl DebianHost {
 
     fn wait_booted(&mut self) -> Outcome<()> {
         let children = format!("/proc/{0}/task/{0}/children", self.container.id());
+        // The first child is a helper that exits.
+        let is_init =
+            |pid: &&str| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "systemd\n");
         self.init = until("the container has an init process", || {
-            fs::read_to_string(&children).ok().and_then(|pids| pids.split_whitespace().next()?.parse().ok())
+            fs::read_to_string(&children).ok().and_then(|pids| pids.split_whitespace().find(is_init)?.parse().ok())
         })?;
         self.until("systemd is up", "systemctl is-system-running | grep -E 'running|degraded'").map(drop)
     }
@@ -137,13 +142,34 @@ impl Drop for DebianHost {
             let _gone = self.container.kill();
         }
         let _gone = self.container.wait();
+        remove_cgroups(&self.root);
         let _nothing_left = fs::remove_dir_all(&self.root);
     }
 }
 
+/// Returns the cgroups of a host, below those of this process. Hosts that share the cgroups in which systemd tracks
+/// processes cannot restart their units reliably.
+fn cgroups(root: &Path) -> Vec<PathBuf> {
+    let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let name = format!("{}-{}", root.file_name().unwrap_or_default().display(), std::process::id());
+    let hierarchies = [("", "::"), ("/unified", "::"), ("/systemd", ":name=systemd:")];
+    let parents = hierarchies.into_iter().filter_map(|(mount, controllers)| {
+        let (_, path) = own.lines().find_map(|line| line.split_once(controllers))?;
+        Some(PathBuf::from(format!("/sys/fs/cgroup{mount}{path}")))
+    });
+    parents.filter(|parent| parent.join("cgroup.procs").exists()).map(|parent| parent.join(&name)).collect()
+}
+
+fn remove_cgroups(root: &Path) {
+    cgroups(root).iter().for_each(|cgroup| swarmlite_tests::private_engine::remove_cgroup(cgroup));
+}
+
 fn start_container(root: &Path) -> Outcome<Child> {
+    remove_cgroups(root);
     let log = File::options().create(true).append(true).open(root.with_extension("log"))?;
-    let mut host = Command::new("systemd-nspawn");
+    let mut host = Command::new("sh");
+    let enter = r#"while [ "$1" != -- ]; do mkdir -p "$1"; echo $$ >"$1/cgroup.procs"; shift; done; shift"#;
+    host.args(["-ec", &format!("{enter}; exec systemd-nspawn \"$@\""), "sh"]).args(cgroups(root)).arg("--");
     host.args(["--quiet", "--boot", "--console=pipe", "--register=no", "--keep-unit", "--network-veth"]);
     host.args(["--capability=all", "--directory"]).arg(root);
     // The engine inside must be able to create containers.

@@ -75,6 +75,7 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("newer-engine", "the newest Docker Engine in Debian", Foreground, 10, newer_engine),
     step("compare", "the same commands against a real Docker Swarm", Foreground, 21, compare),
     step("package", "the Debian package on a new Debian system", Foreground, 12, package),
+    step("migrate", "migrations of real Docker swarms, and their downtime", Foreground, 40, migrate),
     step("sim-injected-bugs", "the simulator detects every injected bug", Background, 30, simulation::injected_bugs),
     step("sim-random", "simulation with random seeds", Background, 30, simulation::random_seeds),
 ];
@@ -86,6 +87,8 @@ pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bug
 const CLIENT_TESTS: &[&str] = &["clients::", "portainer::"];
 /// The chaos tests that run only with `--all`. All others run by default.
 const SLOW_CHAOS_TESTS: &[&str] = &["networks::", "routes::", "key_rotations"];
+/// The tests of the target `package` that have their own step.
+const MIGRATE_TESTS: &[&str] = &["migrate::"];
 
 /// The test modules of `engine` and `agent` that use a real Docker Engine.
 const ENGINE_TEST_MODULES: [&str; 6] =
@@ -212,7 +215,16 @@ fn package(context: Context) -> StepResult {
     let build = |revision| package::build_deb(&artifacts::binary("swarmlite"), revision).map_err(Outcome::failed);
     let packages = format!("{}:{}", build("1")?.display(), build("2")?.display());
     package::ensure_container_tools().map_err(Outcome::failed)?;
-    Ok(context.tests(command.arg("--nocapture").env(package::ENV_PACKAGES, packages)))
+    Ok(context.tests(command.arg("--nocapture").args(skip(MIGRATE_TESTS)).env(package::ENV_PACKAGES, packages)))
+}
+
+/// Runs the migration tests, which boot the same Debian systems as the package tests.
+fn migrate(context: Context) -> StepResult {
+    let mut command = context.test_command("package")?;
+    package::ensure_container_tools().map_err(Outcome::failed)?;
+    command.env("SWARMLITE_TEST_NEWER_ENGINE", newer_engine::ensure_unpacked().map_err(Outcome::failed)?);
+    command.args(end_to_end::test_args("package")).args(MIGRATE_TESTS);
+    Ok(context.tests(end_to_end::set_test_env(&mut command, None, false)))
 }
 
 /// Returns whether a step has this name.

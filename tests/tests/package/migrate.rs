@@ -1,0 +1,306 @@
+//! Migrates real Docker swarms of three managers and two workers over a real `sshd`, and undoes the migration.
+//!
+//! A client commits rows to PostgreSQL throughout. It uses a host-mode port, because Docker's routing mesh needs IPVS,
+//! which not every kernel has.
+
+use super::{DebianHost, Outcome, clean_system, run};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::postgres::{self, Database, RowWriter};
+use swarmlite_tests::{node, programs};
+
+/// The variable that names the directory of an unpacked, current Docker Engine.
+const ENV_NEWER_ENGINE: &str = "SWARMLITE_TEST_NEWER_ENGINE";
+const NAMES: [&str; 5] = ["slm1", "slm2", "slm3", "slw1", "slw2"];
+const SUBNET: &str = "10.98.79";
+const MAX_DOWNTIME: Duration = Duration::from_secs(30);
+
+/// Five machines that run the workload of `migrate/workload.sh`.
+struct Swarm {
+    hosts: Vec<DebianHost>,
+    database: Database,
+    writer: RowWriter,
+    /// The output of `describe` in the Docker swarm.
+    description: String,
+    /// The machine that connects the others, and on which the database's client runs.
+    _switch: DebianHost,
+    _system: std::sync::Arc<tempfile::TempDir>,
+}
+
+/// Returns a command line that may use the functions of the workload.
+fn with(cli: &str, line: &str) -> String {
+    format!("export HOME=/root; cli={cli}; . /opt/test/workload.sh; {line}")
+}
+
+/// Installs the engine and the test's files, and connects the machine to the switch. `login` is an SSH public key.
+fn set_up(host: &DebianHost, number: usize, switch: &DebianHost, login: &Path, engine: Option<&str>) -> Outcome<()> {
+    let link = format!("ip link add lan netns {} type veth peer name port{number} netns {}", host.init, switch.init);
+    run(Command::new("sh").args(["-c", &link]))?;
+    switch.sh(&format!("ip link set port{number} master switch up"))?;
+    let (files, sources) = (host.root.join("opt/test"), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests"));
+    run(Command::new("cp").arg("--recursive").arg(sources.join("package/migrate")).arg(&files))?;
+    for stack in ["traefik.yml", "portainer.yml", "web.yml"] {
+        fs::copy(sources.join("conformance/clients").join(stack), files.join(stack))?;
+    }
+    fs::copy(postgres::layer()?, files.join("postgres.tar"))?;
+    fs::copy(login, files.join("login"))?;
+    host.sh(&format!(
+        "ip address flush dev host0; ip address add {SUBNET}.{number}/24 dev lan; ip link set lan up
+         echo \"127.0.1.1 $(uname -n)\" >>/etc/hosts
+         useradd --create-home admin; echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
+         install -D -m 644 /opt/test/login ~admin/.ssh/authorized_keys
+         mkdir -p /etc/docker; echo '{{\"insecure-registries\": [\"{SUBNET}.1:5000\"]}}' >/etc/docker/daemon.json
+         apt-get install -y -q --no-install-recommends -o Dpkg::Options::=--force-unsafe-io docker.io nftables openssl"
+    ))?;
+    if let Some(engine) = engine {
+        host.sh("systemctl stop docker.socket docker containerd")?;
+        let programs = ["usr/bin", "usr/sbin"].map(|directory| Path::new(engine).join(directory));
+        run(Command::new("cp").args(["--archive", "--remove-destination"]).args(programs).arg(host.root.join("usr")))?;
+        host.sh("systemctl start containerd docker")?;
+    }
+    host.make_image()?;
+    host.sh(&with("docker", "import_images")).map(drop)
+}
+
+impl Swarm {
+    async fn start(engine: Option<&str>) -> Outcome<Swarm> {
+        let system = clean_system()?;
+        let hosts = NAMES.iter().map(|name| DebianHost::boot(&system, name)).collect::<Outcome<Vec<_>>>()?;
+        let first = &hosts[0];
+        let switch = DebianHost::boot(&system, "slswitch")?;
+        switch.sh(&format!("ip link add name switch up type bridge; ip address add {SUBNET}.9/24 dev switch"))?;
+        first.sh("ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
+                  printf 'StrictHostKeyChecking accept-new\\nLogLevel ERROR\\n' >/root/.ssh/config")?;
+        for (index, host) in hosts.iter().enumerate() {
+            set_up(host, index + 1, &switch, &first.root.join("root/.ssh/id_ed25519.pub"), engine)?;
+        }
+        run(Command::new("strip").arg(node::binary()).arg("-o").arg(first.root.join("opt/test/cli")))?;
+        let registry = programs::from_debian("docker-registry")?.join("docker-registry");
+        fs::copy(registry, first.root.join("opt/test/docker-registry"))?;
+
+        log_step(&format!("create a Docker swarm of engine {}", first.sh("docker info -f {{.ServerVersion}}")?.trim()));
+        first.sh(&format!("docker swarm init --advertise-addr {SUBNET}.1 --task-history-limit 7"))?;
+        for (host, role) in hosts[1..].iter().zip(["manager", "manager", "worker", "worker"]) {
+            let token = first.sh(&format!("docker swarm join-token --quiet {role}"))?;
+            host.sh(&format!("docker swarm join --token {} {SUBNET}.1", token.trim()))?;
+        }
+        first.sh(&with("docker", "touch unlock-key; start_registry"))?;
+        first.until("the private images are pushed", &with("docker", "push"))?;
+        first.sh(&with("docker", "populate slw1"))?;
+        first.until("all tasks run", &with("docker", "test $(running | grep -vc once) = 18"))?;
+        first.until(
+            "the jobs are complete",
+            "test $(docker service ps $(docker service ls -q -f name=once) | grep -c Complete) = 7",
+        )?;
+        first.sh("docker service scale idle=0; docker node update --availability pause slm3")?;
+        let addresses = (1..=NAMES.len()).map(|number| format!("{SUBNET}.{number}:5432").parse());
+        let database = Database::from_namespace(
+            format!("/proc/{}/ns/net", switch.init).into(),
+            addresses.collect::<Result<_, _>>()?,
+        );
+        database.query("CREATE TABLE numbers (number bigint PRIMARY KEY)").await?;
+        let description = first.sh(&with("docker", "describe"))?;
+        Ok(Swarm { writer: database.start_writer(), hosts, database, description, _switch: switch, _system: system })
+    }
+
+    /// Runs a command line on the first manager.
+    fn sh(&self, line: &str) -> Outcome<String> {
+        self.hosts[0].sh(&with("swarmlite", line))
+    }
+
+    /// Runs `migrate`, and checks its exit code and a part of its output. Each line of the result has a timestamp.
+    fn cli(&self, arguments: &str, code: u8, text: &str) -> Outcome<String> {
+        let output = self.sh(&format!(
+            "{{ code=0; ./cli migrate {arguments} <unlock-key 2>&1 || code=$?; echo exit $code; }} |
+             while IFS= read -r line; do echo \"$(date +%s.%2N) $line\"; done"
+        ))?;
+        let is_expected = output.ends_with(&format!("exit {code}\n")) && output.contains(text);
+        assert!(is_expected, "`migrate {arguments}` should print {text:?} and exit with {code}:\n{output}");
+        Ok(output)
+    }
+
+    fn migrate(&self, flags: &str, code: u8, text: &str) -> Outcome<String> {
+        self.cli(&format!("{flags} admin@{SUBNET}.1"), code, text)
+    }
+
+    /// Checks that `cli` manages the original workload, with every task on its node and with all data.
+    async fn check(&self, cli: &str) -> Outcome<()> {
+        assert_eq!(self.hosts[0].sh(&with(cli, "describe"))?, self.description);
+        self.database.check_contains(&self.writer.wait_for_commit().await?).await?;
+        let everywhere = |line: &str| self.hosts.iter().map(|host| host.sh(line)).collect::<Outcome<String>>();
+        assert_eq!(everywhere("cat /opt/test/runs")?.lines().count(), 7, "no job ran again");
+        let secrets = "docker ps -q -f name=shop_app | xargs -r -I ID docker exec ID busybox cat /run/secrets/password";
+        assert_eq!(everywhere(secrets)?, "correct-horse".repeat(2));
+        let crashes =
+            "docker ps -q -f name=shop_db | xargs -r docker logs 2>&1 | grep 'not properly shut down' || true";
+        assert_eq!(everywhere(crashes)?, "");
+        let leaks = "grep -rlsF -e correct-horse -e Y29ycmVjdC1ob3Jz /var/lib/swarmlite* /var/tmp /tmp /opt/test/export
+                     journalctl | grep -e correct-horse -e SWMKEY- -e SWMTKN-";
+        assert_eq!(everywhere(&format!("set +e; {leaks}; true"))?, "");
+        Ok(())
+    }
+
+    /// Migrates without a fault, and returns the time from stopping the first task until all tasks run again.
+    async fn measured_migration(&self) -> Outcome<Duration> {
+        let pulls = || self.sh("journalctl -u registry | grep -c 'GET /v2/private'");
+        let (pulls_before, started) = (pulls()?, Instant::now());
+        let output = self.migrate("", 0, "All nodes can reach each other.")?;
+        println!("{output}");
+        self.check("swarmlite").await?;
+        assert_eq!(pulls()?, pulls_before, "no image was pulled");
+        let time =
+            |text: &str| -> Option<f64> { output.lines().find(|l| l.contains(text))?.split(' ').next()?.parse().ok() };
+        let (stop, end) = time("Stopping the Docker").zip(time("has been migrated")).ok_or("the output has changed")?;
+        let (all, database) = (Duration::from_secs_f64(end - stop), self.writer.longest_pause(started));
+        log_step(&format!("downtime: {database:.1?} for the database's client, {all:.1?} until all tasks ran"));
+        Ok(all.max(database))
+    }
+
+    async fn undo(&self) -> Outcome<()> {
+        let started = Instant::now();
+        let output = self.migrate("--undo", 0, "The Docker swarm has been restored.")?;
+        assert!(!output.contains("Warning"), "{output}");
+        self.check("docker").await?;
+        log_step(&format!("undone; the database's client waited {:.1?}", self.writer.longest_pause(started)));
+        Ok(())
+    }
+
+    /// Runs `migrate` while one `docker` command fails on a worker.
+    fn migrate_with_fault(&self, flags: &str, command: &str, text: &str) -> Outcome<()> {
+        let wrapper = format!("#!/bin/sh\n[ \"$1 $2\" != '{command}' ] || exit 1\nexec /usr/bin/docker \"$@\"\n");
+        fs::write(self.hosts[4].root.join("usr/local/bin/docker"), wrapper)?;
+        self.hosts[4].sh("chmod +x /usr/local/bin/docker")?;
+        self.migrate(flags, 1, text)?;
+        self.hosts[4].sh("rm /usr/local/bin/docker").map(drop)
+    }
+
+    fn check_blockers(&self) -> Outcome<()> {
+        self.migrate("--plan", 2, "5 nodes, 4 stacks, 13 services, 4 networks, 1 secret, 2 configs, 1 registry login")?;
+        self.migrate("--undo", 1, "no migration to undo")?;
+        self.migrate(&format!("--ssh slw1=admin@{SUBNET}.4:23"), 1, "Every node must be reachable")?;
+        self.migrate(&format!("--ssh slw1=admin@{SUBNET}.5"), 1, "it is another machine")?;
+        self.sh("create loop --replicas 0 --env 'A={{range .Service.Labels}}x{{end}}' $image
+                 docker service create --quiet --name cache --mount target=/bin localhost/serve:1
+                 docker run --detach --name attached --network shop_back localhost/serve:1")?;
+        let output = self.migrate("", 1, "The Docker swarm was not changed.")?;
+        for blocker in ["service loop: ", "service cache: /bin would start empty", "container attached on slm1"] {
+            assert!(output.contains(blocker), "{blocker}: {output}");
+        }
+        self.sh("docker service rm loop cache; docker rm --force attached")?;
+        for host in &self.hosts {
+            host.until("the service is removed", "test -z \"$(docker ps -q -f name=cache)\"")?;
+            assert_eq!(host.sh("find /var/lib /usr/local/bin -maxdepth 1 -name 'swarmlite*'")?, "");
+        }
+        Ok(())
+    }
+
+    /// Uses the migrated swarm, which changes it.
+    fn check_operations(&self) -> Outcome<()> {
+        self.migrate("", 0, "already been migrated")?;
+        let fetch = format!("/root/image/bin/busybox wget -qO- http://{SUBNET}.5:8080/ssl-key | grep correct-horse");
+        self.hosts[0].until("the routing mesh serves the port", &fetch)?;
+        assert_eq!(self.sh("deploy --resolve-image changed")?, "", "the stack files match the services");
+        assert_eq!(self.sh("describe")?, self.description);
+        self.sh("swarmlite service logs shop_db; swarmlite volume ls | grep 'idle .*slw'")?;
+        // No node has this image, so the pull needs the login of the previous spec.
+        self.sh("swarmlite service rollback --detach pulls; timeout 100 swarmlite service scale pulls=1")?;
+        let home = self.sh("running | sed -n 's/^shop_app.1 //p'")?;
+        self.sh("swarmlite node update --availability active slm3; swarmlite volume move slot-1")?;
+        self.migrate("--undo", 1, "task shop_app.1 has left node")?;
+        self.sh(&format!("swarmlite volume move slot-1 {home}")).map(drop)
+    }
+
+    /// Follows the guide's steps for a migration without SSH.
+    fn export_and_import(&self) -> Outcome<()> {
+        self.sh("swarmlite backup generate-key >key; swarmlite backup generate-key >other-key")?;
+        self.cli("export --key-file key export", 0, "verified")?;
+        self.cli("export --key-file key export", 1, "already exists")?;
+        self.sh("docker node ls -q | xargs -n 1 docker node update --availability pause")?;
+        for host in &self.hosts {
+            host.sh("docker ps -q --filter label=com.docker.swarm.task | xargs -r docker stop -t 60")?;
+        }
+        for host in self.hosts.iter().rev() {
+            host.sh("docker swarm leave --force; systemctl restart docker")?;
+        }
+        self.sh(&format!("swarmlite init --advertise-addr {SUBNET}.1"))?;
+        self.cli("import --key-file key --data-ready export", 1, "needs node slw1")?;
+        for (host, role) in self.hosts[1..].iter().zip(["manager", "manager", "worker", "worker"]) {
+            let token = self.sh(&format!("swarmlite swarm join-token --quiet {role}"))?;
+            host.sh(&format!("swarmlite join --token {} {SUBNET}.1:2377", token.trim()))?;
+        }
+        self.hosts[0].until(
+            "all nodes are ready",
+            &with("", "./cli migrate import --plan --key-file key export || test $? = 2"),
+        )?;
+        self.cli("import --key-file other-key export", 1, "the key does not decrypt it")?;
+        self.cli("import --key-file key export", 1, "--data-ready")?;
+        for _ in 0..2 {
+            self.cli("import --key-file key --data-ready export", 0, "The swarm has been imported.")?;
+        }
+        Ok(())
+    }
+}
+
+async fn scenario(engine: Option<&str>) -> Outcome<()> {
+    let mut swarm = Swarm::start(engine).await?;
+    log_step("--plan, an unreachable node and an unsupported feature change nothing");
+    swarm.check_blockers()?;
+
+    log_step("a failure to copy Docker's state leaves the swarm as it was");
+    swarm.hosts[4].sh("ln -s /bin/false /usr/local/bin/cp")?;
+    swarm.migrate("", 1, "failed to copy Docker's state")?;
+    swarm.hosts[4].sh("rm /usr/local/bin/cp")?;
+    swarm.check("docker").await?;
+
+    log_step("migrate a swarm without a Raft snapshot or autolock, use it, and undo the migration");
+    let snapshots = "ls /var/lib/docker/swarm/raft/snap-v3-encrypted";
+    assert_eq!(swarm.sh(snapshots)?, "");
+    swarm.sh("docker run --detach --name standalone localhost/serve:1")?;
+    let downtime = swarm.measured_migration().await?;
+    swarm.check_operations()?;
+    swarm.undo().await?;
+    swarm.sh("docker exec standalone sh -c true")?;
+
+    log_step("turn on autolock, which makes Docker write a snapshot with a new key");
+    swarm.sh("docker swarm update --autolock; printf SWMKEY-1-%043d 0 >unlock-key")?;
+    swarm.hosts[0].until("there is a snapshot", &format!("{snapshots} | grep snap"))?;
+    swarm.migrate("", 1, "the unlock key is wrong")?;
+    swarm.sh("docker swarm unlock-key --quiet >unlock-key; echo late | docker secret create late -")?;
+    swarm.description = swarm.hosts[0].sh(&with("docker", "describe"))?;
+
+    log_step("undo a migration in which one node failed to leave Docker's swarm");
+    swarm.migrate_with_fault("", "swarm leave", "run the same command again")?;
+    swarm.undo().await?;
+
+    log_step("resume such a migration, and resume its interrupted undo");
+    swarm.migrate_with_fault("", "swarm leave", "run the same command again")?;
+    swarm.migrate("", 0, "SWMKEY-1-")?;
+    swarm.check("swarmlite").await?;
+    swarm.migrate_with_fault("--undo", "network rm", "run the same command again")?;
+    swarm.migrate("", 1, "an undo was interrupted")?;
+    swarm.undo().await?;
+
+    log_step("export and import");
+    swarm.export_and_import()?;
+    swarm.check("swarmlite").await?;
+    assert!(downtime <= MAX_DOWNTIME, "the services were down for {downtime:.1?}");
+    Ok(())
+}
+
+// Promise: cli-migrate
+#[tokio::test]
+#[ignore = "requires root"]
+async fn swarm_of_the_distributions_engine() -> Outcome<()> {
+    scenario(None).await
+}
+
+// Promise: cli-migrate
+#[tokio::test]
+#[ignore = "requires root"]
+async fn swarm_of_a_newer_engine() -> Outcome<()> {
+    let unset = |_| format!("{ENV_NEWER_ENGINE} is not set: run `cargo xtask test migrate`");
+    scenario(Some(&std::env::var(ENV_NEWER_ENGINE).map_err(unset)?)).await
+}
