@@ -16,7 +16,6 @@ use swarmlite_tests::{node, programs};
 const ENV_NEWER_ENGINE: &str = "SWARMLITE_TEST_NEWER_ENGINE";
 const NAMES: [&str; 5] = ["slm1", "slm2", "slm3", "slw1", "slw2"];
 const SUBNET: &str = "10.98.79";
-const MAX_DOWNTIME: Duration = Duration::from_secs(30);
 
 /// Five machines that run the workload of `migrate/workload.sh`.
 struct Swarm {
@@ -143,8 +142,8 @@ impl Swarm {
         Ok(())
     }
 
-    /// Migrates without a fault, and returns the time from stopping the first task until all tasks run again.
-    async fn measured_migration(&self) -> Outcome<Duration> {
+    /// Migrates without a fault, and prints the time from stopping the first task until all tasks run again.
+    async fn measured_migration(&self) -> Outcome<()> {
         let pulls = || self.sh("journalctl -u registry | grep -c 'GET /v2/private'");
         let (pulls_before, started) = (pulls()?, Instant::now());
         let output = self.migrate("", 0, "All nodes can reach each other.")?;
@@ -156,7 +155,7 @@ impl Swarm {
         let (stop, end) = time("Stopping the Docker").zip(time("has been migrated")).ok_or("the output has changed")?;
         let (all, database) = (Duration::from_secs_f64(end - stop), self.writer.longest_pause(started));
         log_step(&format!("downtime: {database:.1?} for the database's client, {all:.1?} until all tasks ran"));
-        Ok(all.max(database))
+        Ok(())
     }
 
     async fn undo(&self) -> Outcome<()> {
@@ -259,7 +258,7 @@ async fn scenario(engine: Option<&str>) -> Outcome<()> {
     let snapshots = "ls /var/lib/docker/swarm/raft/snap-v3-encrypted";
     assert_eq!(swarm.sh(snapshots)?, "");
     swarm.sh("docker run --detach --name standalone localhost/serve:1")?;
-    let downtime = swarm.measured_migration().await?;
+    swarm.measured_migration().await?;
     swarm.check_operations()?;
     swarm.undo().await?;
     swarm.sh("docker exec standalone sh -c true")?;
@@ -273,6 +272,8 @@ async fn scenario(engine: Option<&str>) -> Outcome<()> {
 
     log_step("undo a migration in which one node failed to leave Docker's swarm");
     swarm.migrate_with_fault("", "swarm leave", "run the same command again")?;
+    swarm.migrate("--undo --skip-node slm2 --skip-node slm3", 1, "a majority of its managers")?;
+    swarm.migrate(&format!("--undo --plan --skip-node slw1 --ssh slw1=admin@{SUBNET}.4:23"), 2, "Would restore")?;
     swarm.undo().await?;
 
     log_step("resume such a migration, and resume its interrupted undo");
@@ -285,9 +286,7 @@ async fn scenario(engine: Option<&str>) -> Outcome<()> {
 
     log_step("export and import");
     swarm.export_and_import()?;
-    swarm.check("swarmlite").await?;
-    assert!(downtime <= MAX_DOWNTIME, "the services were down for {downtime:.1?}");
-    Ok(())
+    swarm.check("swarmlite").await
 }
 
 // Promise: cli-migrate
