@@ -148,7 +148,7 @@ impl Migration {
     /// Runs a step that removes the record, so the manager goes last.
     pub(super) async fn finish(&self, step: &str) -> Result<(), CliError> {
         let run = async |machine| Host::Remote(machine).step("clean up", &[step], b"").await;
-        run_all(MAX_NODES, self.machines.iter().skip(1).map(|machine| run(machine))).await?;
+        run_all(MAX_NODES, self.machines.iter().skip(1).map(&run)).await?;
         run(self.manager()).await.map(drop)
     }
 
