@@ -1,5 +1,5 @@
-//! The `NodeCa` service, which issues node certificates. Any manager handles a request itself, whether or not it is the
-//! leader, based on the store or the join token.
+//! The `NodeCa` service, which issues node certificates. Every manager handles requests itself, even if it is not the
+//! leader. It authorizes a join by its token, and a renewal by the node's record in the store.
 
 use crate::signers::{CertificateSigner, SignError};
 use crate::tokens::{self, JoinTokenVerifier};
@@ -16,7 +16,8 @@ use store::{Conflict, ProposeError, Snapshot, StoreClient};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-/// How long a joining node waits for a linearizable read of the root, because there may be no leader.
+/// The timeout for a linearizable read of the root certificate, which needs a leader. After the timeout, the joining
+/// node gets the certificate from this manager's local state.
 const ROOT_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for reading the state during a renewal. A manager without quorum fails fast instead of using the longer

@@ -100,7 +100,8 @@ impl Repository {
         }
         let mut voters = (self.voters)();
         let (mut needed, mut errors) = (voters.len() / 2, Vec::new());
-        // This manager's own copy completes the majority. The others also download only from voters.
+        // This manager must be a voter: its own copy counts toward the majority, and the other managers download only
+        // from voters.
         if voters.remove(&self.own_id).is_none() {
             return Err(ImageError::NotReplicated("this manager is being promoted or demoted".into()));
         }
@@ -125,7 +126,7 @@ impl Repository {
         voters.into_keys().zip(responses.into_iter().map(Result::unwrap_or_default)).collect()
     }
 
-    /// Returns an image of which `manager` has the only reachable copy, if there are other managers to copy it.
+    /// Returns an image of which `manager` has the only reachable copy. Returns `None` if it is the only manager.
     pub async fn only_copy_on(&self, manager: &NodeId) -> Option<Digest> {
         let mut others = self.copies().await;
         let own = others.remove(manager).filter(|_| !others.is_empty())?;
@@ -190,7 +191,8 @@ impl Repository {
         if garbage.is_empty() {
             return Ok(());
         }
-        // The local state may lack an image that this manager has acknowledged, so nothing is deleted without a leader.
+        // Use a linearizable read, because the local state may still lack the record of an image that this manager has
+        // stored. Without a leader, nothing is deleted.
         let Ok(state) = self.store.current().await else { return Ok(()) };
         self.exclude_recorded(&mut garbage, state).await?;
         for digest in &garbage {

@@ -4,7 +4,7 @@
 //! `api/snapshot.proto`, `raft.proto`, `objects.proto` and `specs.proto`.
 //!
 //! The API decides which objects exist, so removals need not be applied. The commit index is ignored too: a running
-//! manager writes it to disk only with the next entry, so it often omits the latest change.
+//! manager writes it to disk only with the next entry, so the stored index is often behind the latest committed change.
 
 use crate::protobuf::{bytes, number, repeated, text};
 use crate::{DataKeys, ReadError};
@@ -127,8 +127,8 @@ fn verify<'a>(record: &'a [u8], crc: &mut u32) -> Option<(u64, &'a [u8])> {
     (*crc == expected).then_some((kind, data))
 }
 
-/// Returns an encoded login, or an empty one if it has no credentials. `--with-registry-auth` stores such a login for
-/// each public image.
+/// Returns `encoded`, or an empty string if it has no credentials. `--with-registry-auth` stores a login without
+/// credentials for each public image.
 fn login(encoded: String) -> Secret {
     let json =
         base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded.trim_end_matches('=')).unwrap_or_default();

@@ -1,9 +1,9 @@
 //! Edits a copy of a Docker node's `worker/tasks.db`, so that the restored node starts its own tasks again.
 //!
-//! Leaving a swarm deletes the containers. An agent that misses the container of a running task reports a failure, and
-//! the manager may put the replacement on any node, where a database would start on an empty volume. However, an agent
-//! trusts its stored status more than the manager's (SwarmKit `agent/worker.go`). If that status is `assigned`, it
-//! creates the container again, and the manager notices no interruption.
+//! Leaving a swarm deletes the containers. An agent that cannot find the container of a running task reports a failure,
+//! and the manager may put the replacement on any node, where a database would start on an empty volume. However, an
+//! agent trusts its stored status more than the manager's (SwarmKit `agent/worker.go`). If that status is `assigned`,
+//! it creates the container again, and the manager notices no interruption.
 //!
 //! The file is a bbolt database with one bucket per task (`agent/storage.go`). Only its two meta pages have checksums,
 //! and the states have encodings of equal length, so they can be overwritten in place.
@@ -54,7 +54,8 @@ fn live_state(file: &[u8], message: Range<usize>, field: u64) -> Result<Option<u
     Ok(value.filter(|value| is_live && value.len() == ENCODED_ASSIGNED.len()).map(|value| start + value.start))
 }
 
-/// Returns the positions of the values `data` and `status` in each bucket. bbolt never splits a page with so few keys.
+/// Returns the positions of the values `data` and `status` in each bucket. Both are on the same page, because bbolt
+/// never splits a page with so few keys.
 fn tasks(file: &[u8]) -> Result<Vec<[Range<usize>; 2]>, ReadError> {
     let int = |base: usize, offset: usize, size: usize| {
         let bytes = file.get(base..).and_then(|rest| rest.get(offset..offset + size)).ok_or(INVALID)?;

@@ -144,8 +144,8 @@ impl DockerSwarm {
             let has_ended = !tasks.iter().copied().any(is_live);
             match tasks[0].status.state.as_str() {
                 "complete" if has_ended => last.push((tasks[0], "complete")),
-                // The restart policy counts the failed attempts. Those on other nodes are left out, because they would
-                // suggest that the data is there.
+                // The restart policy counts the failed attempts. Omit attempts on other nodes, because the new swarm
+                // would infer that those nodes have the data.
                 "failed" if has_ended => {
                     let attempts = tasks.iter().filter(|t| t.status.state == "failed" && t.node_id == tasks[0].node_id);
                     last.extend(attempts.map(|task| (*task, "failed")));

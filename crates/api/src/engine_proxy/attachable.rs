@@ -297,8 +297,8 @@ async fn rewrite_network_references(api: &Api, sent: &mut Value) -> Result<bool,
     Ok(is_on_any)
 }
 
-/// Removes the fields of endpoint settings that describe an earlier run. Portainer and Watchtower recreate a container by sending
-/// back the settings that `inspect` returned.
+/// Removes the fields of endpoint settings that describe an earlier run. Portainer and Watchtower recreate a container
+/// by sending back the settings that `inspect` returned.
 fn drop_operational_data(settings: &mut Value, network: &Network) {
     drop_generated_mac(settings, network);
     if let Some(settings) = settings.as_object_mut() {

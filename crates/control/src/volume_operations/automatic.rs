@@ -88,7 +88,7 @@ pub(crate) fn drain_plan(
     }
     let group = Group::of(snapshot, name, Some(node)).map_err(|error| error.to_string())?;
     if group.services.iter().all(|service| on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty) {
-        return Err(format!("no service that uses volume {name} has the volume policy wait or restore"));
+        return Err(format!("a drain moves volume {name} only under the volume policy `wait` or `restore`"));
     }
     let target =
         choose_target(snapshot, &group, node, &failed_attempts(snapshot, name, node, OperationTrigger::Drain))?;

@@ -14,15 +14,16 @@ pub const RESTORED_WITHOUT_SERVICE: &str = "swarmlite-restore";
 /// The maximum number of replaced copies in a record. Older ones stay on their nodes, but are no longer listed.
 const REPLACED_MAX: usize = 64;
 
-/// Returns the volume's record for modification, including the locations that only its tasks show so far.
+/// Returns the volume's record for modification, including the locations that are known from its tasks but not stored
+/// yet.
 pub(super) fn read(snapshot: &Snapshot, name: &VolumeName) -> Volume {
     observe(snapshot, name, Evidence::Started)
 }
 
 /// Stores a record that was derived from [`read`].
 pub(super) fn write(snapshot: &Snapshot, transaction: &mut Transaction, volume: Volume) {
-    // `observe` ignores an ended task that is older than the record, so no task may start between the read and the
-    // write.
+    // Fail the transaction if a task starts on an unrecorded node between the read and the write. That location could
+    // be lost, because `observe` ignores an ended task that is older than the record.
     for task in snapshot.tasks_mounting(&volume.id).filter(|task| task.is_active() && !task.has_started()) {
         if volume.copy_of(&task.service_name).map(|copy| &copy.node) != task.node_id.as_ref() {
             require_unchanged(snapshot, transaction, (&task.id).into());

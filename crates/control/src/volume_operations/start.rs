@@ -121,7 +121,7 @@ pub fn start_restore(
     let copies = relevant_copies(snapshot, &volume);
     let source = match current_copies(&volume).find(|copy| Some(&copy.node) == node) {
         None if copies.is_empty() => None,
-        None => Some(only_copy(snapshot, &volume, &copies, "select the one to replace with --node")?),
+        None => Some(only_copy(snapshot, &volume, &copies, "select the copy to replace with --node")?),
         selected => selected,
     };
     let source = source.map(|copy| &copy.node);

@@ -157,7 +157,7 @@ async fn check_is_unused(ctx: &Context, swarm: &DockerSwarm, findings: &mut Find
     let mut existing: Vec<_> =
         networks.filter(|n| n.driver == "overlay" && !n.ingress).map(|n| ("network", n.id, n.name)).collect();
     for kind in ["secret", "config", "service"] {
-        // All three have their ID and name in the same fields.
+        // Services, secrets and configs have their ID and name in the same fields.
         let objects: Vec<SecretOrConfig> = ctx.client.get(&format!("/{kind}s"), &[]).await?;
         existing.extend(objects.into_iter().map(|object| (kind, object.id, object.spec.name)));
     }

@@ -141,7 +141,7 @@ impl Host<'_> {
         swarm.services.dedup_by(|a, b| a.id == b.id);
         swarm.nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
         swarm.networks.retain(|network| network.scope == "swarm");
-        // `host` and `bridge` have separate IDs in the swarm, which the list omits.
+        // `host` and `bridge` also have swarm-scoped IDs. The network list omits those, so look them up individually.
         let specs = swarm.services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
         let attachments = specs.flat_map(|spec| spec.networks.iter().chain(&spec.task_template.networks));
         for id in attachments.map(|attachment| &attachment.target).collect::<BTreeSet<_>>() {

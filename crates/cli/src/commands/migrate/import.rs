@@ -28,11 +28,11 @@ pub(super) async fn dependencies(ctx: &Context, swarm: &DockerSwarm) -> Result<(
 }
 
 /// Applies the settings of the nodes, imports the services, and waits for the tasks that were running. Returns a line
-/// for each service that did not start in time or has left its data.
+/// for each service that did not start in time or now runs on a different node than its data.
 pub(super) async fn services(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Result<Vec<String>, CliError> {
     ctx.line("Starting the services")?;
     let nodes = || swarm.nodes.iter().filter_map(|node| Some((node, ids.get(&node.id)?)));
-    // A paused node keeps its tasks, but must be active to get them back.
+    // Only active nodes receive tasks. Keep a node that was paused in Docker active until its tasks run again.
     let pauses_later = |node: &Node| {
         node.spec.availability == "pause" && swarm.tasks.iter().any(|task| task.node_id == node.id && is_running(task))
     };

@@ -145,7 +145,7 @@ impl Migration {
         run_all(MAX_NODES, steps).await
     }
 
-    /// Runs a step that removes the record, so the manager goes last.
+    /// Runs a final step on all nodes. The manager goes last, because the step removes the record that it stores.
     pub(super) async fn finish(&self, step: &str) -> Result<(), CliError> {
         let run = async |machine| Host::Remote(machine).step("clean up", &[step], b"").await;
         run_all(MAX_NODES, self.machines.iter().skip(1).map(&run)).await?;

@@ -17,7 +17,7 @@ use seal::Key;
 use serde_json::Value;
 use std::net::SocketAddr;
 
-/// How often to copy Docker's state before giving up because it keeps changing.
+/// How many times to copy Docker's state before giving up because it keeps changing.
 const SAVE_ATTEMPTS: usize = 10;
 
 /// Prepares a migration up to [`Phase::Switching`]. With `--plan`, ends the command after the report.
@@ -152,10 +152,11 @@ fn check(ctx: &Context, args: &MigrateArgs, swarm: &mut DockerSwarm) -> Findings
     findings
 }
 
-/// Copies the state directory of every running node, and updates the record to the same moment.
+/// Copies the state directory of every running node, and updates the record to match the copies.
 ///
-/// The nodes are paused first, so that Docker moves no task from here on, including after an undo. If no directory
-/// changes between the last copy and the first comparison, the copies are as consistent as after a power failure.
+/// The nodes are paused first, so that Docker moves no task from here on, including after an undo. After all nodes have
+/// made their copies, each compares its copy with the original. If none differs, the copies show the same moment, and
+/// are as consistent as after a power failure.
 async fn save_state(ctx: &Context, args: &MigrateArgs, migration: &mut Migration) -> Result<(), CliError> {
     let specs = |nodes: &[Node]| -> std::collections::BTreeMap<_, _> {
         nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect()

@@ -10,8 +10,8 @@ use crate::error::CliError;
 use docker_api::InitRequest;
 use migrate::NodeIds;
 
-/// Replaces the Docker swarm. `ctx` is connected to the daemon of the migration's manager. Returns a line for
-/// each service that did not start or has left its data.
+/// Replaces the Docker swarm. `ctx` is connected to the daemon of the migration's manager. Returns a line for each
+/// service that did not start or now runs on a different node than its data.
 pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration) -> Result<Vec<String>, CliError> {
     let swarm = &migration.record.swarm;
     ctx.line("Stopping the Docker swarm")?;

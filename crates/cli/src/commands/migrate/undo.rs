@@ -120,7 +120,8 @@ async fn wait_for_tasks(migration: &Migration) -> Result<Vec<Task>, CliError> {
     }
 }
 
-/// Handles the tasks that did not start again. Once the nodes are active, Docker may replace them on any node.
+/// Keeps the tasks that did not start again with their data, because Docker may replace them on any node once the nodes
+/// are active. Constrains a service with one replica to its node. Fails for more replicas, unless `force` is set.
 async fn keep_tasks_with_data(
     ctx: &Context,
     migration: &Migration,
