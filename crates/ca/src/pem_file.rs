@@ -91,7 +91,7 @@ impl PemFile {
         let certificates = self.certificates()?;
         let key = other.key.as_ref().ok_or_else(|| {
             InvalidPemFile(match other.has_encrypted_key {
-                true => "its private key has a password; remove it with `openssl pkey -in FILE`".into(),
+                true => "its private key has a password; remove the password with `openssl pkey -in FILE`".into(),
                 false => "it holds no private key in PEM (PKCS#8, PKCS#1 or SEC 1)".into(),
             })
         })?;

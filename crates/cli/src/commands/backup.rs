@@ -204,7 +204,7 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
         ctx.line("The swarm is locked: unlock the manager with `swarmlite swarm unlock` after it starts.")?;
     }
     ctx.line(
-        "Former managers are now workers. Reset each of them before its daemon starts again (see \"Starting over\" in the backup and disaster recovery guide), or never start it.",
+        "Former managers are now workers. Reset each of them before its daemon starts again (see \"Starting over\" in the backup and disaster recovery guide), or keep its daemon stopped permanently.",
     )
 }
 
@@ -299,7 +299,7 @@ pub(crate) async fn rotate_gossip_key(ctx: &Context, args: &RotateGossipKeyArgs)
         }
         if started.elapsed() > ROTATION_WAIT_TIMEOUT {
             return Err(CliError::text(format!(
-                "timed out after {ROTATION_WAIT_TIMEOUT:?} waiting {step}; the rotation continues in the background (see /swarmlite/gossip)"
+                "timed out after {ROTATION_WAIT_TIMEOUT:?} waiting {step}; the rotation continues in the background (the API shows its progress at GET /swarmlite/gossip)"
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

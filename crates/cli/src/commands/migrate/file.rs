@@ -63,7 +63,9 @@ pub(super) async fn export(ctx: &Context, args: &ExportArgs) -> Result<(), CliEr
     let unlock_key = if is_locked { Some(ask_unlock_key().await?) } else { None };
     let mut swarm = Host::Local.read_swarm(&info.state_directory(), unlock_key.as_ref()).await?;
     let mut findings = report::check(ctx, &mut swarm);
-    findings.differences.push("anonymous volumes start empty; the nodes were not checked for them".into());
+    findings
+        .differences
+        .push("anonymous volumes start empty; the export does not check whether the nodes have any".into());
     report::print(ctx, &swarm, &findings)?;
     report::require_no_blockers(&findings).map_err(with_advice("No file was written."))?;
     let content = migrate::encrypt(&swarm, &key, &seams::real::OsRand);
@@ -92,7 +94,7 @@ pub(super) async fn import(ctx: &Context, args: &ImportArgs) -> Result<(), CliEr
     let ids = match_nodes(&swarm, &ctx.client.get::<Vec<Node>>("/nodes", &[]).await?, args, &mut findings)?;
     check_is_unused(ctx, &swarm, &mut findings).await?;
     if !findings.data.is_empty() && !args.data_ready && !args.plan.plan {
-        findings.blockers.push("the file has no volume data: put the data on the nodes, and pass --data-ready".into());
+        findings.blockers.push("an export never includes volume data: stop Docker's tasks, copy their volumes and bind mounts to this swarm's nodes, and pass --data-ready".into());
     }
     report::print(ctx, &swarm, &findings)?;
     report::require_no_blockers(&findings).map_err(with_advice("Nothing was changed."))?;
@@ -141,10 +143,14 @@ fn match_nodes(
         }
     }
     if ids.values().collect::<BTreeSet<_>>().len() < ids.len() {
-        findings.blockers.push("one node cannot replace several: give each its own replacement with --node".into());
+        findings.blockers.push(
+            "several Docker nodes have the same replacement: give each a different node with --node OLD=NEW".into(),
+        );
     }
     if ids.len() < nodes.len() && swarm.services.iter().any(|service| service.spec.mode.global_job.is_some()) {
-        findings.differences.push("global jobs run on the nodes that replace no node of the Docker swarm".into());
+        findings
+            .differences
+            .push("global jobs will run on this swarm's additional nodes, which do not replace a Docker node".into());
     }
     Ok(ids)
 }

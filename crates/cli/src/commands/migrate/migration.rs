@@ -174,7 +174,7 @@ impl Migration {
         // The engine rejects the request once the manager has left or lost its quorum.
         let Ok(Some(cluster)) = host.request::<ClusterInfo>("/swarm").await? else { return Ok(()) };
         if cluster.id != saved.cluster.id {
-            let advice = format!("run `docker swarm leave --force` on it, and keep {DIRECTORY}");
+            let advice = format!("run `docker swarm leave --force` on that node, and do not delete {DIRECTORY}");
             return Err(self.manager().error(format!("the engine is now in a different Docker swarm: {advice}")));
         }
         let nodes: Vec<Node> = host.get("/nodes").await?;

@@ -93,16 +93,22 @@ pub(crate) async fn run(ctx: &Context, args: &MigrateArgs) -> Result<(), CliErro
 
 async fn over_ssh(ctx: &Context, args: &MigrateArgs, tasks: &Tasks) -> Result<(), CliError> {
     if !args.skip_node.is_empty() && !args.undo {
-        return Err(CliError::text("--skip-node applies only to --undo: undo, remove the node, and migrate again"));
+        return Err(CliError::text(
+            "--skip-node applies only to --undo: if a node was permanently lost during a migration, add --undo, then remove the node from the Docker swarm, and migrate again",
+        ));
     }
     if args.force && !args.undo {
-        return Err(CliError::text("--force applies only to --undo: resolve the problems that --plan lists instead"));
+        return Err(CliError::text(
+            "--force applies only to --undo: to migrate, resolve the problems that --plan lists",
+        ));
     }
     let manager = Machine::connect(&destination(args.manager.as_deref().unwrap_or_default())?).await?;
     let remote = &ctx.over_ssh(&manager.destination, tasks);
     let phase = Phase::read(&manager).await?;
     let migration = match (phase, args.undo) {
-        (None, true) => return Err(manager.error("there is no migration to undo: use the manager that started it")),
+        (None, true) => {
+            return Err(manager.error("there is no migration to undo: check that you named the right manager"));
+        }
         (Some(phase), true) => return undo::run(remote, args, &Migration::load(manager, args).await?, phase).await,
         (Some(Phase::Done), false) => return manager.report(ctx, "the swarm has already been migrated"),
         (Some(Phase::Undoing | Phase::Restoring | Phase::Restored), false) => {

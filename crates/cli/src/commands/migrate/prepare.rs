@@ -119,8 +119,9 @@ async fn describe(node: &Node, machine: &Machine) -> Result<Member, CliError> {
     let host = Host::Remote(machine);
     let info: EngineInfo = host.get("/info").await?;
     let path = format!("{}/docker-state.json", info.state_directory());
-    let settings: Value = serde_json::from_slice(&host.read(&path).await?)
-        .map_err(|error| machine.error(format!("cannot read {path}: {error}; join the node to its swarm again")))?;
+    let settings: Value = serde_json::from_slice(&host.read(&path).await?).map_err(|error| {
+        machine.error(format!("cannot read {path}: {error}; make the node leave and rejoin the Docker swarm"))
+    })?;
     let setting = |name: &str| settings[name].as_str().unwrap_or_default().to_owned();
     Ok(Member {
         node: node.clone(),

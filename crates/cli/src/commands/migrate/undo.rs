@@ -152,7 +152,7 @@ async fn keep_tasks_with_data(
     }
     Err(CliError::text(format!(
         "The nodes remain paused, because Docker could start these tasks without their data:\n  {}\nConstrain their \
-         services or scale them to zero, and then add --force to activate the nodes.",
+         services to the nodes with the data or scale them to zero, and then run the same command with --force to activate the nodes.",
         problems.join("\n  ")
     )))
 }

@@ -90,7 +90,7 @@ pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
     }
     if destinations.len() > 1 && args.advertise_addr.as_ref().is_some_and(|value| value.parse::<IpAddr>().is_ok()) {
         return Err(CliError::text(
-            "machines cannot share one --advertise-addr: pass an interface, or add them one by one",
+            "machines cannot share one --advertise-addr: pass an interface name instead of an IP address, or add each machine separately",
         ));
     }
     let software = args.package.load(ctx).await?;

@@ -87,7 +87,7 @@ impl<'a> Setup<'a> {
         let member = facts.membership();
         if member.is_some_and(|member| !target.includes(member)) {
             problems.push(
-                "it is a member of another swarm: select that one with --context or -H, or run `swarmlite leave` on it"
+                "it is a member of another swarm: select that swarm with --context or -H, or run `swarmlite leave` on the machine"
                     .into(),
             );
         }

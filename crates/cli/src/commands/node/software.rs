@@ -59,7 +59,7 @@ impl PackageFlag {
                 .iter()
                 .any(|other| (other.architecture, other.is_package) == (software.architecture, software.is_package))
             {
-                return Err(unusable("another --package is of the same kind and for the same architecture"));
+                return Err(unusable("--package accepts only one .deb file and one binary per architecture"));
             }
             all.push(software);
         }

@@ -49,7 +49,7 @@ pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliErro
     let managers: Vec<&Node> = nodes.iter().filter(|node| node.manager_status.is_some()).collect();
     if managers.len() < 3 && managers.iter().any(|node| pending.contains_key(node.id.as_str())) {
         ctx.note(
-            "With fewer than three managers, the swarm accepts no changes while one restarts. Tasks keep running.",
+            "With fewer than three managers, the swarm accepts no changes while a manager restarts. Tasks keep running.",
         );
     }
     if args.plan.plan && !pending.is_empty() {
@@ -171,10 +171,12 @@ async fn upgrade(ctx: &Context, node: &Node, job: &Job<'_>) -> Result<(), CliErr
     waited.map_err(|reason| unhealthy(&format!("not healthy after {HEALTH_TIMEOUT:?} ({reason})")))?;
     let now = machine.inspect(ctx).await?;
     if now.daemon_pid != restarted.daemon_pid || now.membership().is_none() {
-        return Err(unhealthy("the new daemon does not keep running"));
+        return Err(unhealthy("the new daemon stopped, restarted or is no longer in the swarm"));
     }
     if !now.runs(std::slice::from_ref(job.software)) {
-        return Err(machine.error("the daemon still runs another binary: see `systemctl cat swarmlite` on it"));
+        return Err(machine.error(
+            "the daemon is not running the new binary: check ExecStart in `systemctl cat swarmlite` on the node",
+        ));
     }
     machine.report(ctx, "upgraded")
 }

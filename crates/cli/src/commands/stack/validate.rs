@@ -48,7 +48,7 @@ pub(super) async fn against_swarm(
         if fits_in_request(&changes) {
             errors = validate_on_daemon(ctx, &changes).await?.unwrap_or_default();
         } else {
-            ctx.note("Note: the stack is too large to be checked against the swarm's state in advance");
+            ctx.note("Note: the stack is too large to be checked against the swarm's state in advance, so a deployment may fail partway");
         }
     }
     if errors.is_empty() {

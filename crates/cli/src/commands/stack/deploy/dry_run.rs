@@ -31,9 +31,10 @@ impl Deployment<'_> {
             if remove_references(&mut spec.task_template, &new) {
                 references::resolve_ids(self.ctx, &mut spec).await?;
                 if self.existing.contains_key(&spec.name) {
-                    merged
-                        .objects
-                        .push(format!("service {}: references new objects, so all its tasks are replaced", spec.name));
+                    merged.objects.push(format!(
+                        "service {}: uses a new network, secret or config, so all its tasks are replaced",
+                        spec.name
+                    ));
                 }
             }
             // Each service is planned separately, and would wait indefinitely for a dependency that does not exist yet.
