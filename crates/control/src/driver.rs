@@ -284,7 +284,7 @@ impl Driver {
                 self.budget = self.budget.halved();
             }
             ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } => {
-                tracing::warn!(%error, "the outcome of a control loop's proposal is unknown");
+                tracing::warn!(%error, "cannot confirm that an automatic change to the swarm's state was committed; checking the state again");
                 self.back_off().await;
                 return self.barrier().await;
             }

@@ -114,7 +114,9 @@ impl Default for GossipTimings {
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
     /// The UDP address cannot be bound.
-    #[error("cannot bind the gossip address {addr}/udp ({reason}); is another node running on it?")]
+    #[error(
+        "cannot bind the gossip address {addr}/udp ({reason}); check whether another Swarmlite daemon or Docker's swarm mode uses that port"
+    )]
     Bind {
         /// The address.
         addr: SocketAddr,

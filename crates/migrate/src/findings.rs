@@ -49,7 +49,7 @@ impl Findings {
             findings.check_data(swarm, service);
         }
         if !findings.data.is_empty() {
-            findings.differences.push("if the node of a volume fails, its task waits instead of starting empty".into());
+            findings.differences.push("if a node with a volume fails, the task waits for that node instead of starting elsewhere without its data".into());
         }
         findings.check_containers(swarm);
         findings
@@ -89,11 +89,14 @@ impl Findings {
             differ("its node.id constraint gets the node's new ID; change it in your stack file too");
         }
         if !container.image.contains("sha256:") && live().next().is_some() {
-            differ(&format!("{} has no digest, so nodes pull it if the tag has moved", container.image));
+            differ(&format!(
+                "{} has no digest, so if its tag now points to a different image, nodes pull that image",
+                container.image
+            ));
         }
         let mut ports = service.spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
         if ports.any(|port| port.publish_mode == "host" && port.published_port == 0) {
-            differ("the engine assigns a new number to its host-mode port");
+            differ("its host-mode port has no fixed published port, so the engine assigns a new port number");
         }
     }
 
@@ -111,7 +114,7 @@ impl Findings {
             match nodes.len() {
                 1 => self.data.push(format!("service {name}: {volume} on {places}")),
                 count => self.differences.push(format!(
-                    "service {name}: it has no tasks, and volume {volume} {}; add a constraint before you start it",
+                    "service {name}: it has no tasks, and volume {volume} {}; before you start the service, constrain it to the node that has its data",
                     if count == 0 { "was not located".into() } else { format!("exists on {places}") }
                 )),
             }

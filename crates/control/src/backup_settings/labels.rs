@@ -115,7 +115,7 @@ impl ServiceBackup {
         let schedule = get(labels, SCHEDULE_LABEL);
         if schedule.is_none() && labels.contains_key(TIMEZONE_LABEL) {
             return Err(format!(
-                "the service label {TIMEZONE_LABEL} requires a schedule: also set {SCHEDULE_LABEL}, or remove the label"
+                "the service label {TIMEZONE_LABEL} requires a schedule: also set {SCHEDULE_LABEL}, or remove the time zone label"
             ));
         }
         let timezone = get(labels, TIMEZONE_LABEL).unwrap_or("UTC");

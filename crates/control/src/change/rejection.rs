@@ -152,7 +152,7 @@ pub enum SubnetError {
     },
     /// The pools have no free subnet of the requested size.
     #[error(
-        "could not find an available, non-overlapping /{prefix} subnet in the swarm's pools ({pools}): request a smaller subnet, or give its address"
+        "could not find an available, non-overlapping /{prefix} subnet in the swarm's pools ({pools}): request a smaller subnet, or specify a full --subnet with an address"
     )]
     NoneOfSize {
         /// The requested prefix length.
@@ -241,7 +241,7 @@ impl std::error::Error for InUse {}
 /// The error for a data update while the maximum number of versions is in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{kind} {name} has {} versions of its data in use: wait until the services that use it are updated",
+    "{kind} {name} has {} versions of its data in use: that is the limit; try again when the services that use it have finished updating",
     limits::DATA_VERSIONS_MAX
 )]
 pub struct TooManyVersions {

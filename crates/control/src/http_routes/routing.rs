@@ -67,13 +67,13 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
             (format!("route {} of service {own}", route.1.name), format!("route {} of service {other}", by.1.name));
         Some(match (is_redirect, by.1.is_active) {
             (true, _) => format!(
-                "some requests for {loser} are redirected to HTTPS, where {winner} restricts access: give both the same middlewares to serve them on port 80"
+                "some requests for {loser} are redirected to HTTPS, where {winner} restricts access: give both routes the same middlewares to serve these requests on port 80"
             ),
             (false, true) => format!(
                 "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: `service why {other}` names the label to correct"
             ),
             (false, false) => format!(
-                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive: see `service why {other}`, or give it the label traefik.enable=false"
+                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive: see `service why {other}`, or give that service the label traefik.enable=false"
             ),
         })
     };

@@ -97,7 +97,7 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
             );
             return Ok(abort(snapshot, operation, OperationOutcome::Failed(reason), now));
         }
-        "it is already replacing the volume's data; wait until it has finished, or until it has failed repeatedly"
+        "it is already replacing the volume's data; wait until it has finished, or cancel it again if it fails repeatedly"
     } else if operation.phase == Removing {
         "it is already deleting data; wait until it has finished"
     } else {

@@ -292,7 +292,7 @@ impl Diagnosis<'_> {
         let nodes: BTreeSet<&NodeId> = tried.iter().flat_map(|(from, to)| [from, to]).collect();
         if blocked == tried && nodes.len() > 2 {
             let line = format!(
-                "no node receives {traffic} from any other: open {port} between all nodes. Some platforms reserve this port; in that case, choose another one at `swarm init`"
+                "no node receives {traffic} from any other: open {port} between all nodes. Some platforms reserve this port; in that case, choose another port: gossip uses the daemon's --gossip-port, and network traffic follows `swarm init --data-path-port`"
             );
             return self.fault(nodes, line);
         }

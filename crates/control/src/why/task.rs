@@ -229,7 +229,7 @@ fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     let waits = match explainer.service.current_update().map(|u| u.state) {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => "the update is paused",
         _ if task.for_node.as_ref().is_some_and(is_kept) => {
-            "the node gets no replacement while it is paused or has sent no heartbeat"
+            "the task is not replaced while its node is paused or has sent no heartbeat"
         }
         Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
             "its replacement failed and is retried periodically"
