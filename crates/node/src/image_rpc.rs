@@ -118,7 +118,9 @@ impl ImagePeer for ImageClient {
         let request = encode(manifest);
         self.call(REPLICATION_TIMEOUT, |mut client| async move {
             let confirmation = client.replicate(request).await?.into_inner().message().await?;
-            confirmation.map(drop).ok_or_else(|| Status::unavailable("the manager did not confirm its copy"))
+            confirmation
+                .map(drop)
+                .ok_or_else(|| Status::unavailable("the manager did not confirm that it stored a copy of the image"))
         })
         .await
     }

@@ -90,7 +90,7 @@ pub enum ProposeError {
     },
     /// This member is the leader but temporarily accepts no proposals, because it is transferring leadership or its
     /// lease has expired. It may resume in the same term. Nothing was appended.
-    #[error("this manager is the Raft leader but is temporarily not accepting proposals")]
+    #[error("this manager is the Raft leader but is temporarily not accepting changes")]
     NotAccepting {
         /// The likely next leader, if known.
         leader: Option<(u64, Member)>,

@@ -111,7 +111,7 @@ fn damaged(path: &Path, old: &[PathBuf], reason: &str) -> io::Error {
     if let Some(last) = old.last() {
         let (number, last) = (old.len(), last.display());
         text.push_str(&format!(
-            ". The older snapshots ({number}, the latest is {last}) lack later changes: fall back to one manually, and only if you have no backup (see \"Full or damaged disks\" in the manual)"
+            ". The older snapshots ({number}, the latest is {last}) lack later changes: fall back to an older snapshot manually, and only if you have no backup (see \"Full or damaged disks\" in the manual)"
         ));
     }
     io::Error::new(io::ErrorKind::InvalidData, text)

@@ -357,7 +357,10 @@ async fn expire(
     // Every policy keeps the latest snapshot.
     if retention != BackupRetention::default() && all.len() - preliminary.len() > 1 {
         if has_removed && snapshots(session, subject).await?.iter().any(|s| preliminary.contains(&s.id.as_str())) {
-            return Err(Error::new(Cause::Other, "failed to delete a preliminary snapshot; check the permissions"));
+            return Err(Error::new(
+                Cause::Other,
+                "failed to delete a temporary restic snapshot, so old backups were not removed; check that the backup repository allows deleting files",
+            ));
         }
         let BackupRetention { last, hourly, daily, weekly, monthly, yearly } = retention;
         let periods = [

@@ -29,7 +29,9 @@ pub enum NativeRouteError {
     #[error(transparent)]
     Host(#[from] HostError),
     /// The route starts with a scheme such as `http://`.
-    #[error("`{0}` begins with a scheme: remove it, because a route serves both HTTP and HTTPS")]
+    #[error(
+        "`{0}` begins with a scheme: remove the scheme (such as `https://`), because a route serves both HTTP and HTTPS"
+    )]
     Scheme(String),
     /// The port is invalid.
     #[error(

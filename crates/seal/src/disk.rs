@@ -97,7 +97,7 @@ impl EncryptedDisk {
                 }
                 match self.reencrypt_file(&path, current).await {
                     Err(ReencryptError::Unreadable(error)) if backups.contains(&path) => {
-                        tracing::warn!(file = %path.display(), %error, "a backup copy is corrupt and unusable; you can delete it");
+                        tracing::warn!(file = %path.display(), %error, "an old Raft snapshot, kept only as a fallback, is corrupt; you can delete this file");
                     }
                     Err(ReencryptError::Unreadable(e) | ReencryptError::Disk(e)) => return Err(e),
                     Ok(Some(done)) => reencrypted += usize::from(done),

@@ -93,7 +93,9 @@ impl ExtendsResolver<'_, '_> {
         let base_file = base_file.map_or(file.to_string(), |path| clean(&join(directory(file), &path)));
         chain.push((file.to_string(), name.to_string()));
         if chain.contains(&(base_file.clone(), base_name.clone())) {
-            let text = format!("circular `extends`: `{base_name}` also extends this service; remove one of them");
+            let text = format!(
+                "circular `extends`: `{base_name}` also extends this service; remove `extends` from one of the services"
+            );
             self.loader.fail(&extends.location, key, text);
             return None;
         }

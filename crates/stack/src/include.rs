@@ -132,7 +132,10 @@ impl<'a, 'b> Includer<'a, 'b> {
     fn document(&mut self, relative: &str, inner: &str, location: &Location) -> Option<Document> {
         let path = clean(&self.loader.path(relative));
         if self.ancestors.contains(&path) {
-            self.fail(location, format!("circular `include`: `{path}` also includes this file; remove one of them"));
+            self.fail(
+                location,
+                format!("circular `include`: `{path}` also includes this file; remove one of the `include` entries"),
+            );
             return None;
         }
         self.files += 1;

@@ -80,7 +80,10 @@ impl State {
         let dir = open_root(path)?;
         match fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => {
-                return Err(SyncError::new("another pass is writing to the copy; try again", true));
+                return Err(SyncError::new(
+                    "another transfer is still writing to the copy on the target node; try again",
+                    true,
+                ));
             }
             result => result.cannot("lock the index of the copy")?,
         }

@@ -66,7 +66,7 @@ async fn set_zone(desired: FirewallState) {
         _ => return,
     };
     if let Err(error) = run(FIREWALLD, &[ZONE, &format!("--{verb}-interface={CONTAINER_LINKS}+")], "").await {
-        tracing::warn!("failed to update the firewalld zone, so it may block published ports: {error}");
+        tracing::warn!("failed to update the firewalld zone, so firewalld may block published ports: {error}");
     }
 }
 

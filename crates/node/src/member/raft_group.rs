@@ -113,7 +113,10 @@ impl Member {
             if !force {
                 return Err(SwarmError::Unavailable(reason));
             }
-            tracing::warn!(reason, "leaving without the consent of the other managers");
+            tracing::warn!(
+                reason,
+                "leaving the swarm because of --force; the other managers may still count this node toward their quorum"
+            );
         }
         Ok(())
     }

@@ -174,8 +174,9 @@ impl Backup {
         }
         let associated_data = file.slice(..file.len() - ciphertext.len());
         // The key check has passed, so a failure here means damage.
-        let plaintext =
-            key.open(&associated_data, ciphertext).map_err(|_| damaged("it was cut off or changed; copy it again"))?;
+        let plaintext = key.open(&associated_data, ciphertext).map_err(|_| {
+            damaged("it was truncated or modified; copy the original file again, or use another backup")
+        })?;
         let store = Store::new();
         store.restore(&plaintext).map_err(damaged)?;
         let state = store.snapshot();

@@ -187,7 +187,7 @@ impl Flusher {
             return;
         }
         if let Err(e) = self.write_fence(self.durable) {
-            tracing::warn!(error = %e, "failed to update the FENCE file, which detects data loss in the Raft log");
+            tracing::warn!(error = %e, "failed to update the Raft log's integrity check file (FENCE); retrying at the next change");
             // The next change retries the write.
             self.fence = self.durable;
         }

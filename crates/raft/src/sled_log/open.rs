@@ -158,7 +158,10 @@ impl LogPaths {
             return Err(self.damaged("it is empty, but its FENCE file shows that it held data"));
         }
         if votes < fence.votes {
-            return Err(self.damaged(format!("it has {votes} of the {} votes that were written", fence.votes)));
+            return Err(self.damaged(format!(
+                "it has only {votes} of the {} leader election records that were written to it",
+                fence.votes
+            )));
         }
         if last < fence.floor {
             return Err(self.damaged(format!(

@@ -183,7 +183,7 @@ pub(super) fn first_gpu(list: &Field<'_>, is_implied: bool) -> Option<String> {
     let requests = list.items();
     let (first, others) = requests.split_first()?;
     others.iter().for_each(|other| {
-        other.note("is ignored: a service supports one GPU request; list all `device_ids` in the first")
+        other.note("is ignored: a service supports one GPU request; list all `device_ids` in the first request")
     });
     gpu(first, is_implied)
 }
