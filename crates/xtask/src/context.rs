@@ -103,8 +103,8 @@ impl<'a> Context<'a> {
         if commands.is_empty() {
             commands = find(self.resources.full_build()?);
         }
-        // The `unit` step skips every target with this name, so a second target with the same name would never run.
-        // Require exactly one.
+        // Require exactly one match. A second target with this name would never run: this step runs only one, and the
+        // `unit` step skips both.
         let [command] = <[Command; 1]>::try_from(commands).map_err(|found| {
             Outcome::failed(format!("expected one test target named `{target}`, found {}", found.len()))
         })?;

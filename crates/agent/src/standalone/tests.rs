@@ -159,7 +159,8 @@ async fn addresses_are_reused_without_managers() {
     let standalone = standalone_containers(&desired, driver(&["10.0.1.8"]));
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.7/24".parse().unwrap()));
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.9/24".parse().unwrap()));
-    // The first allocation expired while the third request waited for a manager.
+    // No container uses 10.0.1.7, so it becomes free again (`SPARE_ADDRESS_TTL`) while the next request waits for a
+    // manager.
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.7/24".parse().unwrap()));
     // A task's address needs no manager.
     let before = Instant::now();

@@ -162,7 +162,7 @@ pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<C
     to.policy = policy(&sent.labels)?;
     to.labels = sent.labels;
     if let Some(driver) = sent.task_defaults.log_driver {
-        // A driver without a name and options restores the engine's default.
+        // A driver with neither a name nor options restores the engine's default.
         let is_set = !driver.name.is_empty() || !driver.options.is_empty();
         to.task_log_driver = is_set.then(|| log_driver(driver));
     }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Check, Snapshot};
 
-/// Returns a current or future manager that could not decode a volume record. Returns `None` once records exist,
-/// because such a manager already cannot read the state.
+/// Returns a manager, or a node being promoted, whose release is too old to decode volume records. Such a node blocks
+/// only the first record. Once a record exists, the node cannot read the state anyway, so this returns `None`.
 pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     if snapshot.volumes().len() > 0 {
         return None;
@@ -32,7 +32,8 @@ pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots:
         return true;
     }
     for name in outdated {
-        // This plan has already stored the record while reconciling another service, using the tasks of all services.
+        // Skip a record that this plan already writes for another service. That record was built from the tasks of all
+        // services, including this one.
         if planner.writes_volume(&name) {
             continue;
         }
