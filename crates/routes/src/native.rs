@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn errors_explain_the_syntax() {
         for (text, expected_text) in [
-            ("https://a.org", "remove it"),
+            ("https://a.org", "remove the scheme"),
             ("a.org:8080", "after `=`"),
             ("a.org=0", "1 to 65535"),
             ("a.org=web", "`web` is not a valid container port"),
