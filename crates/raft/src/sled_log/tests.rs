@@ -158,7 +158,7 @@ async fn open_rejects_a_lost_vote_or_tail() {
     let fence = FenceFile::new(dir.path()).read().unwrap().unwrap();
     assert_eq!(fence, fence::Fence { votes: 2, floor: 1100 });
     for (written, expected) in [
-        (fence::Fence { votes: 3, floor: 0 }, "2 of the 3 votes"),
+        (fence::Fence { votes: 3, floor: 0 }, "2 of the 3 leader election records"),
         (
             fence::Fence { votes: 2, floor: 1200 },
             "ends at entry 1100, but its FENCE file shows that it had reached 1200",
