@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The exit code of a backup that saved a snapshot without some of the files.
 const EXIT_INCOMPLETE: i32 = 3;
 
-/// What a command has printed so far. Its size does not depend on the amount of output.
+/// A summary of a command's output so far. Its size does not depend on the amount of output.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     /// The command's result: the last line of standard output that is not a progress message.

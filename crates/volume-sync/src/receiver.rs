@@ -164,7 +164,7 @@ impl Receiver<'_> {
         self.levels.last().map(|level| &level.handle.file).ok_or_else(unexpected)
     }
 
-    /// Advances to `name`, or to the end of the directory, and removes the entries that the sender has passed over.
+    /// Advances to `name`, or to the end of the directory, and removes the entries that the sender skipped.
     fn advance(&mut self, name: Option<&[u8]>) -> Result<Option<Record>> {
         let depth = self.levels.len();
         let level = self.levels.last_mut().ok_or_else(unexpected)?;

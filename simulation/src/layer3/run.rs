@@ -112,7 +112,7 @@ pub struct Summary {
     pub leader_changes: u64,
     /// The number of faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// What happened to the database's volumes and to pushed images.
+    /// The events of the database's volumes and of pushed images.
     pub volumes: VolumeCoverage,
 }
 

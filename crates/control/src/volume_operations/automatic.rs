@@ -49,7 +49,7 @@ pub(super) struct Scan<'a> {
     pub(super) new_id: &'a (dyn Fn() -> VolumeOperationId + Sync),
 }
 
-/// What a backup schedule requires now.
+/// The action that a backup schedule requires now.
 enum Due {
     /// The schedule has changed, and this status records that.
     Reset(BackupStatus),

@@ -1,4 +1,4 @@
-//! What successful passes preserve and transfer.
+//! Tests the data and metadata that successful passes preserve and transfer.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};

@@ -7,7 +7,7 @@ use model::Timestamp;
 use std::collections::BTreeMap;
 use store::{Delta, Kind, Object, Snapshot};
 
-/// Who requested a change. Both fields are empty for the swarm's own changes.
+/// The client that requested a change. Both fields are empty for the swarm's own changes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Author<'a> {
     /// The attribute `by`: identifies the client by its certificate, its login, or the node whose API socket it used.

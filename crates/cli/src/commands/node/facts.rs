@@ -37,7 +37,7 @@ pub(crate) struct Facts {
     engine: Option<(String, String)>,
     /// The SSH user, if it is neither root nor in the group of the API socket.
     pub(super) user_without_access: Option<String>,
-    /// What the Swarmlite daemon reports, if it responds.
+    /// The status of the Swarmlite daemon, if it responds.
     pub(super) swarm: Option<SwarmInfo>,
     /// The daemon's process ID, if it is running.
     pub(super) daemon_pid: Option<u32>,
