@@ -88,12 +88,6 @@ impl Findings {
         if template.placement.iter().flat_map(|p| &p.constraints).any(|c| node_in_constraint(c).is_some()) {
             differ("its node.id constraint gets the node's new ID; change it in your stack file too");
         }
-        if !container.image.contains("sha256:") && live().next().is_some() {
-            differ(&format!(
-                "{} has no digest, so if its tag now points to a different image, nodes pull that image",
-                container.image
-            ));
-        }
         let mut ports = service.spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
         if ports.any(|port| port.publish_mode == "host" && port.published_port == 0) {
             differ("its host-mode port has no fixed published port, so the engine assigns a new port number");

@@ -78,6 +78,9 @@ pub struct Inherited {
     /// Whether the container's log is rotated, unless the node's engine configures logging.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub rotates_logs: bool,
+    /// Whether the node skips the pull if it has the image. Set for the first task after a migration from Docker Swarm.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub prefers_local_image: bool,
 }
 
 /// The observed state of a task, with details.

@@ -1,7 +1,7 @@
 //! `cargo xtask bench`: builds Swarmlite and the benchmark harness in release mode, and runs the harness.
 
-use crate::{docker, end_to_end, run};
-use std::path::PathBuf;
+use crate::{docker, end_to_end, package, run};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const USAGE: &str = "\
@@ -20,13 +20,16 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     18 volume moves compared with rsync      19 downtime of a database that moves
                     20 memory during volume moves            21 service ls over SSH
                     22 a changed image until it runs         23 first delivery of an image
+                    24 downtime of a migration               25 a load step until tasks are assigned
+                    26 first request to a sleeping service   27 cost of collecting usage
+                    28 cost of request metrics
 --quick            run fewer rounds
 --no-swarm         measure only Swarmlite
 --no-lite          measure only Docker Swarm
 --format FORMAT    `table` (default) or `json`
 --binary PATH      measure this binary instead of building one
 
-Docker Swarm, and rows 3 to 5, 12, 13, 15, 16 and 18 to 23, require root: they start temporary engines in
+Docker Swarm, and rows 3 to 5, 12, 13, 15, 16 and 18 to 27, require root: they start temporary engines in
 network namespaces. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
 
@@ -39,6 +42,9 @@ const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
 /// The variable that passes the path of a build without encryption at rest to the harness.
 const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
 
+/// The variable that passes the output of a migration to the harness.
+const ENV_MIGRATION: &str = "SWARMLITE_BENCH_MIGRATION";
+
 /// The parsed command line. A "row" is one benchmark, numbered as in [`USAGE`].
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
@@ -48,6 +54,8 @@ struct Options {
     schedule: bool,
     /// Whether the selected rows need the fleet simulation.
     fleet: bool,
+    /// Whether the selected rows need a migration from Docker Swarm.
+    migration: bool,
     /// Whether the selected rows need a build without encryption at rest.
     unsealed: bool,
     /// Whether the selected rows need a Docker Engine.
@@ -100,6 +108,10 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     if options.fleet {
         bench.env(ENV_FLEET, run_fleet_benchmark()?);
     }
+    if options.migration && run::is_root() {
+        let binary = options.binary.unwrap_or_else(|| run::target().join("release/swarmlite"));
+        bench.env(ENV_MIGRATION, run_migration(&binary)?);
+    }
     run::show(&mut bench)
 }
 
@@ -124,12 +136,20 @@ fn run_fleet_benchmark() -> Result<String, String> {
     run::output(Command::new(run::target().join("release/swarmlite-sim")).args(["fleet", "--json"]))
 }
 
+/// Migrates a Docker swarm on the machines of the package tests, and returns the output.
+fn run_migration(binary: &Path) -> Result<String, String> {
+    eprintln!("migrating a Docker swarm (this takes minutes) …");
+    package::ensure_container_tools()?;
+    let mut test = run::cargo(&["test", "--workspace", "--test=package", "--", "--ignored", "--nocapture"]);
+    run::output(test.arg("migrate::first_attempt").env(end_to_end::ENV_BINARY, binary))
+}
+
 // === impl Options ===
 
 impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
         let mut options =
-            Self { schedule: true, fleet: true, unsealed: true, engines: true, volumes: true, ..Self::default() };
+            Self { schedule: true, fleet: true, migration: true, unsealed: true, engines: true, volumes: true, ..Self::default() };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let (name, attached) =
@@ -137,6 +157,7 @@ impl Options {
             if !["--binary", "--rows", "--format"].contains(&name) {
                 options.schedule &= name != "--no-lite";
                 options.fleet &= name != "--no-lite";
+                options.migration &= name != "--no-lite";
                 options.unsealed &= name != "--no-lite";
                 options.harness_args.push(arg.clone());
                 continue;
@@ -149,6 +170,7 @@ impl Options {
                     let rows: Vec<&str> = value.split(',').map(str::trim).collect();
                     options.schedule &= rows.contains(&"8");
                     options.fleet &= rows.contains(&"14");
+                    options.migration &= rows.contains(&"24");
                     options.unsealed &= rows.contains(&"11");
                     options.volumes = rows.iter().any(|row| ["18", "19", "20", "21"].contains(row));
                     options.engines = rows.iter().any(|row| !["8", "10", "11", "14"].contains(row));

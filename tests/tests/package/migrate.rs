@@ -136,7 +136,9 @@ impl Swarm {
         let crashes =
             "docker ps -q -f name=shop_db | xargs -r docker logs 2>&1 | grep 'not properly shut down' || true";
         assert_eq!(everywhere(crashes)?, "");
+        // A registry login begins with `{"username":` in base64.
         let leaks = "grep -rlsF -e correct-horse -e Y29ycmVjdC1ob3Jz /var/lib/swarmlite* /var/tmp /tmp /opt/test/export
+                     grep -rlsF eyJ1c2VybmFtZSI6 /var/lib/swarmlite*
                      journalctl | grep -e correct-horse -e SWMKEY- -e SWMTKN-";
         assert_eq!(everywhere(&format!("set +e; {leaks}; true"))?, "");
         Ok(())
@@ -154,7 +156,8 @@ impl Swarm {
             |text: &str| -> Option<f64> { output.lines().find(|l| l.contains(text))?.split(' ').next()?.parse().ok() };
         let (stop, end) = time("Stopping the Docker").zip(time("has been migrated")).ok_or("the output has changed")?;
         let (all, database) = (Duration::from_secs_f64(end - stop), self.writer.longest_pause(started));
-        log_step(&format!("downtime: {database:.1?} for the database's client, {all:.1?} until all tasks ran"));
+        log_step(&format!("the database's client waited {database:.1?}"));
+        println!("downtime in seconds: {}", all.as_secs_f64());
         Ok(())
     }
 
@@ -302,4 +305,11 @@ async fn swarm_of_the_distributions_engine() -> Outcome<()> {
 async fn swarm_of_a_newer_engine() -> Outcome<()> {
     let unset = |_| format!("{ENV_NEWER_ENGINE} is not set: run `cargo xtask test migrate`");
     scenario(Some(&std::env::var(ENV_NEWER_ENGINE).map_err(unset)?)).await
+}
+
+/// Row 24 of the benchmark runs this test, and reads the downtime from its output.
+#[tokio::test]
+#[ignore = "requires root"]
+async fn first_attempt_migrates_untouched_swarm() -> Outcome<()> {
+    Swarm::start(None).await?.measured_migration().await
 }

@@ -13,7 +13,8 @@ pub(crate) fn inherited(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<Arc<I
     let configured = spec.task.log_driver.as_ref().or(log_driver.as_ref());
     let is_configured = configured.is_some_and(|driver| !driver.name.is_empty() || !driver.options.is_empty());
     let rotates_logs = !is_configured && cluster.is_some_and(model::ClusterSpec::rotates_logs);
-    let inherited = Inherited { log_driver, service_labels: labels(spec), docker_socket, rotates_logs };
+    let inherited =
+        Inherited { log_driver, service_labels: labels(spec), docker_socket, rotates_logs, prefers_local_image: false };
     (inherited != Inherited::default()).then(|| Arc::new(inherited))
 }
 

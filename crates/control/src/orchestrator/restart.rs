@@ -37,7 +37,12 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
         }
         let carry = carryover(context, newest);
         let interrupted = keeps_its_spec(context, newest).then(|| newest.task.clone());
+        let is_migrated = newest.was_stopped_for_migration();
         slot.add(context, carry);
+        if let Some(new) = slot.items.last_mut().filter(|_| is_migrated) {
+            // A migration must not upgrade an image whose tag has moved in the registry.
+            std::sync::Arc::make_mut(new.edit().inherited.get_or_insert_default()).prefers_local_image = true;
+        }
         if let (Some(old), Some(new)) = (interrupted, slot.items.last_mut()) {
             let new = new.edit();
             (new.spec, new.spec_version) = (old.spec.clone(), old.spec_version);

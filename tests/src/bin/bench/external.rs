@@ -1,5 +1,5 @@
-//! Benchmarks that need no cluster: scheduler speed, binary size and the 1,000-node fleet (rows 8, 10 and 14 of the
-//! results table). The values come from the output of other tools and from file sizes.
+//! Benchmarks that need no cluster: scheduler speed, binary size, the 1,000-node fleet and a migration (rows 8, 10, 14
+//! and 24). The values come from the output of other tools and from file sizes.
 
 use crate::plan::BenchPlan;
 use crate::table::{Measurement, Product, ResultTable};
@@ -11,6 +11,8 @@ use swarmlite_tests::{Outcome, node};
 const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
 /// The environment variable with the output of `swarmlite-sim fleet --json`.
 const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
+/// The environment variable with the output of a migration from Docker Swarm.
+const ENV_MIGRATION: &str = "SWARMLITE_BENCH_MIGRATION";
 
 pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     if !plan.selected(&[8]).is_empty() {
@@ -37,6 +39,13 @@ pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
         }
         if plan.swarm {
             table.mark_missing(Product::Swarm, 14, "the fleet simulation does not support Docker Swarm");
+        }
+    }
+    if plan.lite && plan.rows.contains(&24) {
+        let printed = std::env::var(ENV_MIGRATION).unwrap_or_default();
+        match printed.lines().find_map(|line| line.strip_prefix("downtime in seconds: ")?.parse().ok()) {
+            Some(seconds) => table.put(Product::Lite, "migration", Measurement::new(seconds)),
+            None => table.mark_missing(Product::Lite, 24, "only `cargo xtask bench` measures it, as root"),
         }
     }
     if !plan.selected(&[10]).is_empty() {

@@ -166,6 +166,7 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(23, "image-first", "first delivery of a pushed 200 MB image to 5 nodes", Unit::Seconds, Target::None),
     line(23, "image-first-registry", "the same delivery from a local registry", Unit::Seconds, Target::None),
     at_most(23, "image-first-ratio", "first delivery: pushed image ÷ registry", Unit::Times, 1.2),
+    at_most(24, "migration", "migration from Docker Swarm: until all tasks run again", Unit::Seconds, 30.0),
 ];
 
 // === impl Unit ===
@@ -241,7 +242,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=23).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=28).collect::<Vec<_>>());
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(crate) struct Rounds {
 impl BenchPlan {
     /// Parses `--rows 1,2 --format json --quick --no-swarm --no-lite`.
     pub(crate) fn parse(args: &[String]) -> Outcome<Self> {
-        let mut plan = Self { rows: (1..=23).collect(), format: Format::Table, quick: false, swarm: true, lite: true };
+        let mut plan = Self { rows: (1..=28).collect(), format: Format::Table, quick: false, swarm: true, lite: true };
         let mut rest = args.iter();
         while let Some(arg) = rest.next() {
             let (name, attached) =
@@ -111,8 +111,8 @@ impl BenchPlan {
 fn parse_rows(list: &str) -> Outcome<BTreeSet<u8>> {
     list.split(',')
         .map(|word| match word.trim().parse() {
-            Ok(row @ 1..=23) => Ok(row),
-            _ => Err(format!("--rows takes comma-separated numbers from 1 to 23, not `{list}`")),
+            Ok(row @ 1..=28) => Ok(row),
+            _ => Err(format!("--rows takes comma-separated numbers from 1 to 28, not `{list}`")),
         })
         .collect()
 }
@@ -130,14 +130,14 @@ mod tests {
         let plan = parse("--rows 6,1 --format=json --quick --no-swarm").expect("valid arguments");
         assert_eq!(plan.selected(&[9, 6, 7, 1]), [6, 1]);
         assert_eq!((plan.format, plan.quick, plan.swarm, plan.lite), (Format::Json, true, false, true));
-        assert_eq!(parse("").expect("an empty command line is valid").rows.len(), 23);
+        assert_eq!(parse("").expect("an empty command line is valid").rows.len(), 28);
     }
 
     #[test]
     fn rejects_invalid_arguments() {
         for (line, expected) in [
-            ("--rows 0", "--rows takes comma-separated numbers from 1 to 23, not `0`"),
-            ("--rows", "--rows takes comma-separated numbers from 1 to 23, not ``"),
+            ("--rows 0", "--rows takes comma-separated numbers from 1 to 28, not `0`"),
+            ("--rows", "--rows takes comma-separated numbers from 1 to 28, not ``"),
             ("--format xml", "--format takes `table` or `json`, not `xml`"),
             ("--fast", "unknown argument `--fast`"),
         ] {

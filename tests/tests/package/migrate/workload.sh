@@ -55,7 +55,7 @@ populate() {
     create talk --replicas 3 --constraint 'node.role == manager' --publish 8080:80 \
         --secret source=password,target=ssl-key nginx:1.17
     create fixed --constraint "node.id==$(docker node inspect --format '{{.ID}}' "$1")" --network host \
-        --restart-condition none localhost/serve:1
+        --restart-condition none --with-registry-auth $private
     create idle --mount source=idle,target=/data --constraint node.role==worker localhost/serve:1
     create pulls --with-registry-auth --replicas 0 ${private%1}2
     docker service update --detach --env-add VERSION=2 pulls

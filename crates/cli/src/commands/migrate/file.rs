@@ -16,6 +16,9 @@ use seal::{Key, KeyFormat};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+/// Identifies the encrypted copy of a task database.
+const TASK_DATABASE_CONTEXT: &[u8] = b"docker task database";
+
 /// Arguments of `migrate export`.
 #[derive(Args, Debug)]
 pub(super) struct ExportArgs {
@@ -44,6 +47,15 @@ pub(super) struct ImportArgs {
     /// File that `migrate export` wrote
     #[arg(value_name = "FILE")]
     file: PathBuf,
+}
+
+/// Arguments of `migrate save-tasks` and `migrate restore-tasks`, which read their key from standard input.
+#[derive(Args, Debug)]
+pub(super) struct TaskDatabaseArgs {
+    /// File to read
+    source: PathBuf,
+    /// File to write
+    target: PathBuf,
 }
 
 /// Runs `migrate export`.
@@ -183,11 +195,19 @@ async fn apply_settings(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliErr
     if swarm.cluster.spec.encryption_config.auto_lock_managers { unlock::show(ctx).await } else { Ok(()) }
 }
 
-/// Runs `migrate rewind-tasks`.
-pub(super) async fn rewind_tasks(ctx: &Context, source: &Path, target: &Path) -> Result<(), CliError> {
-    let mut database = Vec::from(read(ctx, source).await?);
-    migrate::task_db::rewind(&mut database).map_err(|error| cannot_read(source, error))?;
-    write(ctx, target, database).await
+/// Runs `migrate save-tasks`. The tasks in the copy are reset, so that they start again after an undo.
+pub(super) async fn save_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result<(), CliError> {
+    let key = ask_key("the key of the task database", KeyFormat::Backup).await?;
+    let mut database = Vec::from(read(ctx, &args.source).await?);
+    migrate::task_db::rewind(&mut database).map_err(|error| cannot_read(&args.source, error))?;
+    write(ctx, &args.target, key.seal(&seams::real::OsRand, TASK_DATABASE_CONTEXT, &database)).await
+}
+
+/// Runs `migrate restore-tasks`.
+pub(super) async fn restore_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result<(), CliError> {
+    let key = ask_key("the key of the task database", KeyFormat::Backup).await?;
+    let database = key.open(TASK_DATABASE_CONTEXT, read(ctx, &args.source).await?);
+    write(ctx, &args.target, database.map_err(|error| cannot_read(&args.source, error))?.into()).await
 }
 
 async fn read_key(ctx: &Context, path: &Path) -> Result<Key, CliError> {

@@ -136,6 +136,13 @@ impl Migration {
         self.record.swarm.cluster.spec.encryption_config.auto_lock_managers.then_some(&self.key)
     }
 
+    /// Returns the input of the steps that encrypt and decrypt the task databases. The key is derived, because workers
+    /// must not receive the unlock key.
+    pub(super) fn task_database_key(&self) -> String {
+        let digest = Sha256::new_with_prefix("docker task database").chain_update(self.key.as_bytes()).finalize();
+        Key::from_bytes(digest.into()).to_text(KeyFormat::Backup) + "\n"
+    }
+
     /// Runs a step on all nodes at the same time. Its arguments are the node's state directory and ID.
     pub(super) async fn everywhere(&self, purpose: &str, step: &str, input: &str) -> Result<Vec<String>, CliError> {
         let steps = self.nodes().map(async |(member, machine)| {

@@ -20,7 +20,6 @@ use clap::{Args, Subcommand};
 use migration::{Migration, Phase};
 use seal::{Key, KeyFormat};
 use seams::Tasks;
-use std::path::PathBuf;
 
 /// Arguments of `migrate`.
 #[derive(Args, Debug)]
@@ -61,14 +60,12 @@ enum MigrateCommand {
     Export(file::ExportArgs),
     /// Create the contents of an exported Docker swarm in this swarm
     Import(file::ImportArgs),
-    /// Copy a Docker node's task database, so that its tasks start again after an undo (run by `migrate`)
+    /// Write an encrypted copy of a Docker node's task database (run by `migrate`)
     #[command(hide = true)]
-    RewindTasks {
-        /// The database to read
-        source: PathBuf,
-        /// The database to write
-        target: PathBuf,
-    },
+    SaveTasks(file::TaskDatabaseArgs),
+    /// Decrypt the copy of a task database (run by `migrate --undo`)
+    #[command(hide = true)]
+    RestoreTasks(file::TaskDatabaseArgs),
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
@@ -81,7 +78,8 @@ pub(crate) async fn run(ctx: &Context, args: &MigrateArgs) -> Result<(), CliErro
     match &args.command {
         Some(MigrateCommand::Export(args)) => file::export(ctx, args).await,
         Some(MigrateCommand::Import(args)) => file::import(ctx, args).await,
-        Some(MigrateCommand::RewindTasks { source, target }) => file::rewind_tasks(ctx, source, target).await,
+        Some(MigrateCommand::SaveTasks(args)) => file::save_tasks(ctx, args).await,
+        Some(MigrateCommand::RestoreTasks(args)) => file::restore_tasks(ctx, args).await,
         None => {
             let tasks = Tasks::new();
             let result = Box::pin(over_ssh(ctx, args, &tasks)).await;

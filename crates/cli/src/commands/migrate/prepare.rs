@@ -174,7 +174,8 @@ async fn save_state(ctx: &Context, args: &MigrateArgs, migration: &mut Migration
         migration.everywhere("copy Docker's state", "save", "").await?;
         let directory = &migration.record.members[0].state_directory;
         let current = Host::Remote(migration.manager()).read_swarm(directory, migration.unlock_key()).await?;
-        if migration.everywhere("verify the copy", "confirm_saved", "").await?.iter().all(String::is_empty) {
+        let changes = migration.everywhere("verify the copy", "confirm_saved", &migration.task_database_key()).await?;
+        if changes.iter().all(String::is_empty) {
             require_healthy(&current.nodes)?;
             if current.nodes.iter().any(|node| node.spec.availability == "active") {
                 return Err(changed());

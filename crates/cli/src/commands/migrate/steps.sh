@@ -131,17 +131,23 @@ step_save() {
     [ ! -e "$saved/left" ] || fail "another 'swarmlite migrate' has begun to stop this node"
     mkdir -p "$saved"
     rm -rf "$saved/swarm"
-    cp --archive --sparse=always "$1/." "$saved/swarm"
+    mkdir -p "$saved/swarm/worker"
+    # The task database contains registry logins, so `step_confirm_saved` copies it in encrypted form.
+    checksum "$1/worker/tasks.db" >"$saved/tasks.checksum"
+    find "$1/" -mindepth 1 -maxdepth 1 ! -name worker -exec cp --archive --sparse=always -t "$saved/swarm" {} +
     echo "$2" >"$saved/node-id"
 }
 
-# Prints "changed" if the copy is out of date. Otherwise, prepares the task database for an undo.
+# Saves the task database with the key on standard input. Prints "changed" if the copy of the state is out of date.
 step_confirm_saved() {
-    if ! diff --recursive --brief "$1" "$saved/swarm" >/dev/null; then
+    # Reading fails if the engine writes to the database meanwhile, which the checksum then shows.
+    error=$(swarmlite migrate save-tasks "$1/worker/tasks.db" "$saved/tasks.db" 2>&1) || rm -f "$saved/tasks.db"
+    if [ "$(checksum "$1/worker/tasks.db")" != "$(cat "$saved/tasks.checksum")" ] ||
+        ! diff --recursive --brief --exclude worker "$1" "$saved/swarm" >/dev/null; then
         echo changed
         return
     fi
-    swarmlite migrate rewind-tasks "$saved/swarm/worker/tasks.db" "$saved/tasks.db"
+    [ -s "$saved/tasks.db" ] || fail "$error"
     sync --file-system "$saved"
 }
 
@@ -216,6 +222,7 @@ step_leave_swarmlite() {
 }
 
 # Puts Docker's state back, and stops the engine, which reads it only at startup. Argument: the state directory.
+# Standard input has the key of the task database.
 step_restore() {
     if [ -e "$saved/restoring" ]; then
         # The last attempt was interrupted, so the engine may have started with a partial copy.
@@ -230,7 +237,7 @@ step_restore() {
     mkdir -p "$1"
     find "$1/" -mindepth 1 -delete
     cp --archive "$saved/swarm/." "$1"
-    cp "$saved/tasks.db" "$1/worker/tasks.db"
+    swarmlite migrate restore-tasks "$saved/tasks.db" "$1/worker/tasks.db"
     sync --file-system "$1"
     ! systemctl --quiet is-active docker.service || stop_engine
     rm "$saved/restoring"
@@ -249,8 +256,6 @@ step_constrain() {
 
 step_finish_undo() {
     systemctl start swarmlite-network.service swarmlite.service
-    # Docker's task database contains unencrypted registry logins.
-    rm -f "$saved/tasks.db" "$saved/swarm/worker/tasks.db"
     [ ! -e "$saved" ] || mv "$saved" "$saved.undone-$(date +%Y%m%d-%H%M%S)"
 }
 

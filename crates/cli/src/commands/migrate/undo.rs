@@ -87,7 +87,7 @@ async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase
     }
     if phase <= Phase::Restoring {
         ctx.line("Restarting Docker Engine on every node")?;
-        migration.everywhere("restore Docker's state", "restore", "").await?;
+        migration.everywhere("restore Docker's state", "restore", &migration.task_database_key()).await?;
         migration.start_docker().await?;
         ctx.line("Starting the services")?;
         let tasks = wait_for_tasks(migration).await?;
