@@ -86,11 +86,11 @@ async fn load(
     Ok(loaded)
 }
 
-fn to_cli_error(errors: Vec<Diagnostic>) -> CliError {
+pub(super) fn to_cli_error(errors: Vec<Diagnostic>) -> CliError {
     CliError::text(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
 }
 
-fn print_notes(ctx: &Context, notes: &[Diagnostic]) {
+pub(super) fn print_notes(ctx: &Context, notes: &[Diagnostic]) {
     notes.iter().for_each(|note| ctx.note(format_args!("Note: {note}")));
 }
 

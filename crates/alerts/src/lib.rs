@@ -1,0 +1,15 @@
+//! Delivers alerts to the swarm's webhook.
+//!
+//! **Owns** the message formats, the HTTP request, and the loops that send messages.
+//!
+//! **Must never** decide which problems exist, which `control::alerts` does, or put the webhook's URL into a log or an
+//! error.
+
+#![forbid(unsafe_code)]
+
+mod format;
+mod notifier;
+mod webhook;
+
+pub use notifier::{run, watch_quorum};
+pub use webhook::{HttpSender, Sender, send_test};

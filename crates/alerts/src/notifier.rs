@@ -1,0 +1,115 @@
+//! The loops that send alerts: one on the leader, and one on every manager for the loss of quorum.
+
+#[cfg(test)]
+mod tests;
+
+use crate::webhook::Sender;
+use control::RaftGroup;
+use control::alerts::{AlertKind, AlertSettings, AlertTracker, after_delivery, is_delivery_due};
+use model::{Alert, AlertState, Cluster, NodeId, Timestamp};
+use seams::Clock;
+use std::time::Duration;
+use store::{StoreClient, Transaction};
+use tokio::time::{Instant, sleep};
+
+/// The minimum interval between two evaluations.
+const PASS_INTERVAL: Duration = Duration::from_secs(2);
+/// The minimum ratio of the interval to the duration of an evaluation, which limits the load in a large swarm.
+const IDLE_RATIO: u32 = 50;
+/// The maximum interval between two evaluations.
+const PASS_INTERVAL_MAX: Duration = Duration::from_secs(20);
+/// The delay after a failed proposal.
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The interval at which a manager checks for a quorum.
+const QUORUM_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Evaluates and delivers alerts until dropped. Only the leader may run it, with a `store` that accepts proposals only
+/// in its term.
+pub async fn run(store: &dyn StoreClient, clock: &dyn Clock, managers: impl Fn() -> RaftGroup, sender: &impl Sender) {
+    let mut tracker = AlertTracker::default();
+    let mut interval = PASS_INTERVAL;
+    loop {
+        sleep(interval).await;
+        let began = Instant::now();
+        let changed = tracker.step(&store.local(), &managers(), now(clock));
+        interval = (began.elapsed() * IDLE_RATIO).clamp(PASS_INTERVAL, PASS_INTERVAL_MAX);
+        if let Some(state) = changed {
+            save(store, clock, state).await;
+        }
+        if let Some(state) = deliver(store, clock, sender).await {
+            save(store, clock, state).await;
+        }
+    }
+}
+
+/// Sends a message if one is due, and returns the resulting state.
+async fn deliver(store: &dyn StoreClient, clock: &dyn Clock, sender: &impl Sender) -> Option<AlertState> {
+    let snapshot = store.local();
+    let (state, webhook) = (&snapshot.cluster()?.alerts, AlertSettings::of(&snapshot).webhook(&snapshot)?);
+    // A leader that is cut off must not send a message that its successor also sends.
+    if !is_delivery_due(state, &webhook, now(clock)) || store.current().await.ok()?.cluster()?.alerts != *state {
+        return None;
+    }
+    let result = sender.send(&webhook, "alerts", &state.alerts).await;
+    match &result {
+        Ok(()) => tracing::info!("sent alerts to the webhook"),
+        Err(error) => tracing::warn!(reason = error.reason, "failed to send alerts; retrying"),
+    }
+    Some(after_delivery(state, &webhook, result, now(clock)))
+}
+
+/// Stores the state. Retries until it succeeds, because a delivery that is not recorded would be repeated.
+async fn save(store: &dyn StoreClient, clock: &dyn Clock, state: AlertState) {
+    while let Some(cluster) = store.local().cluster().filter(|cluster| cluster.alerts != state).cloned() {
+        let mut change = Transaction::new(now(clock));
+        change.update(Cluster { alerts: state.clone(), ..Cluster::clone(&cluster) });
+        if let Err(error) = store.propose(change).await {
+            tracing::debug!(%error, "failed to store the state of alerts; retrying");
+            sleep(WRITE_RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Reports when the manager `own_id` loses and regains contact with a quorum, until dropped. Nothing can be stored
+/// without a quorum, so each manager keeps this alert in memory and sends it independently.
+pub async fn watch_quorum(store: &dyn StoreClient, clock: &dyn Clock, own_id: &NodeId, sender: &impl Sender) {
+    // The alert that the webhook has received, and the time since which the quorum's state contradicts it.
+    let (mut reported, mut changed_at): (Option<Alert>, Option<Timestamp>) = (None, None);
+    let mut failures = 0_u32;
+    loop {
+        sleep(QUORUM_INTERVAL).await;
+        let snapshot = store.local();
+        let settings = AlertSettings::of(&snapshot);
+        let description = snapshot.node(own_id).and_then(|node| node.description.as_ref());
+        let key = AlertKind::QuorumLost.key(description.map_or(own_id.as_str(), |d| d.hostname.as_str()));
+        let Some(webhook) = settings.webhook(&snapshot).filter(|_| !settings.mutes(&key)) else {
+            (reported, changed_at) = (None, None);
+            continue;
+        };
+        let is_lost = store.current().await.is_err();
+        changed_at = (is_lost != reported.is_some()).then(|| changed_at.unwrap_or(now(clock)));
+        let Some(since) = changed_at.filter(|at| now(clock).since(*at) >= settings.delay) else { continue };
+        let alert = match reported.clone() {
+            Some(alert) => Alert { resolved_at: Some(since), ..alert },
+            None => {
+                let message = format!(
+                    "manager {} cannot reach a quorum; without one, the swarm replaces no tasks and sends no other alerts",
+                    key.subject
+                );
+                Alert { key, is_critical: true, message, since, ..Alert::default() }
+            }
+        };
+        match sender.send(&webhook, &format!("quorum-{own_id}"), std::slice::from_ref(&alert)).await {
+            Ok(()) => (reported, changed_at, failures) = (is_lost.then_some(alert), None, 0),
+            Err(error) => {
+                tracing::warn!(reason = error.reason, "failed to send the quorum alert; retrying");
+                failures = failures.saturating_add(1);
+                sleep(error.retry_delay(failures)).await;
+            }
+        }
+    }
+}
+
+fn now(clock: &dyn Clock) -> Timestamp {
+    Timestamp::from_unix(clock.unix_now())
+}

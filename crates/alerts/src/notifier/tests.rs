@@ -1,0 +1,163 @@
+//! Tests of the loops with virtual time, and with a store and a webhook that fail.
+
+use super::*;
+use control::alerts::{DeliveryError, Webhook};
+use model::{Node, NodeState, testing};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use store::{Changes, LocalStore, ProposeError, ReadError, Snapshot};
+
+/// The store, the clock and the webhook of a test.
+struct Fixture {
+    store: LocalStore,
+    started: Instant,
+    random: Mutex<u64>,
+    has_quorum: AtomicBool,
+    /// Whether the store has yet to record the latest attempt.
+    is_unrecorded: AtomicBool,
+    retry_at: Mutex<Instant>,
+    received: Mutex<Vec<Alert>>,
+}
+
+impl Fixture {
+    async fn new(seed: u64) -> Fixture {
+        let (store, mut cluster, mut change) = (LocalStore::default(), testing::cluster(), Transaction::default());
+        cluster.spec.labels.insert("swarmlite.alert.secret".into(), "hook".into());
+        change.create(cluster).create(testing::node("h0")).create(testing::node("h1")).create(testing::node("h2"));
+        store.propose(change).await.unwrap();
+        Fixture {
+            store,
+            started: Instant::now(),
+            random: Mutex::new(seed),
+            has_quorum: true.into(),
+            is_unrecorded: false.into(),
+            retry_at: Mutex::new(Instant::now()),
+            received: Mutex::default(),
+        }
+    }
+
+    fn below(&self, limit: u64) -> u64 {
+        let mut state = self.random.lock();
+        *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (*state >> 33) % limit
+    }
+
+    /// Runs a new leader. It does not stop between a delivery and its record, the one case that repeats a message.
+    async fn lead_for(&self, seconds: u64) {
+        let term = async {
+            sleep(Duration::from_secs(seconds)).await;
+            while self.is_unrecorded.load(Relaxed) {
+                sleep(WRITE_RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = term => {}
+            () = run(self, self, RaftGroup::default, self) => {}
+        }
+    }
+
+    async fn toggle_node(&self, name: &str) {
+        let mut node = Node::clone(self.local().node(&testing::node(name).id).unwrap());
+        node.status.state = if node.status.state == NodeState::Down { NodeState::Ready } else { NodeState::Down };
+        let mut change = Transaction::new(now(self));
+        change.update(node);
+        self.store.propose(change).await.unwrap();
+    }
+}
+
+impl Clock for Fixture {
+    fn unix_now(&self) -> Duration {
+        self.started.elapsed()
+    }
+}
+
+impl Sender for Fixture {
+    async fn send(&self, _: &Webhook, _: &str, alerts: &[Alert]) -> Result<(), DeliveryError> {
+        assert!(Instant::now() >= *self.retry_at.lock(), "Retry-After was ignored");
+        if self.below(3) == 0 {
+            let wait = Duration::from_secs(self.below(60));
+            *self.retry_at.lock() = Instant::now() + wait;
+            self.is_unrecorded.store(true, Relaxed);
+            return Err(DeliveryError { reason: "busy".into(), retry_after: Some(wait) });
+        }
+        self.received.lock().extend(alerts.iter().filter(|alert| !alert.is_delivered).cloned());
+        self.is_unrecorded.store(true, Relaxed);
+        Ok(())
+    }
+}
+
+#[async_trait::async_trait]
+impl StoreClient for Fixture {
+    fn local(&self) -> Snapshot {
+        self.store.local()
+    }
+
+    async fn current(&self) -> Result<Snapshot, ReadError> {
+        self.has_quorum.load(Relaxed).then(|| self.local()).ok_or(ReadError::NoLeader { waited: Duration::ZERO })
+    }
+
+    async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
+        let unknown = Err(ProposeError::Unknown { reason: "timeout".into() });
+        if self.below(3) == 0 {
+            return unknown;
+        }
+        let index = self.store.propose(transaction).await?;
+        self.is_unrecorded.store(false, Relaxed);
+        if self.below(3) == 0 { unknown } else { Ok(index) }
+    }
+
+    fn changes(&self) -> Changes {
+        self.store.changes()
+    }
+}
+
+// Promise: alert-delivery
+#[tokio::test(start_paused = true)]
+async fn leader_changes_and_failures_neither_repeat_nor_lose_alerts() {
+    for seed in 0..10 {
+        let fixture = Fixture::new(seed).await;
+        let (mut down, mut long_outages) = (BTreeSet::new(), BTreeSet::new());
+        for _ in 0..30 {
+            let (name, seconds) = (format!("h{}", fixture.below(3)), fixture.below(150));
+            fixture.toggle_node(&name).await;
+            down = &down ^ &BTreeSet::from([name]);
+            fixture.lead_for(seconds).await;
+            long_outages.extend(down.iter().filter(|_| seconds > 100).cloned());
+        }
+        fixture.lead_for(1800).await;
+        let (mut seen, mut firing) = (BTreeSet::new(), BTreeSet::new());
+        for alert in fixture.received.lock().iter() {
+            let name = alert.key.subject.clone();
+            assert!(seen.insert((name.clone(), alert.since, alert.resolved_at)), "seed {seed} repeats {alert:?}");
+            long_outages.remove(&name);
+            firing.remove(&name);
+            firing.extend(alert.resolved_at.is_none().then_some(name));
+        }
+        assert_eq!((firing, long_outages), (down, BTreeSet::new()), "seed {seed}");
+        let index = fixture.local().index();
+        fixture.lead_for(200).await;
+        assert_eq!(fixture.local().index(), index, "seed {seed} writes while idle");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lasting_loss_of_quorum_is_reported_once() {
+    let (fixture, id) = (Fixture::new(1).await, testing::node("h1").id);
+    let scenario = async {
+        for (has_quorum, seconds, messages) in [(false, 30, 0), (true, 100, 0), (false, 900, 1), (true, 900, 2)] {
+            fixture.has_quorum.store(has_quorum, Relaxed);
+            sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(fixture.received.lock().len(), messages);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = scenario => {}
+        () = watch_quorum(&fixture, &fixture, &id, &fixture) => {}
+    }
+    let received = fixture.received.lock();
+    assert_eq!(received[0].key, AlertKind::QuorumLost.key("h1"));
+    assert!(received[0].resolved_at.is_none() && received[1].resolved_at.is_some());
+}

@@ -1,0 +1,52 @@
+//! The checks of alert settings that depend on the swarm's state. They apply only when a setting changes, so that they
+//! never block an unrelated update.
+
+use super::volume::node_with_hostname;
+use control::alerts::{AlertSettings, parse_url};
+use docker_api::Failure;
+use docker_api::errors::Code;
+use model::{Cluster, Data, Dependency, DependencyKind, Role};
+use store::Snapshot;
+
+/// Checks changed alert settings: every manager must support them, and the secret must contain a URL.
+pub(crate) fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), Failure> {
+    let settings = AlertSettings::from_labels(&cluster.spec.labels).map_err(Failure::invalid)?;
+    if settings == AlertSettings::of(state) || settings == AlertSettings::default() {
+        return Ok(());
+    }
+    let mut managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
+    // Alerts have the same store format as volumes.
+    if let Some(old) = managers.find(|node| node.description.is_some() && !node.supports_volumes()) {
+        let name = node_with_hostname(state, &old.id, "").hostname;
+        return Err(Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!("cannot change the alert settings: manager {name} runs an older release; upgrade it first"),
+        ));
+    }
+    settings.webhook(state).map_or(Ok(()), |webhook| webhook.url.map(drop).map_err(Failure::invalid))
+}
+
+/// Checks the new data of a secret if the alert settings name that secret.
+pub(crate) fn check_alert_secret(state: &Snapshot, secret: &Dependency, data: &Data) -> Result<(), Failure> {
+    if holds_url(state, secret) {
+        parse_url(secret.spec.name.as_str(), data.expose()).map_err(Failure::invalid)?;
+    }
+    Ok(())
+}
+
+/// Rejects the removal of the secret that the alert settings name.
+pub(crate) fn check_alert_secret_removal(state: &Snapshot, secret: &Dependency) -> Result<(), Failure> {
+    if !holds_url(state, secret) {
+        return Ok(());
+    }
+    Err(Failure::invalid(format_args!(
+        "secret '{}' holds the URL of the alert webhook: first name another secret, or an empty value, with \
+         `swarmlite swarm update --alert-secret`",
+        secret.spec.name
+    )))
+}
+
+fn holds_url(state: &Snapshot, secret: &Dependency) -> bool {
+    secret.id.kind() == DependencyKind::Secret
+        && AlertSettings::of(state).secret.as_deref() == Some(secret.spec.name.as_str())
+}

@@ -1,0 +1,58 @@
+//! `POST /swarmlite/stacks/{name}/deploy`: deploys a stack for a client that cannot run the CLI, such as the dashboard.
+//!
+//! A deployment is a sequence of API requests, which only the CLI implements. The binary installs that implementation
+//! here, and the handler gives it in-memory connections with the caller's identity.
+
+use crate::Api;
+use crate::extensions::dry_run::run_bounded;
+use crate::transport::reply::{Reply, json};
+use crate::transport::request::Request;
+use docker_api::{Failure, StackDeployRequest, StackDeployResponse};
+use seams::BoxStream;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Semaphore;
+
+/// The maximum size of the Compose text and its variables.
+const INPUT_BYTES_MAX: usize = 512 << 10;
+/// The buffer size of an in-memory connection.
+const PIPE_BYTES: usize = 64 << 10;
+
+/// Opens a connection to the API.
+pub type ApiConnector = Box<dyn Fn() -> BoxStream + Send + Sync>;
+/// Deploys the named stack. It runs on the blocking pool.
+pub type StackDeployer = fn(&str, StackDeployRequest, ApiConnector) -> StackDeployResponse;
+
+/// The process's deployer, and the single permit to run it. The permit is not one of those for computations, because
+/// the deployer's requests need these.
+static DEPLOYER: OnceLock<(StackDeployer, Arc<Semaphore>)> = OnceLock::new();
+
+/// Installs the deployer for all APIs of this process. Later calls have no effect.
+pub fn install_stack_deployer(deployer: StackDeployer) {
+    DEPLOYER.get_or_init(|| (deployer, Arc::new(Semaphore::new(1))));
+}
+
+/// `POST /swarmlite/stacks/{name}/deploy`
+pub(crate) async fn deploy(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
+    let sent: StackDeployRequest = request.json().await?;
+    api.store()?;
+    let variables: usize = sent.env.iter().map(|(name, value)| name.len() + value.0.len()).sum();
+    if sent.compose.0.len() + variables > INPUT_BYTES_MAX {
+        let limit = INPUT_BYTES_MAX >> 10;
+        let text = format!("the Compose file and its variables exceed {limit} KiB: use `swarmlite stack deploy`");
+        return Err(Failure::new(413, text));
+    }
+    let unsupported = || Failure::new(501, "this daemon cannot deploy stacks: use `swarmlite stack deploy`");
+    let (deployer, permit) = DEPLOYER.get().cloned().ok_or_else(unsupported)?;
+    if permit.available_permits() == 0 {
+        return Err(Failure::new(409, "this manager is planning or deploying another stack: retry when it is done"));
+    }
+    let (api, caller, name) = (api.clone(), request.caller.clone(), name.to_owned());
+    let connect = move || -> BoxStream {
+        let (client, server) = tokio::io::duplex(PIPE_BYTES);
+        let (serving, caller) = (api.clone(), caller.clone());
+        let serve = async move { serving.serve_as(Box::new(server), caller).await };
+        api.deps().tasks.spawn_graceful("stack deployment request", serve);
+        Box::new(client)
+    };
+    Ok(json(&run_bounded(permit, move || deployer(&name, sent, Box::new(connect))).await?))
+}

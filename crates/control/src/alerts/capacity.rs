@@ -1,0 +1,38 @@
+//! The capacity that the swarm lacks: the reservations of the tasks that another node would allow to run.
+
+use crate::scheduler::is_capacity_shortage;
+use model::Timestamp;
+use std::collections::BTreeMap;
+use store::Snapshot;
+
+/// The tasks that wait for capacity, and their total reservations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MissingCapacity {
+    /// The number of tasks.
+    pub tasks: u64,
+    /// Billionths of a CPU.
+    pub nano_cpus: i64,
+    /// Bytes of memory.
+    pub memory_bytes: i64,
+    /// The creation time of the oldest task.
+    pub since: Option<Timestamp>,
+}
+
+/// Returns the missing capacity. Omits tasks that are tied to one node, and tasks whose constraints no existing node
+/// satisfies, because a scale set would otherwise add nodes without end.
+pub fn missing_capacity(snapshot: &Snapshot) -> MissingCapacity {
+    let mut missing = MissingCapacity::default();
+    let mut satisfiable = BTreeMap::new();
+    for task in snapshot.unplaced_tasks().filter(|task| task.should_run() && is_capacity_shortage(&task.status.err)) {
+        let has_candidate = || snapshot.nodes().any(|node| task.spec.is_allowed_on(node));
+        if !*satisfiable.entry((&task.service_id, task.spec_version)).or_insert_with(has_candidate) {
+            continue;
+        }
+        let (reserved, created_at) = (task.spec.reservations(), task.meta.created_at);
+        missing.tasks += 1;
+        missing.nano_cpus = missing.nano_cpus.saturating_add(reserved.nano_cpus);
+        missing.memory_bytes = missing.memory_bytes.saturating_add(reserved.memory_bytes);
+        missing.since = Some(missing.since.map_or(created_at, |since| since.min(created_at)));
+    }
+    missing
+}

@@ -1,0 +1,100 @@
+//! The rules that derive the swarm's current problems from a snapshot.
+
+use super::capacity::missing_capacity;
+use super::condition::{AlertKind, Condition};
+use super::services;
+use crate::backup_health::{self, BackupHealth};
+use crate::managers::quorum::RaftGroup;
+use crate::orchestrator::eligibility::down_since;
+use crate::plural::pluralize;
+use crate::scheduler::{format_bytes, format_cpus};
+use crate::tls::certificate_health;
+use crate::volume_location::node_name;
+use model::{Availability, Node, NodeState, Timestamp};
+use std::time::Duration;
+use store::Snapshot;
+
+/// The number of consecutive failed orders at which a certificate's alert fires. A single failure is often transient.
+const CERTIFICATE_FAILURES_MIN: u32 = 3;
+/// The remaining validity below which a failing renewal is critical.
+const CERTIFICATE_CRITICAL_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Returns the current problems, one for each key, with the critical ones first. `delay` is the swarm's alert delay.
+pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
+    let mut all: Vec<Condition> = snapshot.nodes().filter_map(|node| of_node(snapshot, node, delay)).collect();
+    all.extend(quorum(snapshot, managers, delay));
+    all.extend(capacity(snapshot, delay));
+    for service in snapshot.services() {
+        all.extend(services::degraded(snapshot, service, delay, now));
+        all.extend(services::failed_update(service, now));
+    }
+    for (host, order) in certificate_health::failing(snapshot) {
+        let is_critical = order.expires_at.is_some_and(|at| at.since(now) < CERTIFICATE_CRITICAL_VALIDITY);
+        let is_lasting = is_critical || order.is_limited || order.failures >= CERTIFICATE_FAILURES_MIN;
+        let wait = if is_lasting { delay } else { Duration::MAX };
+        let summary = certificate_health::describe(host, order, now);
+        all.push(Condition { is_critical, ..Condition::new(AlertKind::CertificateFailing.key(host), summary, wait) });
+    }
+    all.extend(backup("", backup_health::of_state(snapshot, now), delay));
+    // A volume that no service uses gets no further backup that could resolve the alert.
+    for volume in snapshot.volumes() {
+        if volume.copies.iter().flat_map(|copy| &copy.services).any(|name| snapshot.service_named(name).is_some()) {
+            all.extend(backup(volume.id.as_str(), backup_health::of_volume(snapshot, volume, now), delay));
+        }
+    }
+    all.sort_by(|a, b| (!a.is_critical, &a.key).cmp(&(!b.is_critical, &b.key)));
+    // Several nodes can have the same host name.
+    all.dedup_by(|a, b| a.key == b.key);
+    all
+}
+
+fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Condition> {
+    let name = node_name(snapshot, &node.id);
+    if node.status.state == NodeState::Ready {
+        let summary = node.is_disk_full().then(|| format!("the disk of node {name} is nearly full"))?;
+        return Some(Condition::new(AlertKind::DiskFull.key(name), summary, delay));
+    }
+    if node.spec.availability == Availability::Drain {
+        return None;
+    }
+    let summary = match node.status.message.as_str() {
+        "" => format!("node {name} is down"),
+        reason => format!("node {name} is down: {reason}"),
+    };
+    Some(Condition { since: Some(down_since(node)), ..Condition::new(AlertKind::NodeDown.key(name), summary, delay) })
+}
+
+fn quorum(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration) -> Option<Condition> {
+    let lost: Vec<&str> = managers.voters.difference(&managers.reachable).map(|id| node_name(snapshot, id)).collect();
+    let (kind, effect) = match managers.fault_tolerance() {
+        _ if lost.is_empty() => return None,
+        None => (AlertKind::QuorumLost, "the swarm has no quorum"),
+        Some(0) => (AlertKind::QuorumAtRisk, "the swarm loses quorum if one more fails"),
+        Some(_) => return None,
+    };
+    let (reachable, voters) = (managers.reachable.len(), managers.voters.len());
+    let summary = format!("{reachable} of {voters} managers respond, so {effect}; unreachable: {}", lost.join(", "));
+    Some(Condition { is_critical: true, ..Condition::new(kind.key(""), summary, delay) })
+}
+
+fn capacity(snapshot: &Snapshot, delay: Duration) -> Option<Condition> {
+    let missing = missing_capacity(snapshot);
+    let since = missing.since?;
+    let cpus = (missing.nano_cpus > 0).then(|| format_cpus(missing.nano_cpus));
+    let memory = (missing.memory_bytes > 0).then(|| format!("{} of memory", format_bytes(missing.memory_bytes)));
+    let amounts = cpus.into_iter().chain(memory).collect::<Vec<_>>().join(" and ");
+    let needs = if amounts.is_empty() { amounts } else { format!(" ({amounts} in total)") };
+    let summary = format!("no node has capacity for {}{needs}", pluralize(missing.tasks, "task", "tasks"));
+    Some(Condition { since: Some(since), ..Condition::new(AlertKind::CapacityMissing.key(""), summary, delay) })
+}
+
+/// Returns the problem with the backups of a volume, or of the swarm's state if `volume` is empty.
+fn backup(volume: &str, health: BackupHealth, delay: Duration) -> Option<Condition> {
+    let problem = match health {
+        BackupHealth::Failed { error } => format!("failed: {error}"),
+        BackupHealth::Overdue { .. } => "is overdue".to_owned(),
+        BackupHealth::NotConfigured | BackupHealth::Pending | BackupHealth::Ok => return None,
+    };
+    let object = if volume.is_empty() { "the swarm's state".to_owned() } else { format!("volume {volume}") };
+    Some(Condition::new(AlertKind::BackupFailing.key(volume), format!("the backup of {object} {problem}"), delay))
+}

@@ -1,0 +1,108 @@
+//! The alert rules for services.
+//!
+//! Each slot is timed separately. A rolling update can keep a service below its replicas for an hour, but it leaves no
+//! single slot empty for long.
+
+use super::condition::{AlertKind, Condition};
+use crate::orchestrator::eligibility::{Eligibility, eligibility, is_down};
+use crate::orchestrator::restart::restart_delay;
+use crate::planning::slot::{self, Slot};
+use crate::volume_location::hold_on;
+use model::{OperationKind, Service, Task, TaskState, Timestamp, UpdateState, limits};
+use std::time::Duration;
+use store::Snapshot;
+
+/// The number of consecutive failures in a slot that make a crash loop. Fewer are common while a stack starts.
+const CRASH_LOOP_FAILURES: u32 = 5;
+/// How long a task that has not failed may take to pull its image, wait for its dependencies and become healthy.
+const STARTUP_GRACE: Duration = Duration::from_secs(600);
+/// How long the alert for an automatic rollback lasts if the service is not deployed again.
+const ROLLBACK_ALERT_DURATION: Duration = Duration::from_secs(24 * 3600);
+
+/// A slot without a stable running task.
+struct SlotOutage<'a> {
+    task: &'a Task,
+    since: Timestamp,
+    wait: Duration,
+}
+
+/// Returns the condition of a service that is below its replicas or is crash-looping.
+pub(super) fn degraded(snapshot: &Snapshot, service: &Service, delay: Duration, now: Timestamp) -> Option<Condition> {
+    let is_stable = |task: &Task| {
+        let probation = || limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures));
+        task.should_run()
+            && task.status.state == TaskState::Running
+            && !is_down(task.node_id.as_ref().and_then(|id| snapshot.node(id)))
+            && (task.failures < CRASH_LOOP_FAILURES
+                || now.since(task.status.running_at.unwrap_or(task.status.at)) >= probation())
+    };
+    let running = snapshot.tasks_of_service(&service.id).filter(|task| is_stable(task)).count() as u64;
+    if service.spec.mode.is_job() || service.spec.replicas().is_some_and(|replicas| running >= replicas) {
+        return None;
+    }
+    let is_expected = |slot: &Slot| {
+        slot.is_occupied()
+            && slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible)
+    };
+    let slots = slot::load(snapshot, &service.id);
+    let empty = slots.values().filter(|slot| !slot.present().any(|item| is_stable(&item.task)) && is_expected(slot));
+    let outages: Vec<_> = empty.filter_map(|slot| outage(snapshot, service, slot, delay)).collect();
+    let first = outages.iter().min_by_key(|outage| outage.since.plus(outage.wait))?;
+    let (name, desired) = (&service.spec.name, service.spec.replicas().unwrap_or(running + outages.len() as u64));
+    let crashes = if first.task.failures >= CRASH_LOOP_FAILURES { " is crash-looping and" } else { "" };
+    Some(Condition {
+        key: AlertKind::ServiceDegraded.key(name.as_str()),
+        is_critical: running == 0,
+        since: Some(first.since),
+        wait: first.wait,
+        summary: format!("service {name}{crashes} has {running}/{desired} replicas"),
+        task: Some(first.task.id.clone()),
+    })
+}
+
+/// Times a slot that has no stable task. Returns `None` if the slot is empty on purpose.
+fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Duration) -> Option<SlotOutage<'a>> {
+    let tasks: Vec<&Task> = slot.present().map(|item| item.task.as_ref()).collect();
+    let task = *tasks.last()?;
+    let last_run = tasks.iter().rposition(|task| task.status.running_at.is_some());
+    let stopped_at = last_run.map(|at| tasks[at].meta.updated_at);
+    let replaced_at = tasks.get(last_run.map_or(0, |at| at + 1)).map(|next| next.meta.created_at);
+    // A task that exits with status 0 is done, or runs periodically by means of its restart delay.
+    let follows_success = tasks.iter().rev().nth(1).is_some_and(|before| before.status.state == TaskState::Complete);
+    let hold = hold_on(snapshot, task).map(|(_, operation)| &operation.kind);
+    if task.status.state == TaskState::Complete
+        || (follows_success && task.is_active() && task.node_id.is_some())
+        || matches!(hold, Some(OperationKind::Backup(_)))
+    {
+        return None;
+    }
+    let is_starting = task.node_id.is_some() || hold.is_some() || service.progress.waits.is_some();
+    let wait = match task.failures {
+        // A task that runs again may have recovered. It keeps an alert firing, but does not start one.
+        CRASH_LOOP_FAILURES.. if task.status.state == TaskState::Running => Duration::MAX,
+        CRASH_LOOP_FAILURES.. => Duration::ZERO,
+        0 if task.is_active() && is_starting => STARTUP_GRACE.max(delay),
+        _ => delay,
+    };
+    Some(SlotOutage { task, since: stopped_at.max(replaced_at)?, wait })
+}
+
+/// Returns the condition of a service whose update paused or was rolled back automatically.
+pub(super) fn failed_update(service: &Service, now: Timestamp) -> Option<Condition> {
+    let update = service.current_update()?;
+    let reason = match update.state {
+        UpdateState::Paused | UpdateState::RollbackPaused => &update.message,
+        UpdateState::RollbackStarted | UpdateState::RollbackCompleted
+            if now.since(update.started_at) < ROLLBACK_ALERT_DURATION =>
+        {
+            service.progress.rollback_reason.as_ref()?
+        }
+        _ => return None,
+    };
+    let name = service.spec.name.as_str();
+    Some(Condition {
+        is_critical: update.state == UpdateState::RollbackPaused,
+        since: Some(update.started_at),
+        ..Condition::new(AlertKind::UpdateFailed.key(name), format!("service {name}: {reason}"), Duration::ZERO)
+    })
+}

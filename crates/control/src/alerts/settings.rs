@@ -1,0 +1,168 @@
+//! The alert settings of the swarm. They are stored only in labels, and the webhook's URL only in a secret.
+
+use super::condition::AlertKind;
+use crate::backup_settings::parse_duration;
+use model::AlertKey;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use store::{Kind, Snapshot};
+
+const SECRET: &str = "swarmlite.alert.secret";
+const FORMAT: &str = "swarmlite.alert.format";
+const DELAY: &str = "swarmlite.alert.delay";
+const NAME: &str = "swarmlite.alert.name";
+const MUTE: &str = "swarmlite.alert.mute";
+/// The swarm labels of the alert settings.
+pub const LABELS: [&str; 5] = [SECRET, FORMAT, DELAY, NAME, MUTE];
+
+const DELAY_DEFAULT: Duration = Duration::from_secs(60);
+const NAME_BYTES_MAX: usize = 63;
+const URL_BYTES_MAX: usize = 2048;
+
+/// The alert settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AlertSettings {
+    /// The name of the secret that holds the webhook's URL.
+    pub secret: Option<String>,
+    /// The format of messages.
+    pub format: WebhookFormat,
+    /// How long a problem must persist before its alert fires, and must be absent before it resolves.
+    pub delay: Duration,
+    name: Option<String>,
+    /// Entries of the form `KIND` or `KIND:SUBJECT`.
+    muted: BTreeSet<String>,
+}
+
+/// The format of the messages to a webhook.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WebhookFormat {
+    /// Slack's incoming webhooks, which Mattermost and Discord also accept.
+    Slack,
+    /// A topic of ntfy.
+    Ntfy,
+    /// The JSON that Alertmanager sends to its webhook receivers.
+    Alertmanager,
+}
+
+/// The destination of messages. It does not implement `Debug`, because the URL is a credential.
+#[derive(Clone)]
+pub struct Webhook {
+    /// The URL, or the reason why the secret does not provide one.
+    pub url: Result<String, String>,
+    /// The format of messages.
+    pub format: WebhookFormat,
+    /// The swarm's name in messages: letters, digits, `-` and `.`.
+    pub swarm: String,
+    /// Changes whenever a user changes the swarm's settings or the secret.
+    pub version: u64,
+}
+
+/// Returns the URL in the data of the secret `name`.
+///
+/// # Errors
+/// Fails with a message that does not contain the data.
+pub fn parse_url(name: &str, data: &[u8]) -> Result<String, String> {
+    let url = std::str::from_utf8(data).unwrap_or_default().trim_start_matches('\u{feff}').trim();
+    let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).unwrap_or_default();
+    let has_host = rest.starts_with(|first| !matches!(first, '/' | '?' | '#'));
+    if has_host && url.len() <= URL_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Ok(url.to_owned());
+    }
+    Err(format!(
+        "invalid alert secret {name}: it must contain only the webhook's http:// or https:// URL, of at most \
+         {URL_BYTES_MAX} characters"
+    ))
+}
+
+// === impl AlertSettings ===
+
+impl Default for AlertSettings {
+    fn default() -> Self {
+        let format = WebhookFormat::Slack;
+        AlertSettings { secret: None, format, delay: DELAY_DEFAULT, name: None, muted: BTreeSet::new() }
+    }
+}
+
+impl AlertSettings {
+    /// Returns the settings in effect.
+    pub fn of(snapshot: &Snapshot) -> AlertSettings {
+        snapshot.cluster().and_then(|cluster| Self::from_labels(&cluster.spec.labels).ok()).unwrap_or_default()
+    }
+
+    /// Parses the swarm's labels. An empty value selects the default.
+    ///
+    /// # Errors
+    /// Fails with a message for the user if a value is invalid.
+    pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<AlertSettings, String> {
+        let get = |label: &str| labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty());
+        // The value is not quoted, because a user may have put the URL there by mistake.
+        let invalid = |label: &str, expected: &str| format!("invalid swarm label {label}: expected {expected}");
+        let mut settings = AlertSettings::default();
+        if let Some(secret) = get(SECRET) {
+            if secret.contains(['/', ':']) {
+                return Err(invalid(SECRET, "the name of a secret that contains the URL, and not the URL itself"));
+            }
+            settings.secret = Some(secret.to_owned());
+        }
+        if let Some(name) = get(FORMAT) {
+            let format = WebhookFormat::ALL.into_iter().find(|format| format.as_str() == name);
+            settings.format = format.ok_or_else(|| invalid(FORMAT, "slack, ntfy or alertmanager"))?;
+        }
+        if let Some(text) = get(DELAY) {
+            let delay = parse_duration(text).filter(|delay| (1..=3600).contains(&delay.as_secs()));
+            settings.delay = delay.ok_or_else(|| invalid(DELAY, "a duration from 1s to 1h"))?;
+        }
+        if let Some(name) = get(NAME) {
+            if name.len() > NAME_BYTES_MAX || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c)) {
+                return Err(invalid(NAME, &format!("at most {NAME_BYTES_MAX} letters, digits, '-' and '.'")));
+            }
+            settings.name = Some(name.to_owned());
+        }
+        for entry in get(MUTE).into_iter().flat_map(|list| list.split(',')).map(str::trim) {
+            if AlertKind::parse(entry.split_once(':').map_or(entry, |(kind, _)| kind)).is_none() {
+                let kinds = AlertKind::ALL.map(AlertKind::as_str).join(", ");
+                return Err(invalid(MUTE, &format!("a list of ALERT or ALERT:SUBJECT, where ALERT is one of {kinds}")));
+            }
+            settings.muted.insert(entry.to_owned());
+        }
+        Ok(settings)
+    }
+
+    /// Returns true if the alert must not be sent.
+    pub fn mutes(&self, key: &AlertKey) -> bool {
+        self.muted.contains(&key.kind) || self.muted.contains(&format!("{}:{}", key.kind, key.subject))
+    }
+
+    /// Returns the webhook, or `None` if the settings name no secret.
+    pub fn webhook(&self, snapshot: &Snapshot) -> Option<Webhook> {
+        let (name, cluster) = (self.secret.as_ref()?, snapshot.cluster()?);
+        let secret = snapshot.named(Kind::Secret, name).and_then(|secret| secret.dependency());
+        let url = match secret.as_ref().and_then(|secret| snapshot.payload(&secret.payload_id())) {
+            Some(payload) => parse_url(name, payload.data.expose()),
+            None => Err(format!(
+                "the alert secret {name} does not exist: create it with `swarmlite secret create {name} FILE`"
+            )),
+        };
+        Some(Webhook {
+            url,
+            format: self.format,
+            swarm: self.name.clone().unwrap_or_else(|| format!("swarm-{:.6}", cluster.id.as_str())),
+            version: cluster.meta.last_user_change().max(secret.map_or(0, |secret| secret.meta.version)),
+        })
+    }
+}
+
+// === impl WebhookFormat ===
+
+impl WebhookFormat {
+    const ALL: [WebhookFormat; 3] = [WebhookFormat::Slack, WebhookFormat::Ntfy, WebhookFormat::Alertmanager];
+
+    /// Returns the value of the label.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            WebhookFormat::Slack => "slack",
+            WebhookFormat::Ntfy => "ntfy",
+            WebhookFormat::Alertmanager => "alertmanager",
+        }
+    }
+}

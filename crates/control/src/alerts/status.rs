@@ -1,0 +1,89 @@
+//! The list of alerts for users. Any manager computes it from its snapshot, with or without a webhook.
+
+use super::condition::Condition;
+use super::rules::conditions;
+use super::settings::AlertSettings;
+use super::tracker::OVERFLOW_SUBJECT;
+use crate::managers::quorum::RaftGroup;
+use model::{Alert, AlertKey, Timestamp};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use store::Snapshot;
+
+/// The maximum number of listed alerts.
+const LISTED_MAX: usize = 200;
+
+/// An entry of the list of alerts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AlertStatus {
+    /// The identity.
+    pub key: AlertKey,
+    /// The phase.
+    pub phase: AlertPhase,
+    /// Whether the severity is critical instead of warning.
+    pub is_critical: bool,
+    /// The description, as one line of plain text.
+    pub message: String,
+    /// When the problem began, if that is known.
+    pub since: Option<Timestamp>,
+    /// Whether the webhook has accepted a message about the alert's latest change.
+    pub is_delivered: bool,
+}
+
+/// The phase of an alert.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AlertPhase {
+    /// The problem has outlasted its delay, or its start is unknown.
+    Firing,
+    /// The problem may still pass.
+    Pending,
+    /// The problem has ended, and the webhook has not been notified of that yet.
+    Recovering,
+    /// The settings exclude the alert from messages.
+    Muted,
+}
+
+/// Returns the most urgent alerts, and the number of the others.
+pub fn list(snapshot: &Snapshot, managers: &RaftGroup, now: Timestamp) -> (Vec<AlertStatus>, usize) {
+    let settings = AlertSettings::of(snapshot);
+    let stored = snapshot.cluster().into_iter().flat_map(|cluster| &cluster.alerts.alerts);
+    let mut stored: BTreeMap<AlertKey, &Alert> = stored.map(|alert| (alert.key.clone(), alert)).collect();
+    let mut all = Vec::new();
+    for condition in conditions(snapshot, managers, settings.delay, now) {
+        let alert = stored.remove(&condition.key);
+        let is_due = condition.since.map_or(condition.wait < Duration::MAX, |since| now.since(since) >= condition.wait);
+        let phase = match alert.is_some() || is_due {
+            _ if settings.mutes(&condition.key) => AlertPhase::Muted,
+            true => AlertPhase::Firing,
+            false => AlertPhase::Pending,
+        };
+        all.push((phase, condition, alert));
+    }
+    for alert in stored.into_values().filter(|alert| alert.key.subject != OVERFLOW_SUBJECT) {
+        let ended = Condition::new(alert.key.clone(), alert.message.clone(), Duration::ZERO);
+        all.push((AlertPhase::Recovering, Condition { is_critical: alert.is_critical, ..ended }, Some(alert)));
+    }
+    all.sort_by_key(|(phase, ..)| *phase);
+    let omitted = all.len().saturating_sub(LISTED_MAX);
+    let listed = all.into_iter().take(LISTED_MAX).map(|(phase, condition, alert)| AlertStatus {
+        phase,
+        is_critical: condition.is_critical,
+        message: condition.message(snapshot, now),
+        since: alert.map(|alert| alert.since).or(condition.since),
+        is_delivered: alert.is_some_and(|alert| alert.is_delivered),
+        key: condition.key,
+    });
+    (listed.collect(), omitted)
+}
+
+impl AlertPhase {
+    /// Returns the name that the API uses.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            AlertPhase::Firing => "firing",
+            AlertPhase::Pending => "pending",
+            AlertPhase::Recovering => "recovering",
+            AlertPhase::Muted => "muted",
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Tests of the alert rules and their timing, against the real control loops.
+
+use crate::common::*;
+use model::*;
+use std::time::Duration;
+use swarmlite_control::RaftGroup;
+use swarmlite_control::alerts::*;
+
+const NO_MESSAGES: [&str; 0] = [];
+
+fn world(nodes: usize) -> World {
+    let mut world = World::with_nodes(nodes);
+    set(&mut world, "secret", "hook");
+    world
+}
+
+fn set(world: &mut World, setting: &str, value: &str) {
+    world.change_cluster(|c| _ = c.spec.labels.insert(format!("swarmlite.alert.{setting}"), value.into()));
+}
+
+fn stored(world: &World) -> AlertState {
+    world.snapshot().cluster().unwrap().alerts.clone()
+}
+
+/// Runs a new leader for a time. Returns its messages, with `+KIND` for a new alert and `-KIND` for a resolved one.
+fn messages(world: &mut World, seconds: u64) -> Vec<String> {
+    let (mut tracker, mut messages) = (AlertTracker::default(), Vec::new());
+    for _ in 0..seconds / 5 {
+        world.run_for(Duration::from_secs(5));
+        let snapshot = world.snapshot();
+        let Some(state) = tracker.step(&snapshot, &RaftGroup::default(), world.now) else { continue };
+        let name = |a: &Alert| format!("{}{}", if a.resolved_at.is_some() { '-' } else { '+' }, a.key.kind);
+        messages.push(state.alerts.iter().filter(|a| !a.is_delivered).map(name).collect::<Vec<_>>().join(" "));
+        let webhook = AlertSettings::of(&snapshot).webhook(&snapshot).expect("no write without a webhook");
+        let state = after_delivery(&state, &webhook, Ok(()), world.now);
+        world.change_cluster(|cluster| cluster.alerts = state);
+    }
+    messages
+}
+
+// Promise: alert-grouping
+#[test]
+fn outage_is_one_message_and_its_end_another() {
+    let mut world = world(1);
+    let node = world.node_ids().remove(0);
+    world.create_service("web", 2, image("v1"));
+    world.settle();
+    let version = world.snapshot().cluster().unwrap().meta.version;
+    world.node_down(&node);
+    assert_eq!(messages(&mut world, 120), ["+capacity-missing +node-down +service-degraded"]);
+    for _ in 0..3 {
+        world.node_up(&node);
+        assert_eq!(messages(&mut world, 30), NO_MESSAGES);
+        world.node_down(&node);
+        assert_eq!(messages(&mut world, 90), NO_MESSAGES);
+    }
+    world.node_up(&node);
+    assert_eq!(messages(&mut world, 120), ["-capacity-missing -node-down -service-degraded"]);
+    assert!(stored(&world).alerts.is_empty() && world.snapshot().cluster().unwrap().meta.is_current_at(version));
+}
+
+// Promise: alert-quiet
+#[test]
+fn normal_operation_writes_and_sends_nothing() {
+    let mut world = world(3);
+    let nodes = world.node_ids();
+    let web = world.create_service("web", 4, image("stubborn/80s"));
+    world.create_service("large", 1, image("slow/200s"));
+    world.create_service("asleep", 0, image("v1"));
+    world.create_service_with("agent", 0, image("v1"), |spec| spec.mode = Mode::Global);
+    let never = RestartPolicy { condition: Some(RestartCondition::None), ..RestartPolicy::default() };
+    world.create_service("migration", 1, with_policy(image("done"), never));
+    assert_eq!(messages(&mut world, 300), NO_MESSAGES);
+    world.set_image(&web, "v2");
+    assert_eq!(messages(&mut world, 700), NO_MESSAGES);
+    world.set_availability(&nodes[0], Availability::Drain);
+    world.run();
+    world.node_down(&nodes[0]);
+    world.node_down(&nodes[1]);
+    assert_eq!(messages(&mut world, 30), NO_MESSAGES);
+    world.node_up(&nodes[1]);
+    assert_eq!(messages(&mut world, 300), NO_MESSAGES);
+}
+
+#[test]
+fn crash_loop_fires_once_until_it_is_fixed() {
+    let mut world = world(1);
+    let id = world.create_service("web", 1, image("crash/20s"));
+    assert_eq!(messages(&mut world, 900), ["+service-degraded"]);
+    let alert = stored(&world).alerts.remove(0);
+    assert!(alert.is_critical && alert.message.contains("crash-looping and has 0/1 replicas; web.1: "), "{alert:?}");
+    world.set_image(&id, "v2");
+    assert_eq!(messages(&mut world, 900), ["-service-degraded"]);
+}
+
+#[test]
+fn each_automatic_rollback_is_reported() {
+    let mut world = world(1);
+    let update = UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() };
+    let id = world.create_service_with("web", 1, image("v1"), |spec| spec.update = Some(update));
+    world.settle();
+    for _ in 0..2 {
+        world.set_image(&id, "crash");
+        assert_eq!(messages(&mut world, 120), ["+update-failed"]);
+        assert!(stored(&world).alerts[0].message.contains("update rolled back due to failure"));
+    }
+    world.set_image(&id, "v2");
+    assert_eq!(messages(&mut world, 120), ["-update-failed"]);
+}
+
+#[test]
+fn missing_capacity_is_listed_without_a_webhook() {
+    let mut world = world(1);
+    set(&mut world, "secret", "");
+    let large = with_reservation(image("v1"), 1_500_000_000, 1 << 30);
+    world.create_service("web", 4, large.clone());
+    let nowhere = Placement { constraints: vec!["node.labels.typo==1".parse().unwrap()], ..Placement::default() };
+    world.create_service("typo", 1, TaskSpec { placement: Some(nowhere), ..large });
+    assert_eq!(messages(&mut world, 120), NO_MESSAGES);
+    let (alerts, _) = list(&world.snapshot(), &RaftGroup::default(), world.now);
+    let alert = alerts.iter().find(|alert| alert.key.kind == "capacity-missing").unwrap();
+    assert_eq!(alert.message, "no node has capacity for 2 tasks (3 CPUs and 2 GiB of memory in total)");
+    assert_eq!(alert.phase, AlertPhase::Firing);
+}
+
+#[test]
+fn stored_alerts_are_bounded() {
+    let mut world = world(ALERTS_PER_KIND_MAX + 5);
+    world.node_ids().iter().for_each(|node| world.node_down(node));
+    assert_eq!(messages(&mut world, 200).len(), 1);
+    assert_eq!(stored(&world).alerts.len(), ALERTS_PER_KIND_MAX + 1);
+    assert_eq!(stored(&world).alerts[0].message, "5 more of the kind node-down");
+}
+
+#[test]
+fn disks_and_certificates_fire_unless_muted() {
+    let mut world = world(1);
+    let node = world.node_ids().remove(0);
+    world.change_node(&node, |n| n.description.as_mut().unwrap().is_disk_full = true);
+    for (host, failures) in [("once.org", 1), ("often.org", 3), ("muted.org", 3)] {
+        let order = CertificateOrder { failures, error: "refused\n".repeat(100), ..CertificateOrder::default() };
+        world.change_cluster(|cluster| _ = cluster.acme.orders.insert(host.into(), order));
+    }
+    set(&mut world, "mute", "certificate-failing:muted.org");
+    assert_eq!(messages(&mut world, 120), ["+certificate-failing +disk-full"]);
+    let message = stored(&world).alerts.remove(0).message;
+    assert!(message.contains("often.org") && message.len() < 410 && !message.contains('\n'), "{message}");
+}
+
+#[test]
+fn failed_state_backup_fires() {
+    let mut world = world(1);
+    world.change_cluster(|cluster| {
+        let labels = [("swarmlite.policy.backup-repository", "/backups"), ("swarmlite.policy.backup-secret", "key")];
+        cluster.spec.labels.extend(labels.map(|(label, value)| (label.to_owned(), value.to_owned())));
+        cluster.state_backup.last_failure = Some((Timestamp(1), "no space".into()));
+    });
+    assert_eq!(messages(&mut world, 120), ["+backup-failing"]);
+}
+
+#[test]
+fn quorum_is_at_risk_only_after_a_failure() {
+    let world = world(5);
+    let first = |count: usize| world.node_ids().into_iter().take(count).collect();
+    for (voters, reachable, kind) in [(1, 1, ""), (5, 4, ""), (3, 2, "quorum-at-risk"), (3, 1, "quorum-lost")] {
+        let group = RaftGroup { voters: first(voters), reachable: first(reachable) };
+        let found = conditions(&world.snapshot(), &group, Duration::ZERO, world.now);
+        assert_eq!(found.into_iter().map(|condition| condition.key.kind).collect::<String>(), kind);
+    }
+}
+
+#[test]
+fn errors_of_settings_never_quote_the_url() {
+    for label in LABELS {
+        let error = AlertSettings::from_labels(&[(label.into(), "https://a/TOKEN".into())].into()).unwrap_err();
+        assert!(error.contains(label) && !error.contains("TOKEN"), "{error}");
+    }
+    for data in ["", "a/TOKEN", "https:///TOKEN", "https://a/TOKEN\nb"] {
+        assert!(!parse_url("hook", data.as_bytes()).unwrap_err().contains("TOKEN"));
+    }
+    assert_eq!(parse_url("hook", b"https://a/b\r\n").unwrap(), "https://a/b");
+}

@@ -1,0 +1,49 @@
+//! The response of `GET /swarmlite/alerts`.
+
+use crate::GoTime;
+
+bodies! {
+    /// The swarm's alerts, and the state of their delivery.
+    pub struct AlertList {
+        /// The alerts, with the most urgent first.
+        "Alerts" alerts: Vec<AlertSummary>;
+        /// The number of alerts that exceed the list's limit.
+        "Omitted" omitted: u64;
+        /// The webhook, or `null` if the swarm has none.
+        "Webhook" webhook: Option<WebhookStatus>;
+    }
+
+    /// One alert.
+    pub struct AlertSummary {
+        /// The kind of problem, such as `node-down`.
+        "Kind" kind: String;
+        /// The name of the affected object, or empty for the swarm.
+        "Subject" subject: String;
+        /// `critical` or `warning`.
+        "Severity" severity: String;
+        /// `firing`, `pending`, `recovering` or `muted`.
+        "State" state: String;
+        /// The description, as one line of plain text.
+        "Message" message: String;
+        /// When the problem began, or `null` if that is unknown.
+        "Since" since: Option<GoTime>;
+        /// Whether the webhook has accepted a message about the alert's latest change.
+        "Notified" notified: bool;
+    }
+
+    /// The state of the delivery to the webhook.
+    pub struct WebhookStatus {
+        /// The name of the secret that holds the URL.
+        "Secret" secret: String;
+        /// `slack`, `ntfy` or `alertmanager`.
+        "Format" format: String;
+        /// When the webhook last accepted alerts from the leader, or `null`.
+        "LastDeliveredAt" last_delivered_at: Option<GoTime>;
+        /// The number of consecutive failed attempts.
+        "Failures" failures: u32;
+        /// The reason why delivery fails, or empty.
+        "Error" error: String;
+        /// The time of the next attempt, or `null`.
+        "RetryAt" retry_at: Option<GoTime>;
+    }
+}

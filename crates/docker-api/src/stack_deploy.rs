@@ -1,0 +1,30 @@
+//! The bodies of `POST /swarmlite/stacks/{name}/deploy`.
+
+use crate::{DryRunReport, Secret};
+use std::collections::BTreeMap;
+
+bodies! {
+    /// A request to deploy a stack from the text of one Compose file.
+    pub struct StackDeployRequest {
+        /// The YAML text, which may contain credentials.
+        "Compose" compose: Secret;
+        /// The only variables that the text can use.
+        "Env" env: BTreeMap<String, Secret>;
+        /// Whether to remove the stack's services that the text does not define.
+        "Prune" prune: bool;
+        /// Whether to return a plan instead of changing anything.
+        "Plan" plan: bool;
+    }
+
+    /// The outcome of a deployment.
+    pub struct StackDeployResponse {
+        /// The plan, if one was requested and the stack is valid.
+        "Plan" plan: Option<DryRunReport>;
+        /// The standard output of `stack deploy`.
+        "Output" output: String;
+        /// The notes and warnings of `stack deploy`.
+        "Notes" notes: Vec<String>;
+        /// The reason why the deployment failed, or empty if it succeeded.
+        "Error" error: String;
+    }
+}
