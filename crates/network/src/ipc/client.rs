@@ -162,7 +162,8 @@ pub async fn retire(socket: &Path) -> io::Result<bool> {
     };
     frames::write(&mut stream, &FromDaemon::Update(Box::new(DesiredUpdate::between(&empty_state(), &empty_state()))))
         .await?;
-    drop(stream);
+    // Close only the sending side. If the data path failed to write its status, it would discard the unread update.
+    tokio::io::AsyncWriteExt::shutdown(&mut stream).await?;
     let since = Instant::now();
     while socket.exists() && since.elapsed() < RETIRE_TIMEOUT {
         sleep(POLL_INTERVAL).await;
