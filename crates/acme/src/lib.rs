@@ -1,19 +1,27 @@
 //! Obtains TLS certificates for route hosts from a public CA (ACME, RFC 8555).
 //!
-//! **Owns** the exchange with the ACME server and the persistence of its progress. Each step is stored before the next
-//! one starts, so a new leader resumes its predecessor's certificate orders.
+//! **Owns** the exchange with the ACME server and the DNS provider, and the persistence of its progress. Each step is
+//! stored before the next one starts, so a new leader resumes its predecessor's certificate orders.
 //!
-//! **Must never** decide which hosts need a certificate, which `control::certificates` does, or respond to challenges,
-//! which the route nodes do.
+//! **Must never** decide which hosts need a certificate, which `control::certificates` does, or respond to HTTP and TLS
+//! challenges, which the route nodes do.
 
 #![forbid(unsafe_code)]
 
+mod cleanup;
+mod dns;
 mod http_client;
 mod order;
 mod renewal_info;
 mod retry_after;
+pub mod traefik;
 
-use control::certificates::{Certificate, DueWork, due, ordered_from, prune};
+pub use dns::message::DnsResponse;
+pub use retry_after::parse as parse_retry_after;
+
+use cleanup::RecordCleanup;
+use control::acme_settings::AcmeSettings;
+use control::certificates::{Certificate, DueWork, due, ordered_from, prune, retry_failed};
 use control::renewal::RenewalInfo;
 use futures::StreamExt as _;
 use instant_acme::CertificateIdentifier;
@@ -39,14 +47,26 @@ type CertificateCache = BTreeMap<PayloadId, Certificate>;
 /// `store` that accepts proposals only in its term.
 pub async fn run(store: &dyn StoreClient, seams: &Env) {
     let (mut changes, mut cache) = (store.changes(), CertificateCache::new());
+    let (mut cleanup, mut settings) = (RecordCleanup::default(), settings_version(&store.local()));
     loop {
         let began = Instant::now();
         while changes.try_next().is_some() {}
         let now = Timestamp::from_unix(seams.clock.unix_now());
+        // New settings or credentials may fix the orders that failed.
+        let latest = settings_version(&store.local());
+        if latest != settings {
+            let is_done = match retry_failed(&store.local(), now) {
+                Some(change) => store.propose(change).await.is_ok(),
+                None => true,
+            };
+            if is_done {
+                (settings, cleanup) = (latest, RecordCleanup::default());
+            }
+        }
         let state = store.local();
         cache = certificates(&state, cache);
         let existing: Vec<_> = cache.values().cloned().collect();
-        let orders = OrderDriver { store, seams, existing: &existing };
+        let orders = OrderDriver { store, seams, existing: &existing, dns_lock: Default::default() };
         let DueWork { hosts, renewal_queries, next } = due(&state, &existing, now);
         // Prune only when no renewal information query is pending, because its response may show that an order is still
         // needed.
@@ -55,6 +75,8 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
         {
             let _retried_next_pass = store.propose(change).await;
         }
+        // No order is running now, so none can start to use a record that is being removed.
+        let idle_max = cleanup.run(&orders, now).await.unwrap_or(IDLE_INTERVAL_MAX);
         let mut interval = PASS_INTERVAL;
         if hosts.is_empty() && !renewal_queries.is_empty() {
             for response in orders.fetch_renewal_info(renewal_queries).await {
@@ -62,7 +84,7 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
                 known.filter(|known| known.id == response.id).for_each(|known| known.clone_from(&response));
             }
         } else if hosts.is_empty() {
-            let delay = next.map_or(IDLE_INTERVAL_MAX, |next| next.since(now)).min(IDLE_INTERVAL_MAX);
+            let delay = next.map_or(idle_max, |next| next.since(now)).min(idle_max);
             // Wait for a change or the deadline.
             let _either = timeout_at(began + delay, changes.next_non_task_change()).await;
         } else if store.current().await.is_err() || !orders.ensure_account(&hosts).await {
@@ -73,6 +95,14 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
         }
         tokio::time::sleep_until(began + interval).await;
     }
+}
+
+/// Returns a value that changes when the DNS-01 or EAB settings or the data of their secrets change.
+fn settings_version(state: &Snapshot) -> (AcmeSettings, Vec<PayloadId>) {
+    let settings = AcmeSettings::of(state);
+    let secrets = settings.secrets().filter_map(|(name, _)| state.named(Kind::Secret, name)?.dependency());
+    let versions = secrets.map(|secret| secret.payload_id()).collect();
+    (settings, versions)
 }
 
 /// Returns the swarm's certificates, reusing the entries of `cached`.

@@ -1,15 +1,17 @@
 //! The steps of an ACME order, from the account to the stored certificate.
 
+use crate::dns::DnsSolver;
 use crate::http_client::AcmeHttpClient;
 use crate::retry_after::RetryAfter;
+use control::acme_settings::AcmeSettings;
 use control::certificates::{
     Certificate, expiry_of, record_failure, record_postponement, replaced_id, store_certificate, with_order,
 };
 use instant_acme::{
-    Account, AuthorizationHandle, AuthorizationStatus, CertificateIdentifier, ChallengeHandle, ChallengeType,
-    Identifier, NewAccount, NewOrder, Order, OrderState, OrderStatus, Problem, RetryPolicy,
+    Account, AuthorizationHandle, AuthorizationStatus, CertificateIdentifier, ChallengeHandle, ChallengeStatus,
+    ChallengeType, ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderState, OrderStatus, Problem, RetryPolicy,
 };
-use model::{AcmeAccount, AcmePolicy, CertificateOrder, Cluster, Data, OpenOrder, SecretId, Timestamp};
+use model::{AcmeAccount, AcmePolicy, CertificateOrder, ChallengeRecord, Cluster, Data, OpenOrder, SecretId, Timestamp};
 use seams::{Env, RandExt as _};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,6 +26,8 @@ const ERROR_CHARS_MAX: usize = 500;
 const WRITE_RETRIES_MAX: u32 = 10;
 /// The error type for an account that the server no longer knows.
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
+/// The error type of a server that requires external account binding.
+const EAB_REQUIRED: &str = "urn:ietf:params:acme:error:externalAccountRequired";
 /// The error type for a rate limit (RFC 8555, 6.7), and the backoff if it has no `Retry-After`.
 const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
 const RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(3 * 3600);
@@ -37,6 +41,8 @@ pub(crate) struct OrderDriver<'a> {
     pub(crate) seams: &'a Env,
     /// The swarm's existing certificates.
     pub(crate) existing: &'a [Certificate],
+    /// Serializes the changes at the DNS provider.
+    pub(crate) dns_lock: tokio::sync::Mutex<()>,
 }
 
 /// The reason why an attempt produced no certificate.
@@ -48,6 +54,12 @@ pub(crate) enum OrderError {
     /// The server returned an error, but the order is still open.
     #[error("{}", describe_problem(.0))]
     Delayed(Problem),
+    /// The HTTP-01 or TLS-ALPN-01 challenge failed and ended the order, but DNS-01 is available.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The record for a DNS-01 challenge could not be published. The order is abandoned.
+    #[error("{0}")]
+    Dns(String),
     /// The order became invalid without an error.
     #[error("the ACME server ended the order without giving a reason")]
     Invalidated,
@@ -68,7 +80,9 @@ fn describe_problem(problem: &Problem) -> String {
     let detail = of_host.or(problem.detail.as_ref()).or(problem.r#type.as_ref());
     let detail: String =
         detail.into_iter().flat_map(|text| text.chars()).filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
-    format!("the ACME server reports: {}", if detail.is_empty() { "an unspecified error" } else { &detail })
+    let needs_eab = problem.r#type.as_deref() == Some(EAB_REQUIRED);
+    let remedy = if needs_eab { " (set `swarm update --acme-eab-secret`)" } else { "" };
+    format!("the ACME server reports: {}{remedy}", if detail.is_empty() { "an unspecified error" } else { &detail })
 }
 
 impl From<instant_acme::Error> for OrderError {
@@ -124,19 +138,28 @@ impl OrderDriver<'_> {
     /// Orders a certificate for a host, or resumes its open order. A failure is recorded for a later retry.
     pub(crate) async fn drive(&self, host: &str) {
         let retry_after = RetryAfter::default();
-        let failure = match self.order(host, &retry_after).await {
+        let mut result = self.order(host, false, &retry_after).await;
+        let mut context = String::new();
+        // DNS-01 comes second, because the provider may not manage this host's zone, and because a record below the host
+        // hides the host from a wildcard address record (RFC 4592, 2.2.2).
+        if let Err(OrderError::Unreachable(reason)) = &result {
+            context = format!("{reason}; DNS-01 also failed: ");
+            result = self.order(host, true, &retry_after).await;
+        }
+        let failure = match result {
             Ok(()) => return tracing::info!(host, "obtained a new certificate"),
             Err(OrderError::StoreWrite(error)) => {
                 return tracing::debug!(host, %error, "leaving the order to the next leader");
             }
             Err(failure) => failure,
         };
-        self.record_failure(host, &failure, &retry_after).await;
+        self.record_failure(host, &context, &failure, &retry_after).await;
     }
 
-    /// Records a failed attempt and schedules the retry.
-    async fn record_failure(&self, host: &str, failure: &OrderError, retry_after: &RetryAfter) {
-        tracing::warn!(host, "failed to obtain a certificate: {failure}");
+    /// Records a failed attempt and schedules the retry. The message starts with `context`.
+    async fn record_failure(&self, host: &str, context: &str, failure: &OrderError, retry_after: &RetryAfter) {
+        let reason = format!("{context}{failure}");
+        tracing::warn!(host, "failed to obtain a certificate: {reason}");
         let error_type = if let OrderError::Rejected(problem) = failure { problem.r#type.as_deref() } else { None };
         // Let's Encrypt also returns `RATE_LIMITED` when it is overloaded, but then with status 503. The long
         // `RATE_LIMIT_BACKOFF` does not apply in that case.
@@ -144,13 +167,13 @@ impl OrderDriver<'_> {
             (error_type == Some(RATE_LIMITED) && !retry_after.was_unavailable()).then_some(RATE_LIMIT_BACKOFF);
         let delay =
             if matches!(failure, OrderError::Processing) { retry_after.latest() } else { retry_after.when_busy() };
-        let is_closed = matches!(failure, OrderError::Rejected(_) | OrderError::Invalidated);
+        let is_closed = matches!(failure, OrderError::Rejected(_) | OrderError::Invalidated | OrderError::Dns(_));
         let ends_at = expiry_of(host, self.existing);
         let note = self.update_cluster(|cluster, now| {
             let order = cluster.acme.orders.get(host).cloned().unwrap_or_default();
             let order = match delay {
-                Some(delay) => record_postponement(&order, failure.to_string(), delay, ends_at, now),
-                None => record_failure(&order, failure.to_string(), is_closed, backoff, ends_at, now),
+                Some(delay) => record_postponement(&order, reason.clone(), delay, ends_at, now),
+                None => record_failure(&order, reason.clone(), is_closed, backoff, ends_at, now),
             };
             let mut cluster = with_order(cluster, host, Some(order));
             if error_type == Some(NO_ACCOUNT) {
@@ -178,7 +201,7 @@ impl OrderDriver<'_> {
                 tracing::debug!(%error, "leaving the account creation to the next leader")
             }
             Err(failure) => {
-                futures::future::join_all(hosts.iter().map(|host| self.record_failure(host, failure, &retry_after)))
+                futures::future::join_all(hosts.iter().map(|host| self.record_failure(host, "", failure, &retry_after)))
                     .await
                     .clear()
             }
@@ -186,24 +209,31 @@ impl OrderDriver<'_> {
         account.is_ok()
     }
 
-    async fn order(&self, host: &str, retry_after: &RetryAfter) -> Result<(), OrderError> {
+    /// Makes one attempt. If `is_fallback` is set, a new order with a DNS-01 challenge replaces the open one.
+    async fn order(&self, host: &str, is_fallback: bool, retry_after: &RetryAfter) -> Result<(), OrderError> {
         let policy = self.policy()?;
         let account = self.account(&policy, retry_after).await?;
         let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
-        let (mut order, open) = match known.unwrap_or_default().open {
+        let needs_dns = is_fallback || host.starts_with("*.");
+        let (mut order, open) = match known.unwrap_or_default().open.filter(|_| !is_fallback) {
             Some(open) => match account.order(open.url.clone()).await {
                 Err(instant_acme::Error::Api(problem)) if is_transient(&problem) => {
                     return Err(OrderError::Delayed(problem));
                 }
                 order => (order?, open),
             },
-            None => self.begin(&account, &policy.directory, host, retry_after).await?,
+            None => self.begin(&account, &policy.directory, host, needs_dns, retry_after).await?,
         };
+        let has_fallback =
+            !needs_dns && open.dns_record.is_none() && AcmeSettings::of(&self.store.local()).dns.is_some();
         let pem = match self.finish(host, &mut order, &open).await {
             Err(OrderError::Rejected(problem))
                 if retry_after.when_busy().is_some() || can_continue(&order.refresh().await) =>
             {
                 return Err(OrderError::Delayed(problem));
+            }
+            Err(error @ (OrderError::Rejected(_) | OrderError::Invalidated)) if has_fallback => {
+                return Err(OrderError::Unreachable(error.to_string()));
             }
             pem => pem?,
         };
@@ -219,7 +249,11 @@ impl OrderDriver<'_> {
     async fn finish(&self, host: &str, order: &mut Order, open: &OpenOrder) -> Result<String, OrderError> {
         // A previous leader may have advanced the order already.
         if order.state().status == OrderStatus::Pending {
-            self.start_challenges(order, open.answers.keys().any(|key| key.ends_with(ca::ACME_PORT_SUFFIX))).await?;
+            if let Some(record) = &open.dns_record {
+                let solver = self.dns_solver().await?;
+                solver.publish(record, &self.dns_lock).await.map_err(OrderError::Dns)?;
+            }
+            self.start_challenges(order, open).await?;
             order.poll_ready(&POLL_POLICY).await?;
         }
         if order.state().status == OrderStatus::Invalid {
@@ -241,25 +275,35 @@ impl OrderDriver<'_> {
         policy.ok_or_else(|| OrderError::Other("no ACME server is configured any more".into()))
     }
 
+    /// Returns a client for the swarm's DNS provider.
+    pub(crate) async fn dns_solver(&self) -> Result<DnsSolver, OrderError> {
+        let state = self.store.local();
+        let settings = AcmeSettings::of(&state);
+        let none = "a DNS-01 challenge is required, but there is no DNS provider: set `swarm update --acme-dns-provider`";
+        let credentials = settings.dns_credentials(&state).and_then(|found| found.ok_or_else(|| none.to_owned()));
+        let credentials = credentials.map_err(OrderError::Dns)?;
+        Ok(DnsSolver::new(self.seams, credentials, settings.resolvers).await)
+    }
+
     /// Returns the swarm's ACME account, creating it if necessary.
     pub(crate) async fn account(&self, policy: &AcmePolicy, retry_after: &RetryAfter) -> Result<Account, OrderError> {
-        let https = || async {
-            AcmeHttpClient::new(policy, self.seams, retry_after.clone()).await.map(Box::new).map_err(OrderError::Other)
-        };
+        let https = Box::new(AcmeHttpClient::new(policy, self.seams, retry_after.clone()).await);
         let state = self.store.local();
         let known = state.cluster().and_then(|cluster| cluster.acme.account.clone());
         if let Some(known) = known.filter(|known| known.directory == policy.directory) {
             let credentials = serde_json::from_str(&known.credentials);
             let credentials = credentials
                 .map_err(|error| OrderError::Other(format!("the stored ACME account cannot be read: {error}")))?;
-            return Ok(Account::builder_with_http(https().await?).from_credentials(credentials).await?);
+            return Ok(Account::builder_with_http(https).from_credentials(credentials).await?);
         }
         let contact = policy.email.as_ref().map(|email| format!("mailto:{email}"));
         let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
         let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
         let directory = policy.directory.clone();
+        let external = AcmeSettings::of(&state).external_account(&state).map_err(OrderError::Other)?;
+        let external = external.map(|external| ExternalAccountKey::new(external.key_id, &external.key));
         let (account, credentials) =
-            Account::builder_with_http(https().await?).create(&new, directory.clone(), None).await?;
+            Account::builder_with_http(https).create(&new, directory.clone(), external.as_ref()).await?;
         let credentials = serde_json::to_string(&credentials).map_err(|error| OrderError::Other(error.to_string()))?;
         let account_of = AcmeAccount { directory, credentials };
         self.update_cluster(|cluster, _| {
@@ -273,33 +317,57 @@ impl OrderDriver<'_> {
         Ok(account)
     }
 
-    /// Opens an order and stores its challenge responses for the route nodes to serve.
+    /// Opens an order and stores its challenge response, for the route nodes to serve or for the leader to publish.
     async fn begin(
         &self,
         account: &Account,
         directory: &str,
         host: &str,
+        needs_dns: bool,
         retry_after: &RetryAfter,
     ) -> Result<(Order, OpenOrder), OrderError> {
+        let domain = host.trim_start_matches("*.");
+        let mut location = None;
+        if needs_dns {
+            let solver = self.dns_solver().await?;
+            location = Some(solver.locate(domain).await.map_err(OrderError::Dns)?);
+        }
         let mut order = self.new_order(account, directory, host, retry_after).await?;
         // Port 80 may be closed, so alternate between the two challenge types after each failure.
         let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
         let prefer_tls = known.is_some_and(|order| order.failures % 2 == 1);
-        let mut answers = BTreeMap::new();
+        let (mut answers, mut dns_record) = (BTreeMap::new(), None);
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
-            if let Some(challenge) = select_challenge(&mut authorization, prefer_tls) {
+            if let Some((name, zone)) = location.clone() {
+                // The server may reuse an earlier validation.
+                if authorization.status != AuthorizationStatus::Pending {
+                    continue;
+                }
+                let none = || OrderError::Dns("the ACME server offers no DNS-01 challenge".into());
+                let response = authorization.challenge(ChallengeType::Dns01).ok_or_else(none)?.key_authorization();
+                dns_record = Some(ChallengeRecord {
+                    domain: domain.to_owned(),
+                    name,
+                    zone,
+                    key_authorization: response.as_str().to_owned(),
+                    value: response.dns_value(),
+                    created_at: Timestamp::from_unix(self.seams.clock.unix_now()),
+                });
+            } else if let Some(challenge) = select_challenge(&mut authorization, prefer_tls) {
                 let is_tls = challenge.r#type == ChallengeType::TlsAlpn01;
                 let key = if is_tls { format!("{host}{}", ca::ACME_PORT_SUFFIX) } else { challenge.token.clone() };
                 answers.insert(key, challenge.key_authorization().as_str().to_owned());
             }
         }
         let key_pem = ca::generate_web_key().map_err(|error| OrderError::Other(error.to_string()))?;
-        let open = OpenOrder { url: order.url().to_owned(), key_pem, answers };
+        let open = OpenOrder { url: order.url().to_owned(), key_pem, answers, dns_record };
         self.update_cluster(|cluster, _| {
             let known = cluster.acme.orders.get(host).cloned().unwrap_or_default();
-            with_order(cluster, host, Some(CertificateOrder { open: Some(open.clone()), ..known }))
+            let mut cluster = with_order(cluster, host, Some(CertificateOrder { open: Some(open.clone()), ..known }));
+            cluster.acme.dns_records.extend(open.dns_record.clone());
+            cluster
         })
         .await?;
         Ok((order, open))
@@ -329,7 +397,8 @@ impl OrderDriver<'_> {
     }
 
     /// Tells the server that the challenges are ready for validation.
-    async fn start_challenges(&self, order: &mut Order, prefer_tls: bool) -> Result<(), OrderError> {
+    async fn start_challenges(&self, order: &mut Order, open: &OpenOrder) -> Result<(), OrderError> {
+        let prefer_tls = open.answers.keys().any(|key| key.ends_with(ca::ACME_PORT_SUFFIX));
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
@@ -338,7 +407,15 @@ impl OrderDriver<'_> {
             }
             let none =
                 || OrderError::Other("the ACME server offers neither an HTTP-01 nor a TLS-ALPN-01 challenge".into());
-            select_challenge(&mut authorization, prefer_tls).ok_or_else(none)?.set_ready().await?;
+            let challenge = match open.dns_record {
+                Some(_) => authorization.challenge(ChallengeType::Dns01),
+                None => select_challenge(&mut authorization, prefer_tls),
+            };
+            let mut challenge = challenge.ok_or_else(none)?;
+            // A previous leader may have started the validation already.
+            if challenge.status == ChallengeStatus::Pending {
+                challenge.set_ready().await?;
+            }
         }
         Ok(())
     }
@@ -355,7 +432,7 @@ impl OrderDriver<'_> {
         OrderError::Invalidated
     }
 
-    async fn update_cluster(&self, change: impl Fn(&Cluster, Timestamp) -> Cluster) -> Result<(), OrderError> {
+    pub(crate) async fn update_cluster(&self, change: impl Fn(&Cluster, Timestamp) -> Cluster) -> Result<(), OrderError> {
         let updated = |state: &Snapshot, now| {
             let mut tx = Transaction::new(now);
             tx.update(change(state.cluster().ok_or("there is no cluster")?, now));

@@ -56,7 +56,8 @@ impl RetryAfter {
     }
 }
 
-fn parse(headers: &HeaderMap, unix_now: Duration) -> Option<Duration> {
+/// Returns the delay in the `Retry-After` header, which has either seconds or a date.
+pub fn parse(headers: &HeaderMap, unix_now: Duration) -> Option<Duration> {
     let text = |name: HeaderName| Some(headers.get(name)?.to_str().ok()?.trim());
     let date = |text: &str| {
         let seconds = DateTimeParser::new().parse_timestamp(text).ok()?.as_second();

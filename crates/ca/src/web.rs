@@ -55,6 +55,13 @@ pub struct WebCertificate {
 #[error("{0}: provide the certificate, its intermediate certificates and the private key in one PEM file")]
 pub struct InvalidWebCertificate(String);
 
+impl InvalidWebCertificate {
+    /// Returns the reason without the advice on PEM files.
+    pub fn reason(&self) -> &str {
+        &self.0
+    }
+}
+
 /// TLS server configurations for browsers: TLS 1.2 or 1.3, with HTTP/2 or HTTP/1.1.
 pub struct WebServerConfigs {
     /// Follows the client's cipher order, because a phone may lack AES hardware.

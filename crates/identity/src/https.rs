@@ -1,11 +1,13 @@
 //! A minimal HTTPS client: one request per connection, with a buffered response.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Bytes;
 use hyper::{Request, Response, Uri, header};
 use hyper_util::rt::TokioIo;
-use seams::{BoxStream, Net};
+use seams::{BoxStream, Env, Net};
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
@@ -23,6 +25,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The connect timeout for the last address.
 const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The timeout for one response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The locations of the system trust store: Debian, Fedora, SUSE and Alpine.
+const TRUST_STORE_PATHS: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
 /// The message prefix for a failed TLS handshake.
 pub(crate) const NO_TLS: &str = "no TLS connection";
 
@@ -30,6 +42,58 @@ pub(crate) const NO_TLS: &str = "no TLS connection";
 pub(crate) struct Target {
     pub(crate) host: String,
     pub(crate) port: u16,
+}
+
+/// A client for `http://` and `https://` servers outside the swarm. It follows no redirects.
+#[derive(Clone)]
+pub struct WebClient {
+    net: Arc<dyn Net>,
+    /// The TLS configuration, or the reason why this host has none. Plain HTTP works without it.
+    tls: Result<Arc<ClientConfig>, String>,
+}
+
+// === impl WebClient ===
+
+impl WebClient {
+    /// Creates a client that trusts `extra_root_pem` in addition to the system trust store.
+    pub async fn new(env: &Env, extra_root_pem: Option<&str>) -> WebClient {
+        let extra = extra_root_pem.unwrap_or_default().as_bytes();
+        let roots = match system_roots(env).await {
+            Ok(roots) => Ok([extra, b"\n", &roots].concat()),
+            Err(_) if !extra.is_empty() => Ok(extra.to_vec()),
+            Err(reason) => Err(reason),
+        };
+        let tls = roots.and_then(|roots| ca::web_client_config(&roots, env.clock.clone()).map_err(|e| e.to_string()));
+        WebClient { net: env.net.clone(), tls }
+    }
+
+    /// Sends a request and returns the full response. A user and password in the URL are sent as basic authentication.
+    ///
+    /// # Errors
+    /// Returns the reason if there is no response in time. The reason omits the URL, which may be a secret.
+    pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
+        let response = async {
+            if request.uri().scheme_str() != Some("http") {
+                return send(&*self.net, self.tls.clone()?, request).await;
+            }
+            let target = Target::with_default_port(request.uri(), 80)?;
+            let stream = connect_tcp(&*self.net, &target).await?;
+            exchange(stream, to_origin_form(request)?).await
+        };
+        tokio::time::timeout(RESPONSE_TIMEOUT, response).await.unwrap_or_else(|_| Err("the request timed out".into()))
+    }
+}
+
+async fn system_roots(env: &Env) -> Result<Bytes, String> {
+    for path in TRUST_STORE_PATHS {
+        if let Ok(Some(roots)) = env.disk.read(Path::new(path)).await {
+            return Ok(roots);
+        }
+    }
+    Err(format!(
+        "this manager has no trusted CA certificates, because {} does not exist: install the package ca-certificates",
+        TRUST_STORE_PATHS[0]
+    ))
 }
 
 /// Sends a request to an `https://` URL and returns the full response.
@@ -43,13 +107,20 @@ pub async fn send(
 ) -> Result<Response<Bytes>, String> {
     let target = Target::from_uri(request.uri())?;
     let stream = connect(net, &target, tls).await?;
-    exchange(stream, to_origin_form(request)?).await
+    exchange(Box::new(stream), to_origin_form(request)?).await
 }
 
 /// Converts a request to origin form, with `Host` and `Connection: close` headers.
 fn to_origin_form(mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, String> {
     let invalid = |error: &dyn std::fmt::Display| format!("invalid request: {error}");
-    let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+    let authority = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", &authority));
+    if !user.is_empty() {
+        let mut credentials: Vec<u8> = percent_encoding::percent_decode_str(user).collect();
+        credentials.extend((!user.contains(':')).then_some(b':'));
+        let value = format!("Basic {}", BASE64_STANDARD.encode(credentials));
+        request.headers_mut().entry(header::AUTHORIZATION).or_insert(value.parse().map_err(|e| invalid(&e))?);
+    }
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).parse().map_err(|e| invalid(&e))?;
     *request.uri_mut() = path;
     request.headers_mut().insert(header::HOST, host.parse().map_err(|e| invalid(&e))?);
@@ -64,6 +135,11 @@ pub(crate) async fn connect(
 ) -> Result<TlsStream<BoxStream>, String> {
     let name =
         ServerName::try_from(to.host.clone()).map_err(|_| "its host is not a valid name or address".to_owned())?;
+    let stream = connect_tcp(net, to).await?;
+    TlsConnector::from(tls).connect(name, stream).await.map_err(|e| format!("{NO_TLS}: {e}"))
+}
+
+async fn connect_tcp(net: &dyn Net, to: &Target) -> Result<BoxStream, String> {
     let addrs = match to.host.parse::<IpAddr>() {
         Ok(ip) => vec![SocketAddr::from((ip, to.port))],
         Err(_) => net.resolve(&to.host, to.port).await.map_err(|e| format!("its name cannot be resolved: {e}"))?,
@@ -74,21 +150,16 @@ pub(crate) async fn connect(
         let timeout = if addrs.peek().is_some() { CONNECT_TIMEOUT } else { LAST_CONNECT_TIMEOUT };
         let timed_out = |_elapsed| Err(std::io::ErrorKind::TimedOut.into());
         let attempt = tokio::time::timeout(timeout, net.connect(addr)).await;
-        let stream = match attempt.unwrap_or_else(timed_out) {
-            Ok(stream) => stream,
-            Err(e) => {
-                last = format!("it cannot be reached at {addr}: {e}");
-                continue;
-            }
-        };
-        let handshake = TlsConnector::from(tls.clone()).connect(name.clone(), stream).await;
-        return handshake.map_err(|e| format!("{NO_TLS}: {e}"));
+        match attempt.unwrap_or_else(timed_out) {
+            Ok(stream) => return Ok(stream),
+            Err(e) => last = format!("it cannot be reached at {addr}: {e}"),
+        }
     }
     Err(last)
 }
 
 /// Sends a request and reads the full response.
-async fn exchange(stream: TlsStream<BoxStream>, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
+async fn exchange(stream: BoxStream, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
     let read_response = async {
@@ -137,11 +208,15 @@ impl Target {
         if uri.scheme_str() != Some("https") {
             return Err("it is not an https URL".into());
         }
+        Target::with_default_port(uri, 443)
+    }
+
+    fn with_default_port(uri: &Uri, port: u16) -> Result<Target, String> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         if host.is_empty() {
             return Err("it has no host".into());
         }
-        Ok(Target { host, port: uri.port_u16().unwrap_or(443) })
+        Ok(Target { host, port: uri.port_u16().unwrap_or(port) })
     }
 }
 
@@ -167,5 +242,8 @@ mod tests {
             ("/sign?x=y", "ca:1")
         );
         assert_eq!(converted("https://ca").uri(), "/");
+        let request = converted("https://a:b%40@ca/");
+        assert_eq!(request.headers()["host"], "ca");
+        assert_eq!(request.headers()["authorization"], "Basic YTpiQA==");
     }
 }

@@ -24,6 +24,10 @@ pub struct Acme {
     pub account: Option<AcmeAccount>,
     /// Pending orders by host. A host whose certificate does not need renewal has no entry.
     pub orders: BTreeMap<String, CertificateOrder>,
+    /// The records that may exist at the DNS provider. A record is listed before it is created and until it is removed,
+    /// so that any leader can remove it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns_records: Vec<ChallengeRecord>,
 }
 
 /// An ACME account. `Debug` omits its key.
@@ -66,6 +70,26 @@ pub struct OpenOrder {
     pub key_pem: String,
     /// Challenge responses, keyed by token for HTTP-01 and by `HOST:443` for TLS-ALPN-01.
     pub answers: BTreeMap<String, String>,
+    /// The TXT record, if the order uses a DNS-01 challenge.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_record: Option<ChallengeRecord>,
+}
+
+/// The TXT record of a DNS-01 challenge. Its names are lowercase and have no trailing dot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChallengeRecord {
+    /// The domain that the challenge validates, without `*.`.
+    pub domain: String,
+    /// The record's name: `_acme-challenge.DOMAIN`, or the target of a CNAME record with that name.
+    pub name: String,
+    /// The zone that contains the name.
+    pub zone: String,
+    /// The key authorization (RFC 8555, 8.1).
+    pub key_authorization: String,
+    /// The record's text, which is a digest of the key authorization.
+    pub value: String,
+    /// When the order was opened.
+    pub created_at: Timestamp,
 }
 
 // === impl Acme ===

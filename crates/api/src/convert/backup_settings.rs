@@ -15,7 +15,7 @@ type LabelMap = BTreeMap<String, String>;
 /// Checks that every manager supports the backup settings that a new or updated service adds or changes.
 pub(super) fn check_service_settings(state: &Snapshot, name: &ServiceName, labels: &LabelMap) -> Result<(), Failure> {
     let before = state.service_named(name).map(|service| &service.spec.labels);
-    check_managers(state, new_setting(before, labels, &SERVICE_LABELS, OnNodeLoss::LABEL))
+    check_managers(state, "backups", new_setting(before, labels, &SERVICE_LABELS, OnNodeLoss::LABEL))
 }
 
 /// Checks changed backup settings of the swarm: every manager must support them, and the secret must be valid. Makes
@@ -26,7 +26,7 @@ pub(crate) fn check_swarm_settings(
     transaction: &mut Transaction,
 ) -> Result<(), Failure> {
     let (before, labels) = (state.cluster().map(|cluster| &cluster.spec.labels), &cluster.spec.labels);
-    check_managers(state, new_setting(before, labels, &SWARM_LABELS, OnNodeLoss::POLICY_LABEL))?;
+    check_managers(state, "backups", new_setting(before, labels, &SWARM_LABELS, OnNodeLoss::POLICY_LABEL))?;
     let Some(settings) = SwarmBackup::from_labels(labels).map_err(Failure::invalid)? else { return Ok(()) };
     if !SWARM_LABELS.iter().any(|label| is_new(before, labels, label)) {
         return Ok(());
@@ -67,7 +67,7 @@ fn check_state_key(settings: &SwarmBackup, credentials: Credentials) -> Result<(
     Ok(())
 }
 
-fn is_new(before: Option<&LabelMap>, labels: &LabelMap, label: &str) -> bool {
+pub(super) fn is_new(before: Option<&LabelMap>, labels: &LabelMap, label: &str) -> bool {
     labels.get(label).is_some_and(|value| before.and_then(|before| before.get(label)) != Some(value))
 }
 
@@ -85,14 +85,14 @@ fn new_setting(
 }
 
 /// Rejects a new setting while a current or future manager runs a release that would ignore it as the leader.
-fn check_managers(state: &Snapshot, setting: Option<String>) -> Result<(), Failure> {
+pub(super) fn check_managers(state: &Snapshot, feature: &str, setting: Option<String>) -> Result<(), Failure> {
     let Some(setting) = setting else { return Ok(()) };
     let mut managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
     let Some(old) = managers.find(|node| node.description.is_some() && !node.supports_volumes()) else { return Ok(()) };
     Err(Failure::rpc(
         Code::FailedPrecondition,
         format_args!(
-            "cannot set the label {setting}: manager {} runs an older release that does not support backups; upgrade it first",
+            "cannot set the label {setting}: manager {} runs an older release that does not support {feature}; upgrade it first",
             node_with_hostname(state, &old.id, "").hostname
         ),
     ))

@@ -1,19 +1,19 @@
-//! Parses the `KEY=VALUE` format of the backup secret. Errors name only line numbers, because any text may be a
+//! Parses the `KEY=VALUE` format of credential secrets. Errors name only line numbers, because any text may be a
 //! credential.
 
 /// One assignment.
-pub(super) struct Entry<'a> {
+pub(crate) struct Entry<'a> {
     /// The number of the line on which it starts, counted from 1.
-    pub(super) line: usize,
-    pub(super) key: &'a str,
-    pub(super) value: String,
+    pub(crate) line: usize,
+    pub(crate) key: &'a str,
+    pub(crate) value: String,
 }
 
 /// Returns the assignments in order.
 ///
 /// A value in single or double quotes can span lines and can be followed by a comment. An unquoted value extends to the
 /// end of its line, including any `#`. Nothing is unescaped or expanded, so that a password is taken literally.
-pub(super) fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
+pub(crate) fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
     let mut lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
     let mut entries = Vec::new();
     while let Some((line, content)) = lines.next() {

@@ -4,7 +4,7 @@
 //! unknown fields. The API validates them with the same functions that the leader uses to read them.
 
 mod credentials;
-mod env_file;
+pub(crate) mod env_file;
 mod labels;
 mod location;
 
@@ -15,4 +15,4 @@ pub use labels::{
     STATE_SCHEDULE_LABEL, SWARM_LABELS, ServiceBackup, SwarmBackup, TIMEZONE_LABEL,
 };
 
-pub(crate) use labels::{REPOSITORY_REMEDY, SERVICE_PREFIX};
+pub(crate) use labels::{REPOSITORY_REMEDY, SERVICE_PREFIX, parse_duration};

@@ -2,10 +2,15 @@
 
 use super::rejection::{DataQuotaExceeded, InUse, MAX_TOTAL_DATA_BYTES, Rejection, TooManyVersions};
 use crate::backup_settings::SwarmBackup;
+use crate::tls::acme_settings::AcmeSettings;
 use crate::tls::certificate_use::{ParseCertificate, replacements};
 use model::{Data, Dependency, Meta, Payload, STACK_LABEL, Timestamp, limits};
 use std::collections::BTreeMap;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
+
+/// The swarm label that names the secret with the alert webhook. It is defined here because `alerts` depends on this
+/// module.
+pub(crate) const ALERT_SECRET_LABEL: &str = "swarmlite.alert.secret";
 
 /// A request to update a secret or config.
 #[derive(Debug, Clone)]
@@ -77,17 +82,21 @@ pub fn update(
 /// the transaction fails with `Conflict::Referenced`.
 ///
 /// # Errors
-/// Fails if services use it, or if the swarm's backup settings name it.
+/// Fails if services use it, or if the swarm's settings name it.
 pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Transaction, Rejection> {
     let id = ObjectId::from(&old.id);
     let services: Vec<String> = state.services_referencing(&id).map(|s| s.spec.name.to_string()).collect();
     if !services.is_empty() {
         let (kind, name) = kind_and_name(old);
-        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false, is_backup_secret: false }));
+        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false, is_backup_secret: false, swarm_flag: None }));
     }
     let (kind, name) = kind_and_name(old);
-    if kind == Kind::Secret && SwarmBackup::of(state).is_some_and(|settings| settings.secret == name) {
-        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false, is_backup_secret: true }));
+    let is_backup_secret = SwarmBackup::of(state).is_some_and(|settings| settings.secret == name);
+    let acme_flag = AcmeSettings::of(state).secrets().find(|(secret, _)| *secret == name).map(|(_, flag)| flag);
+    let alert_secret = state.cluster().and_then(|cluster| cluster.spec.labels.get(ALERT_SECRET_LABEL));
+    let swarm_flag = acme_flag.or(alert_secret.filter(|secret| secret.trim() == name).map(|_| "--alert-secret"));
+    if kind == Kind::Secret && (is_backup_secret || swarm_flag.is_some()) {
+        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false, is_backup_secret, swarm_flag }));
     }
     let mut tx = Transaction::new(now);
     tx.check(Check::Unreferenced { id: id.clone() });
@@ -111,7 +120,7 @@ pub fn keep_https(
     let new = new.and_then(|data| parse(data.expose()));
     let others = replacements(state, old, new.as_ref(), parse, now).map_err(|services| {
         let (kind, name) = kind_and_name(old);
-        Rejection::InUse(InUse { kind, name, services, is_certificate: true, is_backup_secret: false })
+        Rejection::InUse(InUse { kind, name, services, is_certificate: true, is_backup_secret: false, swarm_flag: None })
     })?;
     for other in others {
         // Two certificates for one host must not be removed concurrently.

@@ -49,9 +49,9 @@ impl<'a> HttpsHosts<'a> {
     pub fn new(state: &'a Snapshot) -> Self {
         let mut hosts: BTreeMap<Host, Vec<_>> = BTreeMap::new();
         for (service, parsed) in routing::parsed_labels(state) {
-            for host in
-                parsed.routes.iter().filter(|route| route.entry_points.https).flat_map(|route| route.rule.hosts())
-            {
+            let https = parsed.routes.iter().filter(|route| route.entry_points.https).map(|route| &route.rule);
+            let tcp = parsed.tcp_routes.iter().filter(|route| route.is_active && !route.is_passthrough);
+            for host in https.chain(tcp.map(|route| &route.rule)).flat_map(|rule| rule.hosts()) {
                 hosts.entry(host.clone()).or_default().push(service);
             }
         }

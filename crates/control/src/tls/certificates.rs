@@ -3,10 +3,11 @@
 use crate::change::Rejection;
 use crate::change::secret::{self, SecretUpdate};
 use crate::http_routes::routing;
+use crate::tls::acme_settings::AcmeSettings;
 use crate::tls::renewal::{RenewalInfo, hash};
 use model::{
-    AcmePolicy, CertificateOrder, Cluster, Data, Dependency, DependencyId, DependencyName, DependencySpec, SecretId,
-    Timestamp,
+    AcmePolicy, CertificateOrder, ChallengeRecord, Cluster, Data, Dependency, DependencyId, DependencyName,
+    DependencySpec, SecretId, Timestamp,
 };
 use routes::Host;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,9 @@ const RETRY_DELAYS: [Duration; 5] = [
 const MIN_URGENT_RETRY_DELAY: Duration = RETRY_DELAYS[1];
 /// The longest `Retry-After` that is honored. The rate limits of Let's Encrypt last up to a week.
 pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
+/// The value of the label [`DependencySpec::CERTIFICATE`] for a certificate that another ACME client obtained. The swarm
+/// renews it with whichever ACME server is configured.
+pub const IMPORTED: &str = "acme-import";
 /// The maximum number of concurrent orders.
 const MAX_CONCURRENT_ORDERS: usize = 8;
 /// Identifies the directories of public CAs, which do not issue certificates for private names (RFC 6761, RFC 6762, RFC
@@ -42,7 +46,7 @@ pub struct Certificate {
     pub names: Vec<String>,
     /// The start and end of its validity period.
     pub validity: (Timestamp, Timestamp),
-    /// The directory URL of the ACME server that issued it, or `None` if a user supplied it.
+    /// The directory URL of the ACME server that issued it, [`IMPORTED`], or `None` if a user supplied it.
     pub ordered_from: Option<String>,
     /// The ACME renewal information (ARI), or `None` if the certificate has no ARI identifier.
     pub renewal: Option<RenewalInfo>,
@@ -52,7 +56,7 @@ pub struct Certificate {
 
 impl Certificate {
     fn covers(&self, host: &str) -> bool {
-        let wildcard = host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default();
+        let wildcard = wildcard_of(host);
         self.names.iter().any(|name| *name == host || *name == wildcard)
     }
 }
@@ -68,26 +72,59 @@ pub struct DueWork {
     pub next: Option<Timestamp>,
 }
 
+/// Returns the wildcard name that covers a host.
+fn wildcard_of(host: &str) -> String {
+    host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default()
+}
+
+/// Returns the order for a host or for the wildcard that covers it, together with the ordered name.
+pub fn order_for<'a>(cluster: &'a Cluster, host: &str) -> Option<(&'a String, &'a CertificateOrder)> {
+    let orders = &cluster.acme.orders;
+    orders.get_key_value(host).or_else(|| orders.get_key_value(&wildcard_of(host)))
+}
+
+/// Returns the challenge records that no open order needs.
+pub fn unused_records(snapshot: &Snapshot) -> Vec<ChallengeRecord> {
+    let Some(acme) = snapshot.cluster().map(|cluster| &cluster.acme) else { return Vec::new() };
+    let used = acme.orders.values().filter_map(|order| order.open.as_ref()?.dns_record.as_ref());
+    let used: BTreeSet<_> = used.map(|record| (&record.name, &record.value)).collect();
+    acme.dns_records.iter().filter(|record| !used.contains(&(&record.name, &record.value))).cloned().collect()
+}
+
+/// Makes all failed orders due, except those that wait for a rate limit. Returns `None` if there are none.
+pub fn retry_failed(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
+    let before = snapshot.cluster()?;
+    let mut cluster = Cluster::clone(before);
+    for order in cluster.acme.orders.values_mut().filter(|order| !order.is_limited) {
+        (order.try_at, order.failures) = (order.try_at.min(now), 0);
+    }
+    (cluster.acme != before.acme).then(|| {
+        let mut tx = Transaction::new(now);
+        tx.update(cluster);
+        tx
+    })
+}
+
 /// Explains in one sentence why a host's certificate has not been issued or renewed yet.
 pub(crate) fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
-    let order = cluster.acme.orders.get(&host.to_string())?;
+    let (host, order) = order_for(cluster, &host.to_string())?;
     match order.error.as_str() {
         "" => Some(format!("a certificate for {host} has been ordered")),
-        _ => Some(crate::tls::certificate_health::describe(&host.to_string(), order, now)),
+        _ => Some(crate::tls::certificate_health::describe(host, order, now)),
     }
 }
 
-/// Returns the ACME directory URL from the label [`DependencySpec::CERTIFICATE`], or `None` for a certificate that a
-/// user supplied.
+/// Returns the ACME directory URL or [`IMPORTED`] from the label [`DependencySpec::CERTIFICATE`], or `None` for a
+/// certificate that a user supplied.
 pub fn ordered_from(spec: &DependencySpec) -> Option<&String> {
-    spec.labels.get(DependencySpec::CERTIFICATE).filter(|value| value.starts_with("https://"))
+    spec.labels.get(DependencySpec::CERTIFICATE).filter(|value| value.starts_with("https://") || *value == IMPORTED)
 }
 
 /// Returns the work that is due now, given the existing certificates.
 pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> DueWork {
     let Some((cluster, policy)) = acme_policy(snapshot) else { return DueWork::default() };
     let (mut hosts, mut renewal_queries, mut later) = (Vec::new(), Vec::new(), Vec::new());
-    let with_route = eligible_hosts(snapshot, policy);
+    let with_route = eligible_hosts(snapshot, policy, existing);
     let account = cluster.acme.account.as_ref().filter(|account| account.directory == policy.directory);
     // Do not query renewal information for an expired or replaced certificate (RFC 9773, section 4.3).
     let counts = |cert: &&Certificate| {
@@ -125,11 +162,11 @@ pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Due
 }
 
 /// Removes the orders for hosts that have no route or already have a certificate. Also removes the expired ACME
-/// certificates of hosts without a route.
+/// certificates of hosts that have no route or a newer certificate.
 pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Option<Transaction> {
     let cluster = snapshot.cluster()?;
     let policy = acme_policy(snapshot).map(|(_, policy)| policy);
-    let hosts = policy.map(|policy| eligible_hosts(snapshot, policy)).unwrap_or_default();
+    let hosts = policy.map(|policy| eligible_hosts(snapshot, policy, existing)).unwrap_or_default();
     let is_needed = |host: &String, order: &CertificateOrder| {
         hosts.contains(host) && (order.open.is_some() || policy.is_some_and(|p| needed_at(host, p, existing) <= now))
     };
@@ -140,7 +177,8 @@ pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> O
         tx.update(cluster);
     }
     let has_ended = |cert: &&Certificate| {
-        cert.ordered_from.is_some() && cert.validity.1 < now && !cert.names.iter().any(|name| hosts.contains(name))
+        let is_served = |name: &String| hosts.contains(name) && expiry_of(name, existing) == Some(cert.validity.1);
+        cert.ordered_from.is_some() && cert.validity.1 < now && !cert.names.iter().any(is_served)
     };
     for cert in existing.iter().filter(has_ended) {
         let secret = snapshot.dependency(&DependencyId::Secret(cert.secret.clone()));
@@ -160,19 +198,46 @@ fn acme_policy(snapshot: &Snapshot) -> Option<(&Cluster, &AcmePolicy)> {
     Some((cluster, policy))
 }
 
-/// Returns the routed hosts that the ACME server can issue certificates for.
-fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy) -> BTreeSet<String> {
+/// Returns the hosts and wildcards that need a certificate and that the ACME server can issue one for.
+fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certificate]) -> BTreeSet<String> {
     let is_eligible = |host: &String| {
         let is_private = !host.contains('.') || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end));
         !is_private || !policy.directory.contains(PUBLIC_CA_MARKER)
     };
     let parsed_labels = routing::parsed_labels(snapshot);
-    let routes = parsed_labels
-        .iter()
-        .flat_map(|(_, parsed)| &parsed.routes)
-        .filter(|route| route.is_open && route.entry_points.https);
-    let hosts = routes.flat_map(|route| route.rule.hosts()).filter(|host| !host.is_wildcard());
-    hosts.map(ToString::to_string).filter(is_eligible).collect()
+    let settings = AcmeSettings::of(snapshot);
+    let mut names: Vec<&Host> = settings.wildcards.iter().collect();
+    for (_, parsed) in &parsed_labels {
+        let https = parsed.routes.iter().filter(|route| route.is_open && route.entry_points.https);
+        let tcp = parsed.tcp_routes.iter().filter(|route| route.is_open && route.is_active && !route.is_passthrough);
+        for (rule, tls) in https.map(|r| (&r.rule, &r.tls)).chain(tcp.map(|r| (&r.rule, &r.tls))) {
+            let hosts = Vec::from_iter(rule.hosts());
+            // If the rule lists its hosts, no request needs a certificate for another one.
+            let is_exact = !hosts.is_empty() && hosts.iter().all(|host| !host.is_wildcard());
+            let domains = tls.domains.iter().flat_map(|domain| domain.sans.iter().chain([&domain.main]));
+            names.extend(domains.filter(|name| !is_exact || name.is_wildcard() && settings.dns.is_some()));
+            names.extend(hosts);
+        }
+    }
+    let names = names.into_iter().map(ToString::to_string).filter(is_eligible);
+    let (mut wildcards, mut hosts): (BTreeSet<_>, BTreeSet<_>) = names.partition(|name| name.starts_with("*."));
+    let renewable = existing.iter().filter(|cert| cert.ordered_from.is_some()).flat_map(|cert| &cert.names);
+    let renewable: BTreeSet<&String> = renewable.collect();
+    if settings.dns.is_some() {
+        // A wildcard certificate is renewed while it serves a host, even if nothing else requests it.
+        wildcards.extend(hosts.iter().map(|host| wildcard_of(host)).filter(|name| renewable.contains(name)));
+        hosts.retain(|host| {
+            let wildcard = wildcard_of(host);
+            let order = snapshot.cluster().and_then(|cluster| cluster.acme.orders.get(&wildcard));
+            // A wildcard that cannot be issued must not let a working certificate expire.
+            !wildcards.contains(&wildcard) || renewable.contains(host) && order.is_some_and(|o| !o.error.is_empty())
+        });
+    } else {
+        // These renewals fail, which warns the user before the certificate expires.
+        wildcards.retain(|name| renewable.contains(name));
+    }
+    hosts.extend(wildcards);
+    hosts
 }
 
 /// Returns the time at which to order a certificate for a host. A user's certificate is replaced when it expires. An
@@ -182,7 +247,7 @@ fn needed_at(host: &str, policy: &AcmePolicy, existing: &[Certificate]) -> Times
     // accepted if the swarm uses a staging server.
     let is_staging = policy.directory.contains("staging");
     let counts = |cert: &&Certificate| {
-        cert.ordered_from.as_ref().is_none_or(|directory| is_staging || *directory == policy.directory)
+        cert.ordered_from.as_ref().is_none_or(|from| is_staging || *from == policy.directory || from == IMPORTED)
     };
     let at = existing.iter().filter(|cert| cert.covers(host)).filter(counts).map(|cert| match cert.ordered_from {
         Some(_) => {
@@ -277,7 +342,7 @@ pub fn store_certificate(
     let is_free = |name: &DependencyName| named(name).is_none_or(|old| ordered_from(&old.spec).is_some());
     // Use a hashed name if `certificate.<host>` is too long or already belongs to a user's secret.
     let short = || format!("certificate.{:016x}", hash(host)).parse().expect("letters and digits");
-    let name = format!("certificate.{host}").parse().ok().filter(is_free).unwrap_or_else(short);
+    let name = format!("certificate.{}", host.replace('*', "_")).parse().ok().filter(is_free).unwrap_or_else(short);
     let result = match named(&name) {
         Some(old) => {
             let update = SecretUpdate { version: old.meta.version, labels, data: Some(pem) };
@@ -414,7 +479,7 @@ mod tests {
     // Promise: certificate-failed
     #[test]
     fn failed_order_is_retried_with_backoff() {
-        let open = Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: BTreeMap::new() });
+        let open = Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: BTreeMap::new(), dns_record: None });
         let mut order = CertificateOrder { open, ..CertificateOrder::default() };
         let mut attempts = vec![at(0)];
         for _ in 0..6 {
@@ -439,7 +504,7 @@ mod tests {
     // Promise: certificate-failed
     #[test]
     fn forced_update_retries_orders_immediately() {
-        let open = Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: BTreeMap::new() });
+        let open = Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: BTreeMap::new(), dns_record: None });
         let order = CertificateOrder { open: open.clone(), failures: 4, ..CertificateOrder::default() };
         let fail = |retry_after| record_failure(&order, "no".into(), false, retry_after, None, at(1));
         let orders = [("a.org", fail(None)), ("limited.org", fail(Some(DAY))), ("other.org", fail(None))];
@@ -486,6 +551,44 @@ mod tests {
         assert!((15..50).contains(&attempts.len()) && longest(at(7), at(8)) == DAY, "{attempts:?}");
         let rate_limited = record_failure(&order, "too many".into(), false, Some(hour * 3), end, at(1));
         assert_eq!(rate_limited.try_at, at(1).plus(hour * 3), "the server's Retry-After is honored");
+    }
+
+    fn with_dns(routes: &[&str], orders: &[(&str, CertificateOrder)]) -> Snapshot {
+        use crate::tls::acme_settings::{DNS_SECRET_LABEL, PROVIDER_LABEL};
+        let (store, mut tx) = (store(DIRECTORY, routes, orders), Transaction::new(at(0)));
+        let mut cluster = Cluster::clone(store.snapshot().cluster().unwrap());
+        cluster.spec.labels.insert(PROVIDER_LABEL.into(), "httpreq".into());
+        cluster.spec.labels.insert(DNS_SECRET_LABEL.into(), "dns".into());
+        tx.update(cluster);
+        store.apply(2, &tx).unwrap();
+        store.snapshot()
+    }
+
+    // Promise: certificate-wildcard
+    #[test]
+    fn wildcard_replaces_orders_for_its_hosts() {
+        let routes = ["*.a.org", "a.org", "new.a.org", "old.a.org", "x.y.a.org"];
+        let old = [certificate("old.a.org", 0, 90, Some(DIRECTORY))];
+        assert_eq!(due(&with_dns(&routes, &[]), &old, at(70)).hosts, ["*.a.org", "a.org", "x.y.a.org"]);
+        let failed = record_failure(&CertificateOrder::default(), "no".into(), true, None, None, at(70));
+        let failing = with_dns(&routes, &[("*.a.org", failed)]);
+        assert_eq!(due(&failing, &old, at(70)).hosts, ["a.org", "old.a.org", "x.y.a.org"]);
+        assert_eq!(order_for(failing.cluster().unwrap(), "new.a.org").unwrap().0, "*.a.org");
+    }
+
+    // Promise: certificate-imported
+    #[test]
+    fn imported_certificate_is_renewed_when_due() {
+        let names = vec!["a.org".into(), "*.a.org".into(), "unused.org".into()];
+        let imported = [Certificate { names, ..certificate("", 0, 90, Some(IMPORTED)) }];
+        for (state, expected) in [
+            (with_dns(&["a.org", "x.a.org"], &[]), ["*.a.org", "a.org"]),
+            (state(DIRECTORY, &["a.org", "x.a.org"], &[]), ["a.org", "x.a.org"]),
+            (state(DIRECTORY, &["*.a.org", "x.a.org"], &[]), ["*.a.org", "x.a.org"]),
+        ] {
+            assert_eq!(due(&state, &imported, at(50)).hosts, [""; 0]);
+            assert_eq!(due(&state, &imported, at(61)).hosts, expected);
+        }
     }
 
     // Promise: certificate-forgotten

@@ -43,27 +43,7 @@ impl AcmeSetup<'_> {
         port: u16,
         validity: Duration,
     ) -> Outcome<[BackgroundProcess; 2]> {
-        log_step("start a local ACME server");
-        let AcmeSetup { namespace, address, host_address, ports } = self;
-        let put = |name: &str, text: &str| std::fs::write(dir.join(name), text).map_err(|error| error.to_string());
-        let settings = serde_json::json!({"pebble": {
-            "listenAddress": format!("{address}:{port}"), "managementListenAddress": format!("{address}:15000"),
-            "certificateValidityPeriod": validity.as_secs(),
-            "certificate": "pebble.pem", "privateKey": "pebble.key", "httpPort": ports[0], "tlsPort": ports[1],
-        }});
-        put("pebble.json", &settings.to_string())?;
-        put("san", &format!("subjectAltName=IP:{address}"))?;
-        for args in [
-            "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=test -keyout ca.key -out ca.pem",
-            "req -newkey rsa:2048 -nodes -subj /CN=pebble -keyout pebble.key -out pebble.csr",
-            "x509 -req -in pebble.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 2 -extfile san -out pebble.pem",
-        ] {
-            let result = Command::new("openssl").args(args.split(' ')).current_dir(dir).output();
-            let result = result.map_err(|error| format!("failed to run openssl: {error}"))?;
-            if !result.status.success() {
-                return Err(format!("openssl {args}: {}", String::from_utf8_lossy(&result.stderr)));
-            }
-        }
+        let AcmeSetup { namespace, host_address, .. } = self;
         let mut dns = command_in(namespace, &programs.join("pebble-challtestsrv"));
         dns.args([
             "-defaultIPv4",
@@ -77,14 +57,50 @@ impl AcmeSetup<'_> {
         ]);
         dns.args(["-http01", "", "-https01", "", "-tlsalpn01", ""]);
         let dns = BackgroundProcess::start("names", dir, &mut dns)?;
+        let settings = serde_json::json!({"certificateValidityPeriod": validity.as_secs()});
+        Ok([dns, self.start_pebble(dir, programs, port, DNS_ADDR, settings).await?])
+    }
+
+    /// Starts only Pebble, with the caller's DNS server and additional settings.
+    pub(super) async fn start_pebble(
+        &self,
+        dir: &Path,
+        programs: &Path,
+        port: u16,
+        dns_server: &str,
+        extra: serde_json::Value,
+    ) -> Outcome<BackgroundProcess> {
+        log_step("start a local ACME server");
+        let AcmeSetup { namespace, address, ports, .. } = self;
+        let put = |name: &str, text: &str| std::fs::write(dir.join(name), text).map_err(|error| error.to_string());
+        let mut settings = serde_json::json!({"pebble": {
+            "listenAddress": format!("{address}:{port}"), "managementListenAddress": format!("{address}:15000"),
+            "certificate": "pebble.pem", "privateKey": "pebble.key", "httpPort": ports[0], "tlsPort": ports[1],
+        }});
+        for (key, value) in extra.as_object().into_iter().flatten() {
+            settings["pebble"][key] = value.clone();
+        }
+        put("pebble.json", &settings.to_string())?;
+        put("san", &format!("subjectAltName=IP:{address}"))?;
+        for args in [
+            "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=test -keyout ca.key -out ca.pem",
+            "req -newkey rsa:2048 -nodes -subj /CN=pebble -keyout pebble.key -out pebble.csr",
+            "x509 -req -in pebble.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 2 -extfile san -out pebble.pem",
+        ] {
+            let result = Command::new("openssl").args(args.split(' ')).current_dir(dir).output();
+            let result = result.map_err(|error| format!("failed to run openssl: {error}"))?;
+            if !result.status.success() {
+                return Err(format!("openssl {args}: {}", String::from_utf8_lossy(&result.stderr)));
+            }
+        }
         let mut pebble = command_in(namespace, &programs.join("pebble"));
-        pebble.args(["-config", "pebble.json", "-strict=false", "-dnsserver", DNS_ADDR]);
+        pebble.args(["-config", "pebble.json", "-strict=false", "-dnsserver", dns_server]);
         pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
         let pebble = BackgroundProcess::start("pebble", dir, &mut pebble)?;
         let root = wait::until("the ACME server responds", TIMEOUT, || async {
             curl(namespace, dir, &["--insecure", &format!("https://{address}:15000/roots/0")])
         });
         put("root.pem", &root.await.map_err(|error| format!("{error}\n{}", pebble.log_tail()))?)?;
-        Ok([dns, pebble])
+        Ok(pebble)
     }
 }

@@ -1,0 +1,61 @@
+//! Removes the DNS records of orders that have ended, including those of earlier leaders.
+
+use crate::order::OrderDriver;
+use control::certificates::unused_records;
+use model::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The longest time for which one pass delays the orders.
+const PASS_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+/// The age after which a record that cannot be removed is left in its zone, where it is harmless.
+const RECORD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The backoff of failed removals.
+#[derive(Default)]
+pub(crate) struct RecordCleanup {
+    /// The time of the next attempt, by the record's value.
+    retry_at: BTreeMap<String, Instant>,
+}
+
+impl RecordCleanup {
+    /// Removes the unused records. Returns the delay until the next attempt if any remain.
+    pub(crate) async fn run(&mut self, orders: &OrderDriver<'_>, now: Timestamp) -> Option<Duration> {
+        let began = Instant::now();
+        self.retry_at.retain(|_, at| *at > began);
+        let mut records = unused_records(&orders.store.local());
+        records.retain(|record| !self.retry_at.contains_key(&record.value));
+        if !records.is_empty() {
+            let solver = orders.dns_solver().await;
+            let mut done = BTreeSet::new();
+            for record in records {
+                let result = match &solver {
+                    Ok(solver) => timeout_at(began + PASS_TIMEOUT, solver.remove(&record))
+                        .await
+                        .unwrap_or_else(|_| Err("the request timed out".into())),
+                    Err(error) => Err(error.to_string()),
+                };
+                if let Err(reason) = &result {
+                    tracing::warn!(record = record.name, "failed to remove a challenge's TXT record: {reason}");
+                }
+                self.retry_at.insert(record.value.clone(), began + RETRY_DELAY);
+                if result.is_ok() || now.since(record.created_at) > RECORD_AGE_MAX {
+                    done.insert((record.name, record.value));
+                }
+            }
+            let write = orders.update_cluster(|cluster, _| {
+                let mut cluster = cluster.clone();
+                cluster.acme.dns_records.retain(|record| !done.contains(&(record.name.clone(), record.value.clone())));
+                cluster
+            });
+            if !done.is_empty() && write.await.is_ok() {
+                for (_, value) in &done {
+                    self.retry_at.remove(value);
+                }
+            }
+        }
+        self.retry_at.values().min().map(|at| at.duration_since(began))
+    }
+}

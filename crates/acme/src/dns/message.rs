@@ -1,0 +1,105 @@
+//! The DNS wire format (RFC 1035, 4.1). `simple-dns` parses responses, but cannot represent updates or signatures.
+
+use simple_dns::rdata::RData;
+use simple_dns::{Packet, TYPE};
+use std::net::IpAddr;
+
+pub(super) const CLASS_IN: u16 = 1;
+pub(super) const NO_ERROR: u8 = 0;
+pub(super) const NAME_ERROR: u8 = 3;
+const HEADER_BYTES: usize = 12;
+
+/// The answer section of a DNS response.
+#[derive(Debug)]
+pub struct DnsResponse(Vec<(String, RecordData)>);
+
+/// The content of a record.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum RecordData {
+    Address(IpAddr),
+    Cname(String),
+    NameServer(String),
+    Soa,
+    Text(String),
+}
+
+impl DnsResponse {
+    /// Parses a response, or returns `None` if it is malformed. Skips other record types and unusual names.
+    pub fn parse(message: &[u8]) -> Option<DnsResponse> {
+        let records = Packet::parse(message).ok()?.answers.into_iter().filter_map(|record| {
+            let data = match record.rdata {
+                RData::A(a) => RecordData::Address(a.address.to_be_bytes().into()),
+                RData::AAAA(a) => RecordData::Address(a.address.to_be_bytes().into()),
+                RData::CNAME(target) => RecordData::Cname(normalize(&target.0.to_string())?),
+                RData::NS(server) => RecordData::NameServer(normalize(&server.0.to_string())?),
+                RData::SOA(_) => RecordData::Soa,
+                RData::TXT(text) => RecordData::Text(String::try_from(text).ok()?),
+                _ => return None,
+            };
+            Some((normalize(&record.name.to_string())?, data))
+        });
+        Some(DnsResponse(records.collect()))
+    }
+
+    /// Lists the names that the CNAME and NS records point to. They need no escaping in URLs, XML or messages.
+    pub fn targets(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|(_, data)| match data {
+            RecordData::Cname(name) | RecordData::NameServer(name) => Some(name.as_str()),
+            _ => None,
+        })
+    }
+
+    pub(super) fn contains(&self, name: &str, data: &RecordData) -> bool {
+        self.0.iter().any(|record| record.0 == name && record.1 == *data)
+    }
+
+    pub(super) fn first_address(&self) -> Option<IpAddr> {
+        self.0.iter().find_map(|(_, data)| if let RecordData::Address(ip) = data { Some(*ip) } else { None })
+    }
+}
+
+/// Returns a name in lowercase without a trailing dot, or `None` if it is invalid.
+fn normalize(name: &str) -> Option<String> {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len()) && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
+    };
+    (name.len() <= 253 && name.split('.').all(is_label)).then(|| name.to_ascii_lowercase())
+}
+
+/// Encodes a name in canonical form: lowercase and uncompressed.
+pub(super) fn encode_name(name: &str) -> Result<Vec<u8>, String> {
+    let name = normalize(name).ok_or_else(|| format!("{name:?} is not a valid DNS name"))?;
+    Ok(name.split('.').chain([""]).flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes())).collect())
+}
+
+/// Encodes 16-bit fields.
+pub(super) fn fields(values: &[u16]) -> Vec<u8> {
+    values.iter().flat_map(|value| value.to_be_bytes()).collect()
+}
+
+/// Prefixes data, which is always far shorter than 64 KiB, with its length.
+pub(super) fn with_length(data: &[u8]) -> Vec<u8> {
+    [&fields(&[data.len() as u16])[..], data].concat()
+}
+
+/// Encodes a query that permits recursion. Authoritative servers ignore that flag.
+pub(super) fn query(id: u16, name: &str, kind: TYPE) -> Result<Vec<u8>, String> {
+    Ok([fields(&[id, 0x0100, 1, 0, 0, 0]), encode_name(name)?, fields(&[kind.into(), CLASS_IN])].concat())
+}
+
+/// Returns true if `message` has the header of a response to `request`.
+pub(super) fn is_response_to(request: &[u8], message: &[u8]) -> bool {
+    message.len() >= HEADER_BYTES && request.starts_with(&message[..2]) && message[2] & 0x80 != 0
+}
+
+pub(super) fn is_truncated(message: &[u8]) -> bool {
+    message.get(2).is_some_and(|flags| flags & 0x02 != 0)
+}
+
+/// Returns the response code and its name.
+pub(super) fn response_code(message: &[u8]) -> (u8, &'static str) {
+    const NAMES: &str = "NOERROR FORMERR SERVFAIL NXDOMAIN NOTIMP REFUSED YXDOMAIN YXRRSET NXRRSET NOTAUTH NOTZONE";
+    let code = message.get(3).map_or(u8::MAX, |flags| flags & 0x0f);
+    (code, NAMES.split(' ').nth(code.into()).unwrap_or("an unknown error"))
+}

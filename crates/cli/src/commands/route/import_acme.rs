@@ -1,0 +1,84 @@
+//! The `swarmlite route import-acme` command, which stores Traefik's certificates as secrets that the swarm renews.
+
+use crate::context::{Context, cannot_read};
+use crate::error::CliError;
+use crate::format::count;
+use acme::traefik::{self, IMPORTED};
+use clap::Args;
+use docker_api::{Data, SecretOrConfig, SecretOrConfigSpec};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use tokio::io::AsyncReadExt as _;
+
+const CERTIFICATE_LABEL: &str = "swarmlite.certificate";
+/// The maximum size of the file, which is enough for several thousand certificates.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Arguments of `route import-acme`.
+#[derive(Args, Debug)]
+pub(crate) struct ImportAcmeArgs {
+    /// Traefik's acme.json, or `-` to read from STDIN
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+/// Imports every usable certificate, and then fails if an entry was invalid.
+pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliError> {
+    let entries = read_file(ctx, &args.file).await.and_then(|file| traefik::read(&file));
+    let entries = entries.map_err(|reason| cannot_read(&args.file, reason))?;
+    let secrets: Vec<SecretOrConfig> = ctx.client.get("/secrets", &[]).await?;
+    let mut existing: BTreeSet<String> = secrets.into_iter().map(|secret| secret.spec.name).collect();
+    let (mut invalid, mut has_wildcard) = (0, false);
+    for entry in entries {
+        let Ok(certificate) = entry.inspect_err(|reason| ctx.note(reason)) else {
+            invalid += 1;
+            continue;
+        };
+        let (name, parsed) = (certificate.secret_name(), certificate.parsed);
+        let (hosts, expiry) = (parsed.names.join(", ").escape_debug().to_string(), ca::format_utc(parsed.validity.1));
+        if parsed.validity.1 <= ctx.now() {
+            ctx.line(format!("{hosts}: skipped, because it expired at {expiry}"))?;
+            continue;
+        }
+        if parsed.is_staging {
+            ctx.line(format!("{hosts}: skipped, because it is from a staging server"))?;
+            continue;
+        }
+        has_wildcard |= hosts.contains('*');
+        if !existing.insert(name.clone()) {
+            ctx.line(format!("{hosts}: already imported"))?;
+            continue;
+        }
+        let labels = [(CERTIFICATE_LABEL.to_owned(), IMPORTED.to_owned())].into();
+        let spec = SecretOrConfigSpec { name, labels, data: Data(certificate.pem), driver: None, templating: None };
+        ctx.client.post("/secrets/create", &[], &spec).await?;
+        ctx.line(format!("{hosts}: imported as {}, expires at {expiry}", spec.name))?;
+    }
+    let swarm: Value = ctx.client.get("/swarm", &[]).await?;
+    let is_off = |label: &str| matches!(swarm["Spec"]["Labels"][label].as_str(), None | Some("" | "off"));
+    if is_off("swarmlite.acme.server") {
+        ctx.note("To renew these certificates, set an ACME server: swarmlite swarm update --acme-server letsencrypt");
+    }
+    if has_wildcard && is_off("swarmlite.acme.dns-provider") {
+        ctx.note("To renew wildcard certificates, set --acme-dns-provider and --acme-dns-secret with `swarm update`");
+    }
+    if invalid > 0 {
+        let invalid = count(invalid, "invalid certificate");
+        return Err(CliError::text(format!("failed to import {invalid}: the affected hosts need new certificates")));
+    }
+    Ok(())
+}
+
+async fn read_file(ctx: &Context, path: &Path) -> Result<Vec<u8>, String> {
+    let mut file = Vec::new();
+    if path == Path::new("-") {
+        tokio::io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut file).await.map_err(|error| error.to_string())?;
+    } else {
+        file = ctx.disk.read(path).await.map_err(|error| error.to_string())?.ok_or("no such file or directory")?.into();
+    }
+    if file.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20));
+    }
+    Ok(file)
+}
