@@ -3,7 +3,8 @@
 
 use crate::common::World;
 use model::*;
-use swarmlite_control::{authenticators, routing};
+use store::{Kind, Transaction};
+use swarmlite_control::{authenticators, route_settings, routing};
 
 const ADDRESS: &str = "traefik.http.middlewares.sso.forwardauth.address";
 
@@ -120,4 +121,77 @@ fn both_services_are_warned_of_an_overriding_router() {
             assert!(warnings.iter().any(is_match), "{expected}: {warnings:?}");
         }
     }
+}
+
+/// Creates the config `dynamic`, and names it in the swarm's settings.
+fn use_config(world: &mut World, text: &str, defaults: &[&str]) -> Result<Dependency, String> {
+    world.commit(|tx| _ = tx.create(testing::config("dynamic")));
+    let config = world.snapshot().named(Kind::Config, "dynamic").unwrap().dependency().unwrap();
+    world.commit(|tx| _ = tx.create(testing::payload(config.payload_id(), text.as_bytes())));
+    let (state, mut tx) = (world.snapshot(), Transaction::new(world.now));
+    let mut cluster = Cluster::clone(state.cluster().unwrap());
+    cluster.spec.policy.routes.traefik.config = Some("dynamic".into());
+    cluster.spec.policy.routes.traefik.middlewares = defaults.iter().map(|name| (*name).to_owned()).collect();
+    route_settings::update_cluster(&state, &mut cluster, &mut tx)?;
+    tx.update(cluster);
+    world.apply(&tx).unwrap();
+    Ok(config)
+}
+
+fn world_with_format(format: u32) -> World {
+    let mut world = world();
+    let mut node = Node::clone(world.snapshot().nodes().next().unwrap());
+    node.description.as_mut().unwrap().reads_format = format;
+    world.commit(|tx| _ = tx.update(node));
+    world
+}
+
+#[test]
+fn services_of_file_middlewares_join_the_ingress_network() {
+    let mut world = world_with_format(3);
+    let gate = deploy(&mut world, "sso_gate", "a", |_| {});
+    let pages = deploy(&mut world, "shop_pages", "a", |spec| {
+        spec.labels.insert("traefik.http.services.pages.loadbalancer.server.port".into(), "80".into());
+    });
+    let file = "[http.middlewares]\nsso.forwardAuth.address = 'http://sso_gate'\noops.errors.service = 'pages@swarm'";
+    use_config(&mut world, file, &["sso@file", "oops@file"]).unwrap();
+    settle(&mut world);
+    assert_eq!([gate, pages].map(|id| world.running(&id)[0].attachments.len()), [2, 2]);
+}
+
+// Promise: route-defaults
+#[test]
+fn unusable_route_settings_are_rejected() {
+    for (format, file, expected) in [
+        (2, "[http.middlewares.m.compress]", "runs an earlier release"),
+        (3, "[http", "cannot use config dynamic"),
+        (3, "[http.middlewares.other.compress]", "`m@file` is not defined"),
+        (3, "http.middlewares.m.forwardAuth.address = 'http://gate'", "auth service gate does not exist"),
+    ] {
+        let error = use_config(&mut world_with_format(format), file, &["m@file"]).unwrap_err();
+        assert!(error.contains(expected), "{file}: {error}");
+    }
+}
+
+#[test]
+fn new_config_data_applies_unless_it_closes_a_route() {
+    let mut world = world_with_format(3);
+    deploy(&mut world, "web", "a", |spec| {
+        spec.labels.insert("traefik.http.routers.site.rule".into(), "Host(`a.org`)".into());
+        spec.labels.insert("traefik.http.routers.site.middlewares".into(), "m@file".into());
+        spec.has_traefik_routes = true;
+    });
+    let config = use_config(&mut world, "[http.middlewares.m.compress]", &[]).unwrap();
+    let (state, mut tx) = (world.snapshot(), Transaction::new(world.now));
+    assert!(route_settings::check_removal(&state, &config, &mut tx).unwrap_err().contains("is in use"));
+    let mut update = |text: &str| {
+        let data = testing::payload(config.payload_id(), text.as_bytes()).data;
+        route_settings::update_config(&state, &config, &data, &mut tx)
+    };
+    assert!(update("[http.middlewares.typo.compress]").unwrap_err().contains("route site of service web"));
+    update("http.middlewares.m.inFlightReq.amount = 7").unwrap();
+    world.apply(&tx).unwrap();
+    let state = world.snapshot();
+    let parsed = routes::read(routing::labeled_services(&state).iter().map(|(_, labels)| labels));
+    assert_eq!(parsed[0].routes[0].middlewares.steps, [routes::MiddlewareStep::InFlightLimit(7)]);
 }

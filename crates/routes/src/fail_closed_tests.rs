@@ -18,7 +18,7 @@ fn table(services: &[Labels]) -> RouteTable {
 }
 
 fn get<'a>(host: &'a str, path: &'a str) -> RouteRequest<'a> {
-    RouteRequest { host, path, method: "GET" }
+    RouteRequest::new(host, path, "GET")
 }
 
 /// The name of the route for a request on port 443.
@@ -38,13 +38,13 @@ fn closed_router_blocks_matching_requests_of_other_services() {
         ("Host(`a.org:80`) && Path(`/z`) || PathPrefix(`/x`)", false),
         ("Host(``) || PathPrefix(`/x`)", false),
         ("PathPrefix(`/x%`)", false),
-        ("Host(`a.org`) && !ClientIP(`10.0.0.0/8`)", true),
+        ("Host(`a.org`) && !ClientIP(`10.0.0.0/88`)", true),
         ("HostRegexp(`^(a|b)\\.org$`)", true),
         ("HostRegexp(`{name:a|b}.org`)", true),
-        ("HostHeader(`a.org`)", true),
+        ("HostHeader(`a.org:80`)", true),
         ("Host(`*`)", true),
         ("Host(\"\\x61.org\")", true),
-        ("Header(`X-A`, `b`)", true),
+        ("Header(`X-A`)", true),
         (&long, true),
     ] {
         let guard = http(&[&format!("routers.guard.rule={rule}"), "routers.guard.priority=99"]);
@@ -60,7 +60,7 @@ fn closed_router_spares_requests_it_cannot_match() {
     let many = vec!["Host(`b.org`)"; 2000].join(" || ");
     for rule in [
         "HostRegexp(`(shop|blog).example.org`)",
-        "Host(`b.org`) && Query(`a`, `b`)",
+        "Host(`b.org`) && Query()",
         "Host(``)",
         "Hots(`b.org`)",
         "PathPrefix(`api`)",
@@ -109,7 +109,7 @@ fn inactive_router_blocks_but_never_serves() {
 #[test]
 fn override_of_a_wildcard_route_is_reported() {
     let site = http(&["routers.site.rule=Host(`*.a.org`)"]);
-    let guard = http(&["routers.guard.rule=Host(`x.a.org`) && ClientIP(`10.0.0.0/8`)"]);
+    let guard = http(&["routers.guard.rule=Host(`x.a.org`) && ClientIP(`10.0.0.0/88`)"]);
     let table = table(&[site, guard]);
     let found: Vec<_> = table.overrides(0).iter().map(|one| (one.route.0, one.by.0, one.is_redirect)).collect();
     assert_eq!(found, [(0, 1, false)]);
@@ -159,10 +159,7 @@ fn advice_for_file_middleware_leads_to_an_open_route() {
         |lines: &[&str]| read(&[http(&[&[SITE], lines].concat())]).remove(0).errors.pop().map(|t| t.to_string());
     let (reference, definition) = ("routers.site.middlewares=zip@file", "middlewares.zip.compress=true");
     let undefined = advice(&[reference]).unwrap();
-    assert!(
-        undefined.contains("`traefik.http.middlewares.zip.*`") && undefined.contains("remove `@file`"),
-        "{undefined}"
-    );
+    assert!(undefined.contains("--route-traefik-config"), "{undefined}");
     let defined = advice(&[reference, definition]).unwrap();
     assert!(defined.contains("labels define `zip`, so remove `@file`"), "{defined}");
     let chained = advice(&["routers.site.middlewares=all", "middlewares.all.chain.middlewares=zip@file"]).unwrap();

@@ -59,6 +59,8 @@ impl ForwardAuth {
             // certificate is never verified.
             "trustforwardheader" | "tls.insecureskipverify" | "preservelocationheader"
                 if parse_bool(value).is_some() => {}
+            // The proxy forwards no request body and has its own limit for the response.
+            "maxbodysize" | "maxresponsebodysize" if value.parse::<i64>().is_ok() => {}
             "forwardbody" | "preserverequestmethod" if parse_bool(value) == Some(false) => {}
             _ => return Err(format!("`{value}` is not supported for this option")),
         }

@@ -1,31 +1,104 @@
 //! Parses the labels of all services together, because a router can use middlewares that another service defines.
 
-use crate::middleware::{MiddlewareScope, Middlewares};
+use crate::key::local_name;
+use crate::middleware::{MiddlewareScope, Middlewares, SharedMiddlewares};
 use crate::native::{NativeRoute, ROUTE_LABEL};
 use crate::parsed::{Labels, ParsedLabels};
-use crate::values::{parse_bool, split_list};
-use crate::{EntryPoints, Limits, MiddlewareChain, Protocol, Route, traefik, traefik1};
-use std::collections::BTreeSet;
+use crate::settings::{ENABLE, MIDDLEWARES_LABEL, RouteSettings, SharedSettings, enable_label, under_prefix, with_prefix};
+use crate::traefik_tcp::{self, TcpMiddlewares};
+use crate::values::{LabelProblem, split_list};
+use crate::{EntryPoints, ErrorBackend, Limits, MiddlewareChain, MiddlewareStep, Protocol, Redirect, Route, RouteTls, traefik, traefik1};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The internal label that holds the container port for routes that specify none.
 pub const PORT_LABEL: &str = "swarmlite.route.port";
-/// The label that enables or disables Traefik for a service.
-const ENABLE: &str = "traefik.enable";
+/// Marks the Traefik services of a swarm service without active routers, which can still provide error pages.
+const BACKEND_PREFIX: &str = "swarmlite.route.backend.";
 /// Marks the Traefik labels of a service whose tasks the proxy cannot reach. Proxies of earlier releases ignore such labels.
 const INACTIVE_PREFIX: &str = "swarmlite.route.inactive.";
 
+/// Everything outside a service's own labels that affects its routes.
+#[derive(Default)]
+struct SwarmContext {
+    settings: SharedSettings,
+    http: SharedMiddlewares,
+    tcp: TcpMiddlewares,
+    /// The default middlewares.
+    defaults: MiddlewareChain,
+    /// The errors in the default middlewares, which close every HTTP route.
+    default_errors: Vec<LabelProblem>,
+}
+
 /// Parses the labels of all services, and returns one result per service in the same order.
 pub fn read<'a>(services: impl IntoIterator<Item = &'a Labels> + Clone) -> Vec<ParsedLabels> {
-    let mut all = Middlewares::default();
-    services.clone().into_iter().filter(|labels| is_traefik_enabled(labels)).for_each(|labels| all.add(labels));
-    services.into_iter().map(|labels| read_service(labels, &all)).collect()
+    let settings = services.clone().into_iter().next().map(SharedSettings::read).unwrap_or_default();
+    let own: Vec<_> = services.into_iter().map(|labels| settings.labels_of(labels)).collect();
+    let services: Vec<&Labels> = own.iter().map(|labels| &**labels).collect();
+    let mut swarm = SwarmContext { settings, ..SwarmContext::default() };
+    swarm.http.file.add(&swarm.settings.file);
+    swarm.tcp.add(&swarm.settings.file, true);
+    for labels in services.iter().filter(|labels| is_traefik_enabled(labels)) {
+        swarm.http.labels.add(labels);
+        swarm.tcp.add(labels, false);
+    }
+    swarm.http.error_backends = error_backends(&services, &swarm.settings.file);
+    if let Some(names) = &swarm.settings.middlewares {
+        // This scope belongs to no service, so that a service cannot replace a default middleware with its own.
+        let scope = MiddlewareScope::new(&Labels::new(), &swarm.http);
+        swarm.default_errors = scope.apply(names, MIDDLEWARES_LABEL, &mut swarm.defaults);
+    }
+    let mut parsed: Vec<ParsedLabels> = services.iter().map(|labels| read_service(labels, &swarm)).collect();
+    if let Some(first) = parsed.first_mut().filter(|_| !swarm.settings.file.is_empty()) {
+        first.default_tls = swarm.settings.tls.default_options().ok();
+    }
+    parsed
+}
+
+impl RouteSettings {
+    /// Returns true if a service's Traefik labels define an HTTP or TCP route.
+    pub fn has_routers(&self, labels: &Labels) -> bool {
+        let mut labels = traefik_labels(labels, true);
+        self.select(&mut labels);
+        read([&labels]).iter().any(|parsed| !parsed.routes.is_empty() || !parsed.tcp_routes.is_empty())
+    }
+}
+
+/// Returns the indexes of the services that provide the pages of an `errors` middleware. The labels are those before
+/// [`RouteSettings::apply`], and `file` is the dynamic configuration.
+pub fn error_page_services(services: &[&Labels], file: &Labels) -> BTreeSet<usize> {
+    error_backends(services, file).values().map(|backend| backend.service).collect()
+}
+
+/// Finds the Traefik services that `errors` middlewares name. The first swarm service that defines one provides it.
+fn error_backends(services: &[&Labels], file: &Labels) -> BTreeMap<String, ErrorBackend> {
+    let enabled = || services.iter().copied().enumerate().filter(|(_, labels)| is_traefik_enabled(labels));
+    let labels = enabled().flat_map(|(_, labels)| labels).chain(file);
+    let names = labels.filter(|(label, _)| has_suffix(label, ".errors.service"));
+    let mut names: BTreeSet<String> = names.filter_map(|(_, name)| local_name(name)).collect();
+    if names.is_empty() {
+        return BTreeMap::new();
+    }
+    let defined = enabled().flat_map(|(at, labels)| {
+        [traefik::backends(labels, at), traefik::backends(&under_prefix(labels, BACKEND_PREFIX), at)].concat()
+    });
+    defined.filter(|(name, _)| names.remove(name)).collect()
+}
+
+fn has_suffix(label: &str, suffix: &str) -> bool {
+    label.as_bytes().rchunks(suffix.len()).next().is_some_and(|end| end.eq_ignore_ascii_case(suffix.as_bytes()))
+}
+
+/// Returns the labels through which `errors` middlewares find a service that has no active routers.
+pub fn backend_labels(labels: &Labels) -> Labels {
+    let own = labels.iter().filter(|(label, _)| label.to_ascii_lowercase().starts_with("traefik.http.services."));
+    own.map(|(label, value)| (format!("{BACKEND_PREFIX}{label}"), value.clone())).collect()
 }
 
 /// Returns a service's Traefik labels. If `all` is false, returns only those that routes of other services may need.
 pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
     let is_needed = |label: &str| {
         let label = label.to_ascii_lowercase();
-        let is_for_others = label == ENABLE || label.starts_with("traefik.http.middlewares.");
+        let is_for_others = label == ENABLE || label.starts_with("traefik.http.middlewares.") || label.starts_with("traefik.tcp.middlewares.");
         is_for_others || all && label.starts_with("traefik.")
     };
     labels.iter().filter(|(label, _)| is_needed(label)).map(|(label, value)| (label.clone(), value.clone())).collect()
@@ -37,35 +110,32 @@ pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
 pub fn inactive_labels(labels: &Labels) -> Labels {
     let all = traefik_labels(labels, true);
     let has_rule = all.keys().any(|label| label.to_ascii_lowercase().ends_with(".rule"));
-    let all = all.into_iter().filter(|_| has_rule && is_traefik_enabled(labels));
-    all.map(|(label, value)| (format!("{INACTIVE_PREFIX}{label}"), value)).collect()
+    if has_rule && is_traefik_enabled(labels) { with_prefix(all, INACTIVE_PREFIX) } else { Labels::new() }
 }
 
 /// Returns the hosts in the addresses of the `forwardauth` middlewares that a service defines.
 pub fn authenticator_hosts(labels: &Labels) -> BTreeSet<String> {
-    const OPTION: &[u8] = b".forwardauth.address";
-    let is_address = |label: &String| {
-        label.as_bytes().rchunks(OPTION.len()).next().is_some_and(|end| end.eq_ignore_ascii_case(OPTION))
-    };
     let mut middlewares = Middlewares::default();
-    if labels.keys().any(is_address) && is_traefik_enabled(labels) {
+    if labels.keys().any(|label| has_suffix(label, ".forwardauth.address")) && is_traefik_enabled(labels) {
         middlewares.add(labels);
     }
     middlewares.authenticator_hosts()
 }
 
-fn read_traefik(labels: &Labels, known: &MiddlewareScope<'_>, parsed: &mut ParsedLabels) {
-    traefik::reject_non_http_routers(labels, parsed);
+fn read_traefik(labels: &Labels, known: &MiddlewareScope<'_>, swarm: &SwarmContext, parsed: &mut ParsedLabels) {
+    traefik_tcp::read(labels, &swarm.tcp, &swarm.settings, parsed);
     // Read the labels of only one Traefik version. Traefik ignores the labels of other versions, so services often
     // still carry obsolete ones.
     if traefik::is_used(labels) {
-        traefik::read(labels, known, parsed);
+        traefik::read(labels, known, &swarm.settings, parsed);
     } else {
-        traefik1::read(labels, parsed);
+        let first = parsed.routes.len();
+        traefik1::read(labels, &swarm.settings, parsed);
+        apply_default_tls(parsed, first, swarm);
     }
 }
 
-fn read_service(labels: &Labels, all: &Middlewares) -> ParsedLabels {
+fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
     let mut parsed = ParsedLabels::default();
     for text in labels.get(ROUTE_LABEL).into_iter().flat_map(|routes| split_list(routes)) {
         match text.parse::<NativeRoute>() {
@@ -73,23 +143,59 @@ fn read_service(labels: &Labels, all: &Middlewares) -> ParsedLabels {
             Err(error) => parsed.add_error(ROUTE_LABEL, error, text),
         }
     }
-    let unmarked =
-        |(label, value): (&String, &String)| Some((label.strip_prefix(INACTIVE_PREFIX)?.to_owned(), value.clone()));
-    let inactive: Labels = labels.iter().filter_map(unmarked).collect();
+    apply_default_tls(&mut parsed, 0, swarm);
+    let inactive = under_prefix(labels, INACTIVE_PREFIX);
     if !inactive.is_empty() {
-        read_traefik(&inactive, &MiddlewareScope::new(labels, all), &mut parsed);
+        read_traefik(&inactive, &MiddlewareScope::new(labels, &swarm.http), swarm, &mut parsed);
         let blocks = |route: &&mut Route| !route.is_native && !route.is_https_redirect();
         parsed.routes.iter_mut().filter(blocks).for_each(|route| route.is_active = false);
+        parsed.tcp_routes.iter_mut().for_each(|route| route.is_active = false);
     } else if is_traefik_enabled(labels) {
-        read_traefik(labels, &MiddlewareScope::new(labels, all), &mut parsed);
+        read_traefik(labels, &MiddlewareScope::new(labels, &swarm.http), swarm, &mut parsed);
     }
     let limits = Limits::read(labels);
     let port = labels.get(PORT_LABEL).and_then(|port| port.parse().ok());
-    for route in &mut parsed.routes {
+    for mut route in std::mem::take(&mut parsed.routes) {
         route.port = route.port.or(port);
         route.middlewares.limits = route.middlewares.limits.intersect(limits);
+        for (label, text) in apply_default_middlewares(&mut route.middlewares, swarm) {
+            route.is_open = false;
+            parsed.add_error(&label, text, &route.name);
+        }
+        parsed.routes.push(route);
     }
+    parsed.tcp_routes.iter_mut().for_each(|route| route.port = route.port.or(port));
     parsed
+}
+
+/// Gives the default TLS options to the routes from index `first` on, whose labels cannot name any options.
+fn apply_default_tls(parsed: &mut ParsedLabels, first: usize, swarm: &SwarmContext) {
+    for mut route in parsed.routes.split_off(first) {
+        match swarm.settings.tls.default_options() {
+            _ if !route.entry_points.https => {}
+            Ok(options) => route.tls.options = options,
+            Err((label, text)) => {
+                route.is_open = false;
+                parsed.add_error(&label, text, &route.name);
+            }
+        }
+        parsed.routes.push(route);
+    }
+}
+
+/// Inserts the default middlewares before a route's own, and returns the errors.
+fn apply_default_middlewares(chain: &mut MiddlewareChain, swarm: &SwarmContext) -> Vec<LabelProblem> {
+    let (defaults, mut errors) = (&swarm.defaults, swarm.default_errors.clone());
+    if defaults.cors().zip(chain.cors()).is_some_and(|(default, own)| default != own) {
+        let text = "a default middleware and the router both have CORS options: remove them from one";
+        errors.push((MIDDLEWARES_LABEL.to_owned(), text.to_owned()));
+    }
+    // A leading redirect stays first, so that a client is not asked for a password before it has TLS.
+    let at = usize::from(matches!(chain.steps.first(), Some(MiddlewareStep::RedirectToHttps(_))));
+    chain.steps.splice(at..at, defaults.steps.iter().cloned());
+    chain.default_checks = defaults.access_checks().count();
+    chain.limits = chain.limits.intersect(defaults.limits);
+    errors
 }
 
 /// Converts a native route. It accepts requests on both ports and redirects HTTP to HTTPS.
@@ -98,6 +204,8 @@ fn native_route(route: &NativeRoute) -> Route {
         name: format!("{}{}", route.host, route.path),
         is_native: true,
         rule: route.rule(),
+        rule_text: format!("{}{}", route.host, route.path),
+        tls: RouteTls::default(),
         is_open: true,
         is_active: true,
         is_noop: false,
@@ -106,12 +214,11 @@ fn native_route(route: &NativeRoute) -> Route {
         traefik_service: None,
         port: route.port,
         protocol: Protocol::Http,
-        middlewares: MiddlewareChain { to_https: Some(crate::Redirect::Permanent), ..MiddlewareChain::default() },
+        middlewares: MiddlewareChain { to_https: Some(Redirect::Permanent), ..MiddlewareChain::default() },
     }
 }
 
 /// Returns true if `traefik.enable` is absent or true. An invalid value counts as false.
 fn is_traefik_enabled(labels: &Labels) -> bool {
-    let enable = labels.iter().find(|(name, _)| name.eq_ignore_ascii_case(ENABLE));
-    enable.is_none_or(|(_, value)| parse_bool(value) == Some(true))
+    enable_label(labels) != Some(false)
 }

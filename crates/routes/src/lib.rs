@@ -6,8 +6,12 @@
 
 #![forbid(unsafe_code)]
 
+mod compress;
 mod cookie;
 mod cors;
+mod document;
+mod dynamic_config;
+mod error_pages;
 #[cfg(test)]
 mod fail_closed_tests;
 mod forward_auth;
@@ -15,6 +19,8 @@ mod host;
 mod key;
 mod labels;
 mod limits;
+#[cfg(test)]
+mod matching_tests;
 mod middleware;
 mod native;
 mod parsed;
@@ -23,29 +29,42 @@ mod pattern;
 mod request;
 mod rewrite;
 mod rule;
+mod settings;
+#[cfg(test)]
+mod settings_tests;
 mod step;
 mod table;
+mod tcp;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod traefik;
 mod traefik1;
+mod traefik_tcp;
 mod values;
 
+pub use compress::{Compression, Encoding};
 pub use cookie::Cookie;
 pub use cors::Cors;
+pub use document::flatten_config;
+pub use dynamic_config::parse_dynamic_config;
+pub use error_pages::{ErrorBackend, ErrorPages};
 pub use forward_auth::{AUTHENTICATOR_PREFIX, AuthService, ForwardAuth, Resolution};
 pub use host::{Host, HostError};
-pub use labels::{PORT_LABEL, authenticator_hosts, inactive_labels, read, traefik_labels};
+pub use labels::{PORT_LABEL, authenticator_hosts, backend_labels, error_page_services, inactive_labels, read, traefik_labels};
 pub use limits::{BODY_LABEL, Limits, Rate, TIMEOUT_LABEL, is_allowed};
 pub use native::{NativeRoute, NativeRouteError, ROUTE_LABEL};
 pub use parsed::{LabelError, Labels, ParsedLabels};
 pub use path::normal_path;
 pub use pattern::Pattern;
-pub use request::RouteRequest;
+pub use request::{RequestHeaders, RouteRequest};
 pub use rewrite::{PathChange, Rewrite};
 pub use rule::{Rule, RuleError};
+pub use settings::{RouteSettings, WAKE_LABEL};
 pub use step::MiddlewareStep;
 pub use table::{Override, RouteConflict, RouteTable};
+pub use tcp::TcpRoute;
+pub use tls::{RouteTls, TlsDomain, TlsOptions};
 
 /// A rule that selects requests, with their destination and middlewares.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +75,8 @@ pub struct Route {
     pub is_native: bool,
     /// The rule that selects requests.
     pub rule: Rule,
+    /// The rule as the label gives it.
+    pub rule_text: String,
     /// False if a label of the route is invalid or unsupported. A closed route rejects all requests.
     pub is_open: bool,
     /// False if the proxy cannot reach the service's tasks. The route still blocks the requests that it matches.
@@ -75,6 +96,8 @@ pub struct Route {
     pub protocol: Protocol,
     /// The middlewares that apply to each request.
     pub middlewares: MiddlewareChain,
+    /// The TLS settings on port 443.
+    pub tls: RouteTls,
 }
 
 /// The proxy ports on which a route accepts requests.
@@ -109,6 +132,10 @@ pub struct MiddlewareChain {
     pub cookie: Option<Cookie>,
     /// Limits for each request.
     pub limits: Limits,
+    /// Whether the task receives its own address as `Host` (`passhostheader=false`).
+    pub replaces_host: bool,
+    /// The number of access checks in `steps` that come from the swarm's default middlewares.
+    pub default_checks: usize,
 }
 
 /// Whether a browser may cache a redirect.
@@ -138,6 +165,13 @@ impl MiddlewareChain {
             .filter_map(|step| if let MiddlewareStep::ForwardAuth(auth) = step { Some(&auth.service) } else { None })
     }
 
+    /// The services that provide error pages.
+    pub fn error_backends(&self) -> impl Iterator<Item = &ErrorBackend> {
+        self.steps
+            .iter()
+            .filter_map(|step| if let MiddlewareStep::ErrorPages(pages) = step { Some(&pages.backend) } else { None })
+    }
+
     /// Returns true if a middleware redirects every client without TLS.
     pub fn requires_https(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, MiddlewareStep::RedirectToHttps(_)))
@@ -158,15 +192,19 @@ impl Route {
     pub fn is_stricter_than(&self, other: &Route) -> bool {
         let is_missing = |check: &MiddlewareStep| !other.middlewares.steps.contains(check);
         let admits_some = !other.is_blocked() && !other.is_noop;
-        admits_some && (self.is_blocked() || self.is_noop || self.middlewares.access_checks().any(is_missing))
+        let checks_more = self.middlewares.access_checks().any(is_missing) || !self.tls.options.is_met_by(&other.tls.options);
+        admits_some && (self.is_blocked() || self.is_noop || checks_more)
     }
 
     /// Ranks how much the labels restrict access; 0 is no restriction.
     pub(crate) fn strictness(&self) -> u8 {
         match self {
-            Route { is_open: false, .. } => 3,
-            Route { is_noop: true, .. } if !self.middlewares.requires_https() => 2,
-            _ => u8::from(self.middlewares.access_checks().next().is_some()),
+            Route { is_open: false, .. } => 4,
+            Route { is_noop: true, .. } if !self.middlewares.requires_https() => 3,
+            _ => {
+                let has_own_check = self.middlewares.access_checks().count() > self.middlewares.default_checks;
+                u8::from(has_own_check) + u8::from(!self.tls.options.client_cas.is_empty())
+            }
         }
     }
 
@@ -183,12 +221,12 @@ impl Route {
         !self.is_open && (self.rule.unsupported_matcher().is_some() || !self.rule.names_hosts())
     }
 
-    /// Checks that the rule is supported and names its hosts. Only a redirect to HTTPS may apply to all hosts.
-    pub(crate) fn check_rule(&self, example: &str) -> Result<(), String> {
+    /// Checks that the rule is supported and names its hosts. By default, only a redirect to HTTPS may name none.
+    pub(crate) fn check_rule(&self, example: &str, allows_any_host: bool) -> Result<(), String> {
         match self.rule.unsupported_matcher() {
             Some(condition) => Err(format!("`{condition}` is not supported")),
-            None if self.rule.names_hosts() || self.is_https_redirect() => Ok(()),
-            None => Err(format!("the rule would match requests for all hosts: add {example}")),
+            None if allows_any_host || self.rule.names_hosts() || self.is_https_redirect() => Ok(()),
+            None => Err(format!("the rule would match requests for all hosts: add {example}, or run `swarm update --route-any-host on`")),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ impl Limits {
     }
 
     /// Decodes the labels that [`Limits::labels`] produces.
-    pub(crate) fn read(labels: &crate::Labels) -> Limits {
+    pub(crate) fn read(labels: &BTreeMap<String, String>) -> Limits {
         let number = |label: &str, unit: &str| labels.get(label)?.strip_suffix(unit)?.parse().ok();
         Limits { body_bytes: number(BODY_LABEL, ""), timeout: number(TIMEOUT_LABEL, "ms").map(Duration::from_millis) }
     }

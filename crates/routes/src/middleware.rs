@@ -5,7 +5,7 @@ use crate::limits::parse_networks;
 use crate::parsed::Labels;
 use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list};
 use crate::{
-    Cors, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange, Rate, Redirect, Rewrite, normal_path,
+    Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange, Rate, Redirect, Rewrite, normal_path,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -14,20 +14,23 @@ use std::time::Duration;
 /// The maximum nesting depth of chains.
 const MAX_CHAIN_DEPTH: usize = 8;
 /// The maximum number of middlewares per router, including those in chains.
-const MAX_PER_ROUTER: usize = 100;
+pub(crate) const MAX_PER_ROUTER: usize = 100;
 /// The maximum bcrypt cost. Each increment doubles the time, and 14 takes about a second.
 const MAX_BCRYPT_COST: u32 = 14;
 
 /// The middleware kinds that are fully or partly supported.
-const SUPPORTED_KINDS: [&str; 17] = [
+const SUPPORTED_KINDS: [&str; 21] = [
     "addprefix",
     "basicauth",
     "buffering",
     "chain",
+    "circuitbreaker",
     "compress",
     "contenttype",
+    "errors",
     "forwardauth",
     "headers",
+    "inflightreq",
     "ipallowlist",
     "ipwhitelist",
     "ratelimit",
@@ -37,16 +40,28 @@ const SUPPORTED_KINDS: [&str; 17] = [
     "replacepathregex",
     "retry",
     "stripprefix",
+    "stripprefixregex",
 ];
 
 /// Middleware definitions by name.
 #[derive(Default)]
 pub(crate) struct Middlewares(BTreeMap<String, Middleware>);
 
+/// The definitions that the routers of all services can use.
+#[derive(Default)]
+pub(crate) struct SharedMiddlewares {
+    /// The middlewares in the labels of all services.
+    pub(crate) labels: Middlewares,
+    /// The middlewares of the dynamic configuration, whose names end in `@file`.
+    pub(crate) file: Middlewares,
+    /// The Traefik services that `errors` middlewares name.
+    pub(crate) error_backends: BTreeMap<String, ErrorBackend>,
+}
+
 /// The middlewares that a service's routes can reference. The service's own definitions take precedence.
 pub(crate) struct MiddlewareScope<'a> {
     own: Middlewares,
-    all: &'a Middlewares,
+    all: &'a SharedMiddlewares,
 }
 
 #[derive(Default, Clone, PartialEq)]
@@ -57,6 +72,10 @@ pub(crate) struct Middleware {
     step: Option<MiddlewareStep>,
     to_https: Option<Redirect>,
     auth: Option<ForwardAuth>,
+    compression: Option<Compression>,
+    error_pages: Option<ErrorPages>,
+    /// The `basicauth.headerfield` option.
+    user_header: Option<String>,
     cors: Cors,
     request_headers: BTreeMap<String, String>,
     response_headers: BTreeMap<String, String>,
@@ -104,7 +123,7 @@ impl Middlewares {
 // === impl MiddlewareScope ===
 
 impl<'a> MiddlewareScope<'a> {
-    pub(crate) fn new(labels: &Labels, all: &'a Middlewares) -> MiddlewareScope<'a> {
+    pub(crate) fn new(labels: &Labels, all: &'a SharedMiddlewares) -> MiddlewareScope<'a> {
         let mut own = Middlewares::default();
         own.add(labels);
         MiddlewareScope { own, all }
@@ -122,7 +141,27 @@ impl<'a> MiddlewareScope<'a> {
     }
 
     fn get(&self, name: &str) -> Option<&Middleware> {
-        local_name(name).and_then(|name| self.own.0.get(&name).or(self.all.0.get(&name)))
+        match local_name(name) {
+            Some(name) => self.own.0.get(&name).or(self.all.labels.0.get(&name)),
+            None => self.all.file.0.get(&name.to_ascii_lowercase()),
+        }
+    }
+
+    /// Returns true if an `errors` middleware names this Traefik service.
+    pub(crate) fn serves_error_pages(&self, service: &str) -> bool {
+        self.all.error_backends.contains_key(service)
+    }
+
+    fn resolve_error_pages(&self, name: &str, pages: &ErrorPages) -> Result<MiddlewareStep, String> {
+        let backend = local_name(&pages.service).and_then(|service| self.all.error_backends.get(&service));
+        let mut pages = pages.clone();
+        pages.backend = *backend.ok_or_else(|| {
+            format!(
+                "middleware `{name}` names the unknown service `{}`: set `errors.service` to NAME@swarm, and give a service the label `traefik.http.services.NAME.loadbalancer.server.port`",
+                pages.service
+            )
+        })?;
+        Ok(MiddlewareStep::ErrorPages(pages))
     }
 
     /// Explains how to fix a reference to a middleware that no label defines.
@@ -130,11 +169,13 @@ impl<'a> MiddlewareScope<'a> {
         let (short, provider) = name.split_once('@').unwrap_or((name, ""));
         let define = format!("define it with labels `traefik.http.middlewares.{short}.*` on any service");
         let advice = match (local_name(name), self.get(short)) {
+            (Some(_), _) if self.get(&format!("{short}@file")).is_some() => format!("use `{short}@file`"),
             (Some(_), _) => define,
             (None, Some(_)) => format!("labels define `{short}`, so remove `@{provider}` from the name"),
-            (None, None) => format!(
-                "the swarm does not read Traefik's own configuration, so {define}, and remove `@{provider}` from the name"
-            ),
+            (None, None) if provider == "file" => {
+                "define it in the config of `swarm update --route-traefik-config`".to_owned()
+            }
+            (None, None) => format!("{define}, and remove `@{provider}` from the name"),
         };
         format!("middleware `{name}` is not defined: {advice}")
     }
@@ -160,7 +201,7 @@ impl<'a> MiddlewareScope<'a> {
             let Some(depth) = depth.checked_sub(1) else {
                 return fail(format!("chain `{name}` is recursive or nested too deeply"));
             };
-            let label = format!("traefik.http.middlewares.{}.chain.middlewares", local_name(name).unwrap_or_default());
+            let label = format!("traefik.http.middlewares.{}.chain.middlewares", local_name(name).as_deref().unwrap_or(name));
             return middleware.chain.iter().try_for_each(|name| self.apply_within(name, &label, to, depth, remaining));
         }
         if middleware.kind == "basicauth" && middleware.step.is_none() {
@@ -173,6 +214,9 @@ impl<'a> MiddlewareScope<'a> {
             return fail(format!("a router can have only one `{}` middleware with CORS options", middleware.kind));
         }
         to.steps.extend(middleware.steps().map_err(|text| vec![(label.to_owned(), text)])?);
+        if let Some(pages) = &middleware.error_pages {
+            to.steps.push(self.resolve_error_pages(name, pages).map_err(|text| vec![(label.to_owned(), text)])?);
+        }
         to.limits = to.limits.intersect(middleware.limits);
         Ok(())
     }
@@ -184,6 +228,8 @@ impl Middleware {
     /// Builds the middleware's steps from all of its options.
     pub(crate) fn steps(&self) -> Result<Vec<MiddlewareStep>, String> {
         let mut steps: Vec<MiddlewareStep> = self.step.iter().cloned().collect();
+        steps.extend(self.user_header.clone().map(MiddlewareStep::UserHeader));
+        steps.extend(self.compression.clone().map(MiddlewareStep::Compress));
         steps.extend(self.to_https.map(MiddlewareStep::RedirectToHttps));
         steps.extend(self.auth.clone().map(MiddlewareStep::ForwardAuth));
         match &self.rewrite {
@@ -266,6 +312,10 @@ impl Middleware {
             ("retry", _) | ("contenttype", _) => {}
             ("basicauth", "users") => self.step = Some(MiddlewareStep::BasicAuth(parse_users(value)?)),
             ("basicauth", "realm") => {}
+            ("basicauth", "headerfield") if is_forwardable_header(value) => self.user_header = Some(value.to_owned()),
+            ("basicauth", "usersfile") => {
+                return Err("the proxy reads no files: list the file's lines in `basicauth.users`".to_owned());
+            }
             ("basicauth", "removeheader") if parse_bool(value) == Some(true) => {
                 self.request_headers.insert("Authorization".to_owned(), String::new());
             }
@@ -275,6 +325,11 @@ impl Middleware {
                     Some(MiddlewareStep::Path(PathChange::Strip(split_list(value).map(str::to_owned).collect())));
             }
             ("stripprefix", "forceslash") => {}
+            ("stripprefixregex", "regex") => {
+                let any: Vec<String> = split_list(value).map(|regex| format!("(?:{regex})")).collect();
+                let prefix = Rewrite::new(&format!("^(?:{})/?", any.join("|")), "/")?;
+                self.step = Some(MiddlewareStep::Path(PathChange::Replace(prefix)));
+            }
             ("addprefix", "prefix") => self.step = Some(MiddlewareStep::Path(PathChange::Add(absolute_path(value)?))),
             ("replacepath", "path") => {
                 let all = Rewrite::new("^.*$", &absolute_path(value)?.replace('$', "$$"))?;
@@ -282,8 +337,18 @@ impl Middleware {
             }
             ("chain", "middlewares") => self.chain = split_list(value).map(str::to_owned).collect(),
             ("forwardauth", _) => self.auth.get_or_insert_default().set(option, value)?,
-            // Ignoring compression changes only the size of the response.
-            ("compress", _) => {}
+            ("compress", "") if parse_bool(value) == Some(false) => {}
+            ("compress", _) => self.compression.get_or_insert_default().set(option, value),
+            ("errors", _) => self.error_pages.get_or_insert_default().set(option, value)?,
+            ("inflightreq", "amount") => self.step = Some(MiddlewareStep::InFlightLimit(parse_number(value)?)),
+            ("inflightreq", "sourcecriterion.requesthost") if parse_bool(value) == Some(true) => {}
+            // Health checks decide which tasks receive requests.
+            ("circuitbreaker", _) => {}
+            // The swarm's trusted proxies determine the client's address.
+            ("ratelimit", "sourcecriterion.ipstrategy.depth" | "sourcecriterion.ipstrategy.excludedips") => {}
+            ("ipallowlist" | "ipwhitelist", "ipstrategy.depth" | "ipstrategy.excludedips") => {
+                return Err("remove this label, and name the proxies with `swarm update --route-trusted-proxies`".to_owned());
+            }
             // `ipwhitelist` is the name in Traefik 2.
             ("ipallowlist" | "ipwhitelist", "sourcerange") => {
                 self.step = Some(MiddlewareStep::AllowList(parse_networks(value)?))
@@ -300,7 +365,7 @@ impl Middleware {
                 self.limits = Limits { body_bytes: bytes, timeout: None };
             }
             // These options only tune Traefik's buffers.
-            ("buffering", "memrequestbodybytes" | "memresponsebodybytes") => {}
+            ("buffering", "memrequestbodybytes" | "memresponsebodybytes" | "retryexpression") => {}
             _ => return Err(unsupported_value(value)),
         }
         Ok(())

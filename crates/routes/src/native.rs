@@ -157,7 +157,7 @@ mod tests {
     fn path_matches_whole_segments() {
         let rule = "a.org/api".parse::<NativeRoute>().unwrap().rule();
         for (path, expected) in [("/api", true), ("/api/", true), ("/api/x", true), ("/apis", false), ("/", false)] {
-            assert_eq!(rule.matches(&RouteRequest { host: "a.org", path, method: "GET" }), expected, "{path}");
+            assert_eq!(rule.matches(&RouteRequest::new("a.org", path, "GET")), expected, "{path}");
         }
     }
 }

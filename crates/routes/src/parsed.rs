@@ -1,6 +1,6 @@
 //! The result of parsing a service's labels: routes and errors.
 
-use crate::Route;
+use crate::{Route, TcpRoute, TlsOptions};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -12,6 +12,10 @@ pub type Labels = BTreeMap<String, String>;
 pub struct ParsedLabels {
     /// The routes, including closed ones.
     pub routes: Vec<Route>,
+    /// The TCP routes, including closed ones.
+    pub tcp_routes: Vec<TcpRoute>,
+    /// The swarm's TLS options for hosts without a route. Only the first service has them.
+    pub default_tls: Option<TlsOptions>,
     /// The invalid or unsupported labels.
     pub errors: Vec<LabelError>,
 }

@@ -39,6 +39,23 @@ fn normalize_encoding(path: &str) -> Option<String> {
     Some(encoded)
 }
 
+/// Decodes percent-escapes, except those of the bytes in `kept`. Returns `None` if an escape is invalid.
+pub(crate) fn percent_decode(text: &str, kept: &[u8]) -> Option<Vec<u8>> {
+    let (mut decoded, mut bytes) = (Vec::with_capacity(text.len()), text.bytes());
+    while let Some(byte) = bytes.next() {
+        if byte != b'%' {
+            decoded.push(byte);
+            continue;
+        }
+        let (high, low) = (bytes.next()?, bytes.next()?);
+        match hex_digit(high)? << 4 | hex_digit(low)? {
+            byte if kept.contains(&byte) => decoded.extend([b'%', high, low]),
+            byte => decoded.push(byte),
+        }
+    }
+    Some(decoded)
+}
+
 fn hex_digit(character: u8) -> Option<u8> {
     char::from(character).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
 }

@@ -2,24 +2,19 @@
 //! PathPrefix(`/y/`))``.
 
 use crate::host::{Host, HostError};
+use crate::limits::{is_allowed, parse_networks};
 use crate::path::normal_path;
 use crate::pattern::Pattern;
 use crate::request::RouteRequest;
+use ipnet::IpNet;
 
 /// The maximum length of a rule.
 const MAX_RULE_BYTES: usize = 16 << 10;
 /// The maximum nesting depth of parentheses and negations.
 const MAX_DEPTH: usize = 32;
 
-/// Traefik matchers that are not supported. The last ones are from Traefik 1.
-const UNSUPPORTED_MATCHERS: [&str; 13] = [
-    "Header",
-    "Headers",
-    "HeaderRegexp",
-    "HeadersRegexp",
-    "Query",
-    "QueryRegexp",
-    "ClientIP",
+/// The matchers of Traefik 1 that are not supported.
+const UNSUPPORTED_MATCHERS: [&str; 6] = [
     "AddPrefix",
     "ReplacePath",
     "ReplacePathRegex",
@@ -43,7 +38,9 @@ pub enum Rule {
     PathPrefix(String),
     /// Matches this method.
     Method(String),
-    /// Requests whose host or path matches a regular expression.
+    /// Matches clients in these networks.
+    ClientIp(Vec<IpNet>),
+    /// Matches a regular expression against the host, the path, a header or a query parameter.
     Pattern(Pattern),
     /// A Traefik matcher that is not supported, so its result is unknown.
     Unsupported(String),
@@ -67,8 +64,11 @@ pub enum RuleError {
         rest: String,
     },
     /// The matcher is unknown.
-    #[error("unknown matcher `{0}`: `Host`, `Path`, `PathPrefix` and `Method` are supported")]
+    #[error("unknown matcher `{0}`: use `Host`, `Path`, `PathPrefix`, `Method`, `Header`, `Query` or `ClientIP`")]
     Unknown(String),
+    /// The matcher is not supported in the rule of a TCP router.
+    #[error("matcher `{0}` is not supported in a TCP router: use `HostSNI`, `HostSNIRegexp` or `ClientIP`")]
+    NotForTcp(String),
     /// A matcher has no value.
     #[error("`{0}` takes one value, such as {0}(`{1}`)")]
     Values(&'static str, &'static str),
@@ -91,8 +91,8 @@ impl Rule {
         self.evaluate(request).unwrap_or(true)
     }
 
-    /// Returns `None` if the result depends on an unsupported matcher.
-    fn evaluate(&self, request: &RouteRequest<'_>) -> Option<bool> {
+    /// Returns `None` if the result depends on an unsupported matcher, an unknown client or an ambiguous path.
+    pub(crate) fn evaluate(&self, request: &RouteRequest<'_>) -> Option<bool> {
         // Evaluates rules until one returns `decisive`, which is false for `All` and true for `Any`.
         let short_circuit = |rules: &[Rule], decisive: bool| {
             let mut all = Some(!decisive);
@@ -110,6 +110,7 @@ impl Rule {
             Rule::Path(path) => Some(request.path == path),
             Rule::PathPrefix(start) => Some(request.path.starts_with(start.as_str())),
             Rule::Method(method) => Some(request.method == method),
+            Rule::ClientIp(networks) => request.client.map(|client| is_allowed(networks, client)),
             Rule::Pattern(pattern) => pattern.matches(request),
             Rule::Unsupported(_) => None,
             Rule::Not(rule) => rule.evaluate(request).map(|result| !result),
@@ -124,7 +125,7 @@ impl Rule {
             Rule::Unsupported(condition) => Some(condition),
             Rule::Not(rule) => rule.unsupported_matcher(),
             Rule::All(rules) | Rule::Any(rules) => rules.iter().find_map(Rule::unsupported_matcher),
-            Rule::Host(_) | Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Pattern(_) => None,
+            Rule::Host(_) | Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::ClientIp(_) | Rule::Pattern(_) => None,
         }
     }
 
@@ -135,7 +136,7 @@ impl Rule {
             Rule::All(rules) | Rule::Any(rules) => rules.iter().flat_map(Rule::hosts).collect(),
             // Negated hosts are not served.
             Rule::Not(_) => Vec::new(),
-            Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Pattern(_) | Rule::Unsupported(_) => {
+            Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::ClientIp(_) | Rule::Pattern(_) | Rule::Unsupported(_) => {
                 Vec::new()
             }
         }
@@ -152,7 +153,7 @@ impl Rule {
             | Rule::Path(_)
             | Rule::PathPrefix(_)
             | Rule::Method(_)
-            | Rule::Pattern(_)
+            | Rule::ClientIp(_) | Rule::Pattern(_)
             | Rule::Unsupported(_) => false,
         }
     }
@@ -164,20 +165,31 @@ impl Rule {
             Rule::Method(method) => methods.push(method),
             Rule::Not(rule) => rule.samples(paths, methods),
             Rule::All(rules) | Rule::Any(rules) => rules.iter().for_each(|rule| rule.samples(paths, methods)),
-            Rule::Host(_) | Rule::Pattern(_) | Rule::Unsupported(_) => {}
+            Rule::Host(_) | Rule::ClientIp(_) | Rule::Pattern(_) | Rule::Unsupported(_) => {}
         }
     }
 
     /// Parses a rule in the syntax of Traefik 2 and 3.
     pub fn parse(text: &str) -> Result<Rule, RuleError> {
-        Rule::parse_with(text, false)
+        Rule::parse_with(text, false, Rule::condition)
     }
 
-    fn parse_with(text: &str, is_lenient: bool) -> Result<Rule, RuleError> {
+    /// Parses the rule of a TCP router. Its host matchers test the TLS server name.
+    pub(crate) fn parse_tcp(text: &str) -> Result<Rule, RuleError> {
+        Rule::parse_with(text, false, |name, values| match name.to_ascii_lowercase().as_str() {
+            "hostsni" if values.iter().any(|value| value == "*") => Ok(Rule::All(Vec::new())),
+            "hostsni" => Rule::condition("Host", values),
+            "hostsniregexp" => Rule::condition("HostRegexp", values),
+            "clientip" => Rule::condition(name, values),
+            _ => Err(RuleError::NotForTcp(name.to_owned())),
+        })
+    }
+
+    fn parse_with(text: &str, is_lenient: bool, matcher: MatcherBuilder) -> Result<Rule, RuleError> {
         if text.len() > MAX_RULE_BYTES {
             return Err(RuleError::TooLarge);
         }
-        let mut parser = RuleParser { rest: text, depth: 0, is_lenient };
+        let mut parser = RuleParser { rest: text, depth: 0, is_lenient, matcher };
         let rule = parser.parse_or()?;
         if skip_space(parser.rest).is_empty() { Ok(rule) } else { Err(parser.missing("`&&` or `||`")) }
     }
@@ -185,19 +197,26 @@ impl Rule {
     /// Builds the matcher with this name. It matches if any of the values does.
     pub(crate) fn condition(name: &str, values: &[String]) -> Result<Rule, RuleError> {
         let (known, example) = match name.to_ascii_lowercase().as_str() {
-            "host" => ("Host", "app.example.org"),
+            "host" | "hostheader" => ("Host", "app.example.org"),
             "path" => ("Path", "/page"),
             "pathprefix" => ("PathPrefix", "/api"),
             "method" => ("Method", "GET"),
-            "hostregexp" if values.iter().all(|value| is_any_host(value)) => {
+            "hostregexp" if !values.is_empty() && values.iter().all(|value| is_any_host(value)) => {
                 return Ok(Rule::All(Vec::new()));
             }
             "hostregexp" => {
                 let hosts = host_patterns(values).map(|hosts| Rule::Any(hosts).simplified());
-                return Ok(hosts.unwrap_or_else(|| unsupported(name, values, Pattern::host)));
+                return Ok(hosts.unwrap_or_else(|| any_pattern(name, values, Pattern::host)));
             }
-            "hostheader" => return Ok(unsupported_hosts(name, values)),
-            "pathregexp" => return Ok(unsupported(name, values, Pattern::path)),
+            "clientip" => {
+                let networks = parse_networks(&values.join(",")).ok().filter(|networks| !networks.is_empty());
+                return Ok(networks.map_or_else(|| unsupported(name, values), Rule::ClientIp));
+            }
+            matcher @ ("header" | "headers" | "headerregexp" | "headersregexp" | "query" | "queryregexp") => {
+                let Some(patterns) = Pattern::fields(matcher, values) else { return Ok(unsupported(name, values)) };
+                return Ok(Rule::All(patterns.into_iter().map(Rule::Pattern).collect()).simplified());
+            }
+            "pathregexp" => return Ok(any_pattern(name, values, Pattern::path)),
             _ if UNSUPPORTED_MATCHERS.iter().any(|known| name.eq_ignore_ascii_case(known)) => {
                 return Ok(Rule::Unsupported(name.to_owned()));
             }
@@ -205,7 +224,8 @@ impl Rule {
         };
         // Traefik 1 and 2 treat braces in a path as a template.
         if known.starts_with("Path") && values.iter().any(|value| value.contains('{')) {
-            return Ok(unsupported(name, values, Pattern::path_template));
+            let compile = if known == "Path" { Pattern::exact_path_template } else { Pattern::path_template };
+            return Ok(any_pattern(name, values, compile));
         }
         // Traefik compares the value literally, so `/a/..` must not become `/`.
         let is_literal = |text: &str| !text.contains("//") && !text.split('/').any(|part| matches!(part, "." | ".."));
@@ -233,7 +253,7 @@ impl Rule {
         let unsupported_rule = Rule::Unsupported(text.to_owned());
         let has_only_hosts =
             || !text.contains('!') && text.matches('(').count() == text.to_ascii_lowercase().matches("host(").count();
-        match Rule::parse_with(text, true) {
+        match Rule::parse_with(text, true, Rule::condition) {
             Ok(rule) => Some(Rule::All(vec![rule, unsupported_rule])),
             Err(RuleError::TooLarge) if !has_only_hosts() => Some(unsupported_rule),
             Err(_) => {
@@ -258,11 +278,16 @@ fn hosts_in(text: &str) -> Vec<Rule> {
     words.filter(|word| word.contains('.')).filter_map(|word| word.parse().ok()).map(Rule::Host).collect()
 }
 
-/// Builds the rule for an unsupported matcher. A route with such a rule is closed: it rejects the requests that it
-/// matches. If `compile` accepts all `values`, the rule matches only the requests that match one of the values.
-fn unsupported(name: &str, values: &[String], compile: fn(&str) -> Option<Pattern>) -> Rule {
+/// Builds the rule for a matcher with invalid or unsupported values. A route with such a rule is closed.
+fn unsupported(name: &str, values: &[String]) -> Rule {
+    Rule::Unsupported(format!("{name}({})", values.join(", ")))
+}
+
+/// Builds a rule that matches if any of the compiled values does.
+fn any_pattern(name: &str, values: &[String], compile: fn(&str) -> Option<Pattern>) -> Rule {
     let patterns: Option<Vec<Rule>> = values.iter().map(|value| compile(value).map(Rule::Pattern)).collect();
-    Rule::All(patterns.map(Rule::Any).into_iter().chain([Rule::Unsupported(name.to_owned())]).collect()).simplified()
+    let patterns = patterns.filter(|patterns| !patterns.is_empty());
+    patterns.map_or_else(|| unsupported(name, values), |patterns| Rule::Any(patterns).simplified())
 }
 
 /// Builds the rule for an unsupported host matcher. A route with such a rule is closed, but it rejects only the
@@ -333,12 +358,16 @@ fn wildcard(pattern: &str) -> Option<Host> {
     format!("*.{rest}").parse().ok()
 }
 
+/// Builds a matcher from its name and values.
+type MatcherBuilder = fn(&str, &[String]) -> Result<Rule, RuleError>;
+
 /// A recursive-descent parser for rules.
 struct RuleParser<'a> {
     rest: &'a str,
     depth: usize,
     /// Turns values that only Traefik accepts into unsupported matchers instead of errors.
     is_lenient: bool,
+    matcher: MatcherBuilder,
 }
 
 impl<'a> RuleParser<'a> {
@@ -414,7 +443,7 @@ impl<'a> RuleParser<'a> {
             return Ok(Rule::Unsupported(name.to_owned()));
         }
         let values: Vec<String> = values.into_iter().flatten().collect();
-        match Rule::condition(name, &values) {
+        match (self.matcher)(name, &values) {
             Err(RuleError::Host(_)) if self.is_lenient => Ok(unsupported_hosts(name, &values)),
             Err(RuleError::Path(path)) if self.is_lenient && path.starts_with('/') => {
                 let start = |value: &String| normal_path(value.split('%').next()?).map(Rule::PathPrefix);
@@ -461,7 +490,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn rule_matches(rule: &str, host: &str, path: &str) -> bool {
-        Rule::parse(rule).unwrap().matches(&RouteRequest { host, path, method: "GET" })
+        Rule::parse(rule).unwrap().matches(&RouteRequest::new(host, path, "GET"))
     }
 
     #[test]
@@ -498,11 +527,11 @@ mod tests {
     #[test]
     fn unsupported_matcher_may_match() {
         for (rule, path, expected) in [
-            ("ClientIP(`10.0.0.0/8`)", "/", true),
-            ("!ClientIP(`10.0.0.0/8`)", "/", true),
-            ("PathPrefix(`/x`) && !ClientIP(`10.0.0.0/8`)", "/", false),
-            ("PathPrefix(`/x`) || ClientIP(`10.0.0.0/8`)", "/", true),
-            ("PathPrefix(`/{x:a|b}`) && Path(`/x`)", "/", false),
+            ("ClientIP(`10.0.0.0/88`)", "/", true),
+            ("!ClientIP(`10.0.0.0/88`)", "/", true),
+            ("PathPrefix(`/x`) && !ClientIP(`10.0.0.0/88`)", "/", false),
+            ("PathPrefix(`/x`) || ClientIP(`10.0.0.0/88`)", "/", true),
+            ("PathPrefix(`/{x:a(}`) && Path(`/x`)", "/", false),
             ("HostRegexp(`{host:.+}`)", "/", true),
             ("hostregexp(`{host:[a-z-.]+}`)", "/", true),
         ] {
@@ -534,8 +563,8 @@ mod tests {
             (r"^[a-z]+\.(a|b)\.org$", false),
         ] {
             let rule = Rule::parse(&format!("HostRegexp(`{pattern}`)")).unwrap();
-            assert_eq!(rule.unsupported_matcher().is_none(), expected, "{pattern}");
-            let matches = |host| rule.matches(&RouteRequest { host, path: "/", method: "GET" });
+            assert_eq!(rule.names_hosts(), expected, "{pattern}");
+            let matches = |host| rule.matches(&RouteRequest::new(host, "/", "GET"));
             assert!(["x.a.org", "1.a.org", "xyz.a.org", "y-x.a.org"].into_iter().any(matches), "{pattern}");
             assert!(!expected || matches("x.a.org"), "{pattern}");
             assert!(!matches("x.example.com"), "{pattern}");
@@ -568,7 +597,7 @@ mod tests {
         #[test]
         fn parser_never_panics(text in "(Host|Path|[(`\"!&|, )\\\\]|/|a\\.org|ü){0,24}") {
             if let Ok(rule) = Rule::parse(&text) {
-                rule.matches(&RouteRequest { host: "a.org", path: "/", method: "GET" });
+                rule.matches(&RouteRequest::new("a.org", "/", "GET"));
             }
         }
     }

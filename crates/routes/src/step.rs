@@ -1,6 +1,6 @@
 //! The steps that a router's middlewares apply to a request.
 
-use crate::{Cors, ForwardAuth, PathChange, Rate, Redirect, Rewrite};
+use crate::{Compression, Cors, ErrorPages, ForwardAuth, PathChange, Rate, Redirect, Rewrite};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 
@@ -27,6 +27,14 @@ pub enum MiddlewareStep {
     RequestHeaders(BTreeMap<String, String>),
     /// Sets headers on the response of a later step or of the task. An empty value removes the header.
     ResponseHeaders(BTreeMap<String, String>),
+    /// Sets this request header to the name of the user that the preceding `BasicAuth` admitted.
+    UserHeader(String),
+    /// Rejects a request if this many requests for its host are in flight.
+    InFlightLimit(u32),
+    /// Compresses the response of a later step or of the task.
+    Compress(Compression),
+    /// Replaces an error response of a later step or of the task.
+    ErrorPages(ErrorPages),
 }
 
 impl MiddlewareStep {

@@ -1,9 +1,10 @@
 //! The route table, which finds the route for a request among all services.
 
 use crate::parsed::ParsedLabels;
-use crate::{Host, Route, RouteRequest};
+use crate::{Host, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// The maximum number of hosts, paths and methods that [`RouteTable::overrides`] samples for two routes.
 const MAX_SAMPLES: usize = 8;
@@ -18,6 +19,11 @@ pub struct RouteTable {
     by_host: BTreeMap<String, Vec<usize>>,
     /// The indexes of the routes that can match any other host.
     any_host: Vec<usize>,
+    /// The TCP routes with the index of their service, in matching order.
+    tcp_routes: Vec<(usize, TcpRoute)>,
+    /// The index of the route whose TLS options apply to a host or wildcard, for each one that is served on port 443.
+    tls_hosts: BTreeMap<String, usize>,
+    default_tls: TlsOptions,
 }
 
 /// A route that duplicates a route of another service.
@@ -51,14 +57,21 @@ pub struct Override<'a> {
 impl RouteTable {
     /// Builds the table from the routes of all services, oldest service first. Services are identified by their index.
     pub fn new(services: impl IntoIterator<Item = ParsedLabels>) -> (RouteTable, Vec<RouteConflict>) {
-        let services = services.into_iter().enumerate();
-        let mut routes: Vec<(usize, Route)> =
-            services.flat_map(|(at, parsed)| parsed.routes.into_iter().map(move |route| (at, route))).collect();
+        let mut table = RouteTable::default();
+        for (at, parsed) in services.into_iter().enumerate() {
+            table.routes.extend(parsed.routes.into_iter().map(|route| (at, route)));
+            table.tcp_routes.extend(parsed.tcp_routes.into_iter().map(|route| (at, route)));
+            table.default_tls = parsed.default_tls.unwrap_or(table.default_tls);
+        }
         // Traefik does not define the order of routers with equal priority, so the stricter one comes first.
-        routes.sort_by_cached_key(|(service, route)| {
+        table.tcp_routes.sort_by_key(|(_, route)| {
+            let checks = route.allow_lists.len() + route.tls.options.client_cas.len();
+            Reverse((route.priority, !route.is_open, checks, route.is_active))
+        });
+        table.routes.sort_by_cached_key(|(service, route)| {
             (Reverse((route.priority, route.strictness(), route.is_active)), *service, route.name.clone())
         });
-        let table = RouteTable { by_host: BTreeMap::new(), any_host: Vec::new(), routes }.indexed();
+        let table = table.indexed();
         let conflicts = (0..table.routes.len()).filter_map(|at| table.conflict_at(at)).collect();
         (table, conflicts)
     }
@@ -73,6 +86,10 @@ impl RouteTable {
             }
         }
         for (host, own) in &named {
+            // The handshake precedes the request, so all routes of a host share the strictest options.
+            let secure = own.iter().filter_map(|at| Some((*at, &self.routes.get(*at)?.1)));
+            let strictest = secure.filter(|(_, route)| route.entry_points.https).max_by_key(|&(_, route)| &route.tls.options);
+            self.tls_hosts.extend(strictest.map(|(at, _)| (host.clone(), at)));
             let by_wildcard = wildcard(host).and_then(|wildcard| named.get(&wildcard)).into_iter().flatten();
             let mut all: Vec<usize> = own.iter().chain(by_wildcard).chain(&self.any_host).copied().collect();
             all.sort_unstable();
@@ -96,13 +113,15 @@ impl RouteTable {
                 && entry_points
                 && other.rule == route.rule
         })?;
+        // Each service may use a different port, spell the rule differently and request other certificates.
+        let tls = RouteTls { options: route.tls.options.clone(), domains: other.tls.domains.clone() };
+        let comparable = Route { port: other.port, rule_text: other.rule_text.clone(), tls, ..route.clone() };
         Some(RouteConflict {
             service: *service,
             route: route.name.clone(),
             by_service: *by_service,
             by_route: other.name.clone(),
-            // Each service may use a different port.
-            is_shared: route.traefik_service.is_some() && Route { port: other.port, ..route.clone() } == *other,
+            is_shared: route.traefik_service.is_some() && comparable == *other,
             is_stricter: other.strictness() > route.strictness(),
         })
     }
@@ -117,7 +136,8 @@ impl RouteTable {
     pub fn find(&self, with_tls: bool, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
         let is_match = |(_, route): &&(usize, Route)| {
             let is_on_port = if with_tls { route.entry_points.https } else { route.entry_points.http };
-            is_on_port && route.rule.matches(request)
+            // In case of doubt, only a route that restricts access gets the request.
+            is_on_port && route.rule.evaluate(request).unwrap_or_else(|| route.is_blocked() || route.strictness() > 0)
         };
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_match);
         let mut found = routes.next()?;
@@ -140,7 +160,49 @@ impl RouteTable {
     /// matches on port 80. Traefik's static configuration, which the labels do not show, usually redirects all of
     /// port 80. Serving `plain` could therefore bypass the restrictions of the HTTPS route.
     pub fn stricter_with_tls(&self, plain: &Route, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
-        self.find(true, request).filter(|(_, secure)| secure.is_stricter_than(plain) && !plain.is_https_redirect())
+        if plain.is_https_redirect() {
+            return None;
+        }
+        if let Some(found) = self.find(true, request) {
+            return found.1.is_stricter_than(plain).then_some(found);
+        }
+        // A rule also restricts access if it would match the same request from another client.
+        let anonymous = RouteRequest { client: None, ..*request };
+        let depends_on_client = |route: &Route| route.rule.evaluate(&anonymous).is_none();
+        let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at));
+        let (service, secure) = routes.find(|(_, route)| route.entry_points.https && depends_on_client(route))?;
+        (!plain.is_blocked() && !plain.is_noop && !depends_on_client(plain)).then_some((*service, secure))
+    }
+
+    /// Returns the options for the TLS handshake of an HTTPS connection with this server name.
+    pub fn tls_options(&self, server_name: &str) -> &TlsOptions {
+        let host = server_name.trim_end_matches('.').to_ascii_lowercase();
+        let at = self.tls_hosts.get(&host).or_else(|| self.tls_hosts.get(&wildcard(&host)?));
+        at.and_then(|at| self.routes.get(*at)).map_or(&self.default_tls, |(_, route)| &route.tls.options)
+    }
+
+    /// Returns true if an HTTP route on port 443 names exactly this host, which is in lowercase.
+    pub fn has_https_route(&self, host: &str) -> bool {
+        !host.starts_with('*') && self.tls_hosts.contains_key(host)
+    }
+
+    /// Returns true if any service has a TCP route.
+    pub fn has_tcp_routes(&self) -> bool {
+        !self.tcp_routes.is_empty()
+    }
+
+    /// Returns the service index and the TCP route for a TLS connection. As in Traefik, the order of precedence is: an
+    /// HTTPS route for exactly this host, a TCP route, any other HTTPS route, and ``HostSNI(`*`)``.
+    pub fn find_tcp(&self, server_name: &str, client: IpAddr) -> Option<(usize, &TcpRoute)> {
+        let host = server_name.trim_end_matches('.').to_ascii_lowercase();
+        if self.has_https_route(&host) {
+            return None;
+        }
+        let request = RouteRequest { client: Some(client), ..RouteRequest::new(&host, "/", "") };
+        let (service, route) = self.tcp_routes.iter().find(|(_, route)| route.rule.matches(&request))?;
+        let mut http_routes = self.candidates(&host).iter().filter_map(|at| self.routes.get(*at));
+        let yields = route.rule == Rule::All(Vec::new()) && http_routes.any(|(_, route)| route.entry_points.https);
+        (!yields).then_some((*service, route))
     }
 
     /// Lists the overrides that involve a service. They are found by trying sample requests built from the rules, so
@@ -188,7 +250,7 @@ impl RouteTable {
         let paths: Vec<String> = paths.iter().take(MAX_SAMPLES).flat_map(below).collect();
         let requests = paths
             .iter()
-            .flat_map(|path| methods.iter().take(MAX_SAMPLES).map(move |method| RouteRequest { host, path, method }));
+            .flat_map(|path| methods.iter().take(MAX_SAMPLES).map(move |method| RouteRequest::new(host, path, method)));
         requests.filter(|request| route.1.rule.matches(request)).find_map(|request| {
             let (plain, secure) = (self.find(false, &request), self.find(true, &request));
             let is_rejected =
@@ -220,7 +282,7 @@ mod tests {
     }
 
     fn found(table: &RouteTable, host: &str, path: &str) -> Option<usize> {
-        table.find(true, &RouteRequest { host, path, method: "GET" }).map(|(service, _)| service)
+        table.find(true, &RouteRequest::new(host, path, "GET")).map(|(service, _)| service)
     }
 
     #[test]
@@ -254,7 +316,7 @@ mod tests {
         let own: Labels = [("swarmlite.route".to_owned(), "a.org".to_owned())].into();
         let (table, _) = RouteTable::new(read([&all, &own]));
         let found =
-            |host| table.find(false, &RouteRequest { host, path: "/", method: "GET" }).map(|(_, route)| &*route.name);
+            |host| table.find(false, &RouteRequest::new(host, "/", "GET")).map(|(_, route)| &*route.name);
         assert_eq!((found("a.org"), found("b.org"), found("c.org")), (Some("a.org"), Some("all"), Some("all")));
     }
 
@@ -299,7 +361,7 @@ mod tests {
             let label = |(at, rule): (usize, &String)| (format!("traefik.http.routers.r{at}.rule"), rule.clone());
             let labels: Labels = rules.iter().enumerate().map(label).collect();
             let (table, _) = RouteTable::new(read([&labels]));
-            let request = RouteRequest { host: &host, path: &path, method: "GET" };
+            let request = RouteRequest::new(&host, &path, "GET");
             // All routes belong to one service.
             let expected = table.routes.iter().find(|(_, route)| route.rule.matches(&request)).map(|(_, route)| &route.name);
             prop_assert_eq!(table.find(true, &request).map(|(_, route)| &route.name), expected);

@@ -17,7 +17,7 @@ pub(crate) fn parse_labels(text: &str) -> ParsedLabels {
 }
 
 fn route_matches(route: &Route, host: &str, path: &str) -> bool {
-    route.rule.matches(&RouteRequest { host, path, method: "GET" })
+    route.rule.matches(&RouteRequest::new(host, path, "GET"))
 }
 
 fn strip(prefixes: &[&str]) -> MiddlewareStep {
@@ -415,7 +415,7 @@ fn unsupported_labels_close_the_route() {
         (
             &*format!("{middleware}.ipallowlist.ipstrategy.depth=1"),
             "middlewares.m.ipallowlist.ipstrategy.depth",
-            "`1` is not",
+            "--route-trusted-proxies",
         ),
         (&format!("{middleware}.basicauth.users=ann:secret"), "middlewares.m.basicauth.users", "each `$` as `$$`"),
         (
@@ -426,13 +426,13 @@ fn unsupported_labels_close_the_route() {
         ("routers.a.middlewares=auth@file", "routers.a.middlewares", "middleware `auth@file` is not defined"),
         ("routers.a.entrypoints=mqtt", "routers.a.entrypoints", "`web` is port 80"),
         ("routers.a.rule=PathPrefix(`/`)", "routers.a.rule", "requests for all hosts"),
-        ("routers.a.rule=HostRegexp(`a.+`)", "routers.a.rule", "`HostRegexp` is not supported"),
+        ("routers.a.rule=HostRegexp(`a[`)", "routers.a.rule", "`HostRegexp(a[)` is not supported"),
         (
             "routers.a.tls=true\ntraefik.http.routers.a.entrypoints=web",
             "routers.a.tls",
             "needs the entry point `websecure`",
         ),
-        ("routers.a.tls.options=mtls@file", "routers.a.tls.options", "not supported"),
+        ("routers.a.tls.options=mtls@file", "routers.a.tls.options", "not defined"),
         (
             "routers.a.service=api@internal\ntraefik.http.services.api.loadbalancer.server.port=1",
             "routers.a.service",

@@ -3,8 +3,10 @@
 use crate::key::{LabelKey, local_name};
 use crate::middleware::MiddlewareScope;
 use crate::parsed::{Labels, ParsedLabels};
-use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_protocol};
-use crate::{Cookie, EntryPoints, MiddlewareChain, Protocol, Redirect, Route, Rule};
+use crate::settings::SharedSettings;
+use crate::tls::TlsLabels;
+use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_port, parse_protocol};
+use crate::{Cookie, EntryPoints, ErrorBackend, MiddlewareChain, Protocol, Redirect, Route, RouteTls, Rule};
 use std::collections::BTreeMap;
 
 /// The router options of Traefik 2 and 3.
@@ -21,6 +23,7 @@ struct Router<'a> {
     /// Set if the router is only on entry points that the swarm does not serve.
     unserved: Option<LabelProblem>,
     tls: Option<bool>,
+    tls_labels: TlsLabels<'a>,
     priority: Option<i64>,
     service: Option<&'a str>,
     middlewares: Option<(&'a str, &'a str)>,
@@ -32,6 +35,7 @@ struct Router<'a> {
 struct TraefikService {
     port: Option<u16>,
     protocol: Protocol,
+    replaces_host: bool,
     /// Whether sessions are sticky, if a label specifies it.
     sticky: Option<bool>,
     cookie: Option<Cookie>,
@@ -40,7 +44,7 @@ struct TraefikService {
 
 /// The destination if no label defines one: the swarm service's default port.
 static DEFAULT_SERVICE: TraefikService =
-    TraefikService { port: None, protocol: Protocol::Http, sticky: None, cookie: None, errors: Vec::new() };
+    TraefikService { port: None, protocol: Protocol::Http, replaces_host: false, sticky: None, cookie: None, errors: Vec::new() };
 
 /// All `traefik.http` routers and services in one swarm service's labels.
 #[derive(Default)]
@@ -56,18 +60,20 @@ pub(crate) fn is_used(labels: &Labels) -> bool {
     labels.keys().any(|label| LabelKey::parse(label).is_some())
 }
 
-/// Reports an error for each TCP or UDP router.
-pub(crate) fn reject_non_http_routers(labels: &Labels, parsed: &mut ParsedLabels) {
-    for label in labels.keys() {
-        let keys: Vec<&str> = label.split('.').collect();
-        if let [_, "tcp" | "udp", "routers", name, "rule" | "entrypoints"] = keys[..] {
-            parsed.add_error(label, "only HTTP routers are supported: publish a port with `--publish` instead", name);
+/// Returns the valid Traefik services in the labels of the swarm service with the index `service`, by name.
+pub(crate) fn backends(labels: &Labels, service: usize) -> Vec<(String, ErrorBackend)> {
+    let mut all: BTreeMap<String, TraefikService> = BTreeMap::new();
+    for (label, value) in labels {
+        if let Some(LabelKey::Service { name, option }) = LabelKey::parse(label) {
+            all.entry(name).or_default().set(&option, label, value);
         }
     }
+    let valid = all.into_iter().filter(|(_, found)| found.errors.is_empty());
+    valid.map(|(name, found)| (name, ErrorBackend { service, port: found.port, protocol: found.protocol })).collect()
 }
 
 /// Parses a service's labels and adds its routes.
-pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &mut ParsedLabels) {
+pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, settings: &SharedSettings, parsed: &mut ParsedLabels) {
     let mut service = HttpLabels::default();
     for (label, value) in labels {
         match LabelKey::parse(label) {
@@ -82,12 +88,13 @@ pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &
             Some(LabelKey::Middleware { .. }) | None => {}
         }
     }
-    if let Some(name) = service.services.keys().next().filter(|_| service.routers.is_empty()) {
+    let unused = service.services.keys().find(|name| !middlewares.serves_error_pages(name));
+    if let Some(name) = unused.filter(|_| service.routers.is_empty()) {
         // Traefik would use the service name as the host. Add an empty router to report the missing rule.
         service.routers.insert(name.clone(), Router::default());
     }
     for (name, router) in &service.routers {
-        let (route, errors) = service.route(name, router, middlewares);
+        let (route, errors) = service.route(name, router, middlewares, settings);
         errors.into_iter().for_each(|(label, text)| parsed.add_error(&label, text, name));
         parsed.routes.extend(route);
     }
@@ -130,6 +137,7 @@ impl HttpLabels<'_> {
         name: &str,
         router: &Router<'_>,
         middlewares: &MiddlewareScope<'_>,
+        settings: &SharedSettings,
     ) -> (Option<Route>, Vec<LabelProblem>) {
         if let Some(problem) = &router.unserved {
             return (None, vec![problem.clone()]);
@@ -167,10 +175,13 @@ impl HttpLabels<'_> {
         });
         errors.extend(traefik_service.errors.iter().cloned());
         chain.cookie = traefik_service.cookie().zip(service_name).map(|(cookie, name)| cookie.with_default_name(name));
+        chain.replaces_host = traefik_service.replaces_host;
         let mut route = Route {
             name: name.to_owned(),
             is_native: false,
             rule,
+            rule_text: rule_text.to_owned(),
+            tls: RouteTls::default(),
             is_open: true,
             is_active: true,
             is_noop: router.service == Some(NOOP),
@@ -182,7 +193,7 @@ impl HttpLabels<'_> {
             middlewares: chain,
         };
         if errors.iter().all(|(label, _)| label != rule_label)
-            && let Err(text) = route.check_rule("Host(`app.example.org`) to each side of `||`")
+            && let Err(text) = route.check_rule("Host(`app.example.org`) to each side of `||`", settings.allows_any_host)
         {
             errors.push((rule_label.to_owned(), text));
         }
@@ -198,6 +209,10 @@ impl HttpLabels<'_> {
             route.entry_points.https |= route.strictness() > 0 && !self.routers.values().any(is_twin);
             // Most Traefik users configure this redirect globally, outside the labels.
             route.middlewares.to_https = (route.entry_points == EntryPoints::ALL).then_some(Redirect::Temporary);
+        }
+        if route.entry_points.https {
+            route.tls = router.tls_labels.resolve(&settings.tls).map_err(|error| errors.push(error)).unwrap_or_default();
+            route.is_open = errors.is_empty();
         }
         (Some(route), errors)
     }
@@ -236,10 +251,7 @@ impl<'a> Router<'a> {
             // The swarm selects the certificate itself.
             "tls" if value.is_empty() => self.tls = Some(true),
             "tls" if parse_bool(value).is_some() => self.tls = parse_bool(value),
-            "tls.certresolver" => self.tls = Some(true),
-            // `default` names the TLS options that apply anyway, so this label only enables TLS.
-            "tls.options" if value == "default" => self.tls = Some(true),
-            _ if option.starts_with("tls.domains[") => self.tls = Some(true),
+            _ if self.tls_labels.set(option, label, value) => self.tls = Some(true),
             "entrypoints" => match parse_entry_points(value) {
                 Ok(entry_points) => self.entry_points = Some(entry_points),
                 // An empty list means all entry points.
@@ -274,9 +286,9 @@ impl TraefikService {
             return done.err().into_iter().for_each(fail);
         }
         match option {
-            "loadbalancer.server.port" => match value.parse::<u16>() {
-                Ok(port) if port > 0 => self.port = Some(port),
-                _ => fail(format!("`{value}` is not a valid port: use a number from 1 to 65535")),
+            "loadbalancer.server.port" => match parse_port(value) {
+                Ok(port) => self.port = Some(port),
+                Err(text) => fail(text),
             },
             "loadbalancer.server.scheme" => match parse_protocol(value) {
                 Ok(protocol) => self.protocol = protocol,
@@ -288,7 +300,11 @@ impl TraefikService {
             // This option selects the trusted certificates. The proxy verifies none, because the path to tasks is
             // internal to the swarm.
             "loadbalancer.serverstransport" => {}
-            "loadbalancer.passhostheader" if parse_bool(value) == Some(true) => {}
+            "loadbalancer.passhostheader" if parse_bool(value).is_some() => {
+                self.replaces_host = parse_bool(value) == Some(false);
+            }
+            // The proxy always picks the task with the fewest requests in flight.
+            "loadbalancer.strategy" if matches!(value, "wrr" | "p2c" | "leasttime") => {}
             // Unhealthy tasks receive no requests anyway.
             _ if option.starts_with("loadbalancer.healthcheck.") => {}
             // Responses are always streamed without buffering.

@@ -3,8 +3,9 @@
 use crate::limits::parse_networks;
 use crate::middleware::{Middleware, parse_users};
 use crate::parsed::{Labels, ParsedLabels};
-use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_protocol, split_list};
-use crate::{EntryPoints, MiddlewareChain, MiddlewareStep, PathChange, Protocol, Redirect, Route, Rule};
+use crate::settings::SharedSettings;
+use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_port, parse_protocol, split_list};
+use crate::{EntryPoints, MiddlewareChain, MiddlewareStep, PathChange, Protocol, Redirect, Route, RouteTls, Rule};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -15,14 +16,14 @@ const SEGMENT_KEYS: [&str; 5] = ["port", "portIndex", "weight", "protocol", "bac
 type Segment<'a> = BTreeMap<&'a str, (&'a str, &'a str)>;
 
 /// Parses a service's labels and adds its routes.
-pub(crate) fn read(labels: &Labels, parsed: &mut ParsedLabels) {
+pub(crate) fn read(labels: &Labels, settings: &SharedSettings, parsed: &mut ParsedLabels) {
     for (name, segment) in segments(labels) {
         // A port or network label alone defines no route.
         if !segment.keys().any(|key| key.starts_with("frontend.")) {
             continue;
         }
         let name = if name.is_empty() { "frontend" } else { name };
-        let (route, errors) = route(name, &segment);
+        let (route, errors) = route(name, &segment, settings);
         errors.into_iter().for_each(|(label, text)| parsed.add_error(&label, text, name));
         parsed.routes.extend(route);
     }
@@ -57,7 +58,7 @@ fn segment_of(key: &str) -> (&str, &str) {
 }
 
 /// Builds a segment's route, which is closed if it has any error. A segment without a rule has no route, as in Traefik.
-fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<LabelProblem>) {
+fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Option<Route>, Vec<LabelProblem>) {
     let Some((rule_label, rule_text)) = segment.get("frontend.rule") else {
         let text = "this label is missing: set it to a rule such as Host:app.example.org".to_owned();
         return (None, vec![("traefik.frontend.rule".to_owned(), text)]);
@@ -83,6 +84,8 @@ fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<LabelProblem>
         name: name.to_owned(),
         is_native: false,
         rule,
+        rule_text: (*rule_text).to_owned(),
+        tls: RouteTls::default(),
         is_open: true,
         is_active: true,
         is_noop: false,
@@ -105,7 +108,7 @@ fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<LabelProblem>
     // from the rule if there is none.
     let server = segment.get("backend").map_or(*rule_text, |(_, backend)| *backend);
     route.middlewares.cookie = route.middlewares.cookie.map(|cookie| cookie.with_default_name(server));
-    if !has_errors && let Err(text) = route.check_rule("Host:app.example.org") {
+    if !has_errors && let Err(text) = route.check_rule("Host:app.example.org", settings.allows_any_host) {
         errors.push(((*rule_label).to_owned(), text));
     }
     if !segment.contains_key("frontend.entryPoints") {
@@ -124,7 +127,7 @@ fn position(step: &MiddlewareStep) -> u8 {
         MiddlewareStep::RedirectToHttps(_) => 2,
         MiddlewareStep::Preflight(_) | MiddlewareStep::ResponseHeaders(_) => 3,
         MiddlewareStep::RateLimit(_) | MiddlewareStep::BasicAuth(_) | MiddlewareStep::ForwardAuth(_) => 4,
-        MiddlewareStep::Path(_) | MiddlewareStep::RequestHeaders(_) => 5,
+        _ => 5,
     }
 }
 
@@ -203,12 +206,10 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
             middlewares.steps.push(MiddlewareStep::BasicAuth(parse_users(value)?));
         }
         "frontend.whiteList.sourceRange" => middlewares.steps.push(MiddlewareStep::AllowList(parse_networks(value)?)),
-        "frontend.passHostHeader" if parse_bool(value) == Some(true) => {}
-        "port" => {
-            let port = value.parse().ok().filter(|port| *port > 0);
-            route.port =
-                Some(port.ok_or_else(|| format!("`{value}` is not a valid port: use a number from 1 to 65535"))?);
+        "frontend.passHostHeader" if parse_bool(value).is_some() => {
+            middlewares.replaces_host = parse_bool(value) == Some(false);
         }
+        "port" => route.port = Some(parse_port(value)?),
         "protocol" => route.protocol = parse_protocol(value)?,
         // The swarm does its own load balancing.
         "backend" | "weight" => {}
@@ -241,6 +242,9 @@ fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
             "PathStrip" => ("Path", true),
             name => (name, false),
         };
+        if strips && values.iter().any(|value| value.contains('{')) {
+            rules.push(Rule::Unsupported(part.to_owned()));
+        }
         if strips {
             strip.extend(values.iter().cloned());
         }

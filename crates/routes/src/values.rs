@@ -34,8 +34,14 @@ pub(crate) fn parse_entry_points(names: &str) -> Result<EntryPoints, String> {
     }
     Err(format!(
         "the entry points `{names}` are not served, so the router neither serves nor protects requests: `web` is port 80, \
-         `websecure` port 443"
+         `websecure` port 443, and `swarm update --route-entrypoints` adds other names"
     ))
+}
+
+/// Parses a container port.
+pub(crate) fn parse_port(text: &str) -> Result<u16, String> {
+    let port = text.parse().ok().filter(|port| *port > 0);
+    port.ok_or_else(|| format!("`{text}` is not a valid port: use a number from 1 to 65535"))
 }
 
 /// Parses Traefik's name for a backend protocol.

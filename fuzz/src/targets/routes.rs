@@ -1,15 +1,22 @@
 //! Fuzzes the parsers of routing rules and of the service labels that define routes.
 
 use super::{InputRunner, Target, ensure, texts};
-use ::routes::{Labels, Route, RouteRequest, RouteTable, Rule};
+use ::routes::{Labels, Route, RouteRequest, RouteSettings, RouteTable, Rule};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The requests that rules are evaluated for.
 const REQUESTS: [RouteRequest<'static>; 4] = [
-    RouteRequest { host: "a.org", path: "/", method: "GET" },
-    RouteRequest { host: "a.org", path: "/api/x", method: "POST" },
-    RouteRequest { host: "www.b.org", path: "/api", method: "GET" },
-    RouteRequest { host: "unrelated.example", path: "/", method: "GET" },
+    request("a.org", "/", "GET"),
+    request("a.org", "/api/x", "POST"),
+    request("www.b.org", "/api", "GET"),
+    request("unrelated.example", "/", "GET"),
 ];
+
+const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+
+const fn request(host: &'static str, path: &'static str, method: &'static str) -> RouteRequest<'static> {
+    RouteRequest { query: "a=1&b;c=%2", client: Some(CLIENT), ..RouteRequest::new(host, path, method) }
+}
 
 const DICTIONARY: &[&[u8]] = &[
     b"`",
@@ -55,6 +62,7 @@ pub(super) const RULES: Target = Target {
             "Host(\"a.org\") && (Method(`POST`) || Header(`X-Key`, `1`))",
             "HostRegexp(`{host:.+}`)",
             "Host(`a.org`) && PathRegexp(`^/api`)",
+            "ClientIP(`192.0.2.0/24`) && !Query(`a={n:[0-9]+}`) || QueryRegexp(`b`, `^$`)",
         ])
     },
     dictionary: DICTIONARY,
@@ -76,6 +84,11 @@ pub(super) const LABELS: Target = Target {
              traefik.http.middlewares.allow.ipallowlist.sourcerange=192.0.2.0/24",
             "traefik.http.routers.web.rule=Host(`www.b.org`)\ntraefik.http.routers.web.middlewares=secure\n\
              traefik.http.middlewares.secure.redirectscheme.scheme=https",
+            "swarmlite.route=a.org\ntraefik.tcp.routers.db.rule=HostSNI(`www.b.org`)\n\
+             traefik.tcp.routers.db.tls.passthrough=true\ntraefik.tcp.services.db.loadbalancer.server.port=5432",
+            "traefik.http.routers.web.rule=Host(`a.org`)\ntraefik.http.routers.web.middlewares=oops\n\
+             traefik.http.middlewares.oops.errors.status=500-599\ntraefik.http.middlewares.oops.errors.service=web\n\
+             traefik.http.services.web.loadbalancer.server.port=80",
             "traefik.frontend.rule=Host:a.org;PathPrefix:/api\ntraefik.port=80",
         ])
     },
@@ -83,6 +96,34 @@ pub(super) const LABELS: Target = Target {
     bytes_max: 1024,
     start: start_labels,
 };
+
+pub(super) const DYNAMIC_CONFIG: Target = Target {
+    name: "route-config",
+    about: "Traefik's dynamic configuration in YAML and TOML",
+    corpus: || {
+        texts(&[
+            "x-a: &a {sourceRange: [10.0.0.0/8]}\nhttp:\n  middlewares:\n    m:\n      ipAllowList:\n        <<: *a\n",
+            "[http.middlewares]\nm.chain.middlewares = ['zip']\nzip.compress = {}\n[tls.options.default]\nsniStrict = true",
+        ])
+    },
+    dictionary: &[b"&a ", b"*a", b"<<: ", b"- ", b": ", b" = ", b"[", b"]", b"{", b"}", b"\n  ", b"---\n", b"'", b"."],
+    bytes_max: 1024,
+    start: start_dynamic_config,
+};
+
+fn start_dynamic_config() -> InputRunner {
+    let corpus = (DYNAMIC_CONFIG.corpus)();
+    Box::new(move |input| {
+        let file = ::routes::parse_dynamic_config(&String::from_utf8_lossy(input)).unwrap_or_default();
+        let is_defined = file.keys().any(|key| key.starts_with("traefik.http.middlewares.m@file."));
+        let mut labels: Labels = [(::routes::ROUTE_LABEL.to_owned(), "a.org".to_owned())].into();
+        RouteSettings { file, middlewares: vec!["m@file".into()], ..RouteSettings::default() }.apply([&mut labels]);
+        let parsed = ::routes::read([&labels]).remove(0);
+        let is_open = parsed.routes.iter().any(|route| route.is_open);
+        ensure(is_defined || !is_open, || format!("a route is open without its default middleware: {parsed:?}"))?;
+        ensure(is_open || !corpus.iter().any(|valid| valid == input), || format!("a valid file was rejected: {parsed:?}"))
+    })
+}
 
 fn start_rules() -> InputRunner {
     let corpus = (RULES.corpus)();
@@ -134,6 +175,10 @@ fn start_labels() -> InputRunner {
         }
         let (table, _) = RouteTable::new([parsed.clone()]);
         for request in &REQUESTS {
+            let tcp = table.find_tcp(request.host, CLIENT).filter(|(_, route)| route.admits(CLIENT));
+            ensure(tcp.is_none_or(|(_, route)| route.rule.hosts().iter().any(|host| host.matches(request.host))), || {
+                format!("{tcp:?} forwards a host that it does not name: {request:?}")
+            })?;
             let applies = |route: &Route| route.entry_points.https && route.rule.matches(request);
             let found = table.find(true, request).map(|(_, route)| route);
             let is_correct = found.map_or_else(|| !parsed.routes.iter().any(applies), applies);

@@ -32,6 +32,9 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
             "cannot set the swarm label {REPOSITORY_LABEL} on a new swarm, which has no secret with the credentials yet: initialize the swarm, create the secret, and then set the label with `swarmlite swarm update`"
         )));
     }
+    if !(sent.force_new_cluster && is_manager) {
+        control::route_settings::check_initial(&spec.policy.routes).map_err(Failure::invalid)?;
+    }
     let overrides = (sent.force_new_cluster && is_manager).then_some(sent.spec);
     let options = InitOptions {
         listen_addr,
@@ -60,9 +63,11 @@ async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failu
         let spec = convert::apply_swarm_spec(sent.clone(), before.spec.clone())?;
         let settings = swarm_ca::settings(spec, sent.ca_config.clone());
         let desired = change::cluster::force_new_cluster(before, settings, now, &*api.deps().env.rand)?;
-        let new = swarm_ca::apply_ca_action(api, desired).await?;
+        let mut new = swarm_ca::apply_ca_action(api, desired).await?;
         let mut tx = Transaction::new(now);
+        control::route_settings::update_cluster(&state, &mut new, &mut tx).map_err(Failure::invalid)?;
         convert::check_swarm_settings(&state, &new, &mut tx)?;
+        convert::check_acme_settings(&state, &new, &mut tx)?;
         if new != **before {
             tx.update(new);
         }
@@ -189,9 +194,12 @@ pub(crate) async fn update(api: &Api, mut request: Request) -> Result<Reply, Fai
         let settings = swarm_ca::settings(convert::apply_swarm_spec(sent, before.spec.clone())?, ca_config);
         let desired = ClusterUpdate { version, settings, worker_token, manager_token, unlock_key };
         let desired = change::cluster::update(before, desired, now, &*api.deps().env.rand)?;
-        let cluster = swarm_ca::apply_ca_action(api, desired).await?;
+        let mut cluster = swarm_ca::apply_ca_action(api, desired).await?;
         let mut tx = Transaction::new(now);
+        control::route_settings::update_cluster(&state, &mut cluster, &mut tx).map_err(Failure::invalid)?;
+        convert::check_alert_settings(&state, &cluster)?;
         convert::check_swarm_settings(&state, &cluster, &mut tx)?;
+        convert::check_acme_settings(&state, &cluster, &mut tx)?;
         tx.update(cluster);
         Ok(tx)
     })

@@ -82,7 +82,7 @@ fn to_response<'a>(
     SecretOrConfig { certificate_for: users.into_iter().collect(), ..convert::dependency(object, data) }
 }
 
-fn certificate_scope(pem: &[u8]) -> Option<CertificateScope> {
+pub(crate) fn certificate_scope(pem: &[u8]) -> Option<CertificateScope> {
     let read = ca::WebCertificate::parse(pem).ok()?;
     let hosts = read.names.iter().filter_map(|name| name.parse().ok()).collect();
     Some(CertificateScope { hosts, expires_at: Timestamp::from_unix(read.validity.1), is_staging: read.is_staging })
@@ -219,12 +219,17 @@ pub(crate) fn build_update(
     let current = state.payload(&old.payload_id()).map(|payload| &payload.data);
     check_certificate(&old.id, &labels, data.as_ref().or(current), now)?;
     if let Some(data) = data.as_ref().filter(|data| current != Some(data)) {
+        convert::check_alert_secret(state, old, data)?;
         convert::check_backup_secret(state, old, data)?;
+        convert::check_acme_secret(state, old, data)?;
     }
     // `keep_https` rejects an update that leaves a host without a certificate. Skip that check if the certificate label
     // is removed, because that is how a user deliberately stops serving a certificate.
     let new = data.clone().filter(|_| labels.contains_key(DependencySpec::CERTIFICATE));
-    let tx = secret::update(state, old, SecretUpdate { version, labels, data }, now)?;
+    let mut tx = secret::update(state, old, SecretUpdate { version, labels, data: data.clone() }, now)?;
+    if let Some(data) = data.as_ref().filter(|data| current != Some(data)) {
+        control::route_settings::update_config(state, old, data, &mut tx).map_err(Failure::invalid)?;
+    }
     match new {
         Some(new) => Ok(secret::keep_https(state, old, Some(&new), certificate_scope, now, tx)?),
         None => Ok(tx),
@@ -254,7 +259,9 @@ pub(crate) async fn remove(api: &Api, request: &Request, kind: DependencyKind, t
     check_version(kind, request)?;
     api.change(|state, now| {
         let old = find(kind, state, target)?;
-        let tx = secret::remove(state, &old, now)?;
+        convert::check_alert_secret_removal(state, &old)?;
+        let mut tx = secret::remove(state, &old, now)?;
+        control::route_settings::check_removal(state, &old, &mut tx).map_err(Failure::invalid)?;
         Ok(secret::keep_https(state, &old, None, certificate_scope, now, tx)?)
     })
     .await?;

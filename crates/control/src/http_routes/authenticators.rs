@@ -1,9 +1,11 @@
 //! Pure functions that attach authenticators to the ingress network, where the proxies can reach them. An authenticator
-//! is a service that a `forwardauth` middleware calls to authorize requests.
+//! is a service that a `forwardauth` middleware calls to authorize requests. A service that provides the pages of an
+//! `errors` middleware is treated as one too.
 
 use crate::allocator::endpoint::{ingress, is_in_mesh};
 use crate::change::service::with_spec;
-use crate::http_routes::forward_auth::AuthenticatorResolver;
+use crate::http_routes::forward_auth::{AuthenticatorResolver, can_authenticate};
+use crate::http_routes::routing::service_labels;
 use model::{Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
@@ -13,7 +15,14 @@ use store::{Snapshot, Transaction};
 pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let resolver = AuthenticatorResolver::new(snapshot);
     let resolved = snapshot.services().flat_map(|service| resolver.of(service)).filter_map(|(_, found)| found);
-    let needed: BTreeSet<&ServiceId> = resolved.map(|service| &service.id).collect();
+    let mut needed: BTreeSet<&ServiceId> = resolved.map(|service| &service.id).collect();
+    if let Some(policy) = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|p| p.route_nodes.is_some()) {
+        let (file, services) = (&policy.routes.traefik.file, service_labels(snapshot, &policy.routes));
+        needed.extend(resolver.of_file(file).into_iter().filter_map(|(_, found)| Some(&found?.id)));
+        let labels: Vec<_> = services.iter().map(|(_, labels)| labels).collect();
+        let with_pages = routes::error_page_services(&labels, file).into_iter().filter_map(|at| Some(services.get(at)?.0));
+        needed.extend(with_pages.filter(|service| can_authenticate(service)).map(|service| &service.id));
+    }
     let has_ingress = ingress(snapshot).is_some();
     let changed = snapshot.services().find_map(|service| {
         let is_needed = has_ingress && needed.contains(&service.id);

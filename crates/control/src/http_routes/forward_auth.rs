@@ -28,11 +28,18 @@ impl<'a> AuthenticatorResolver<'a> {
     /// Returns the host of each `forwardauth` address in a service's labels, and the service that it resolves to.
     pub(crate) fn of(&self, service: &Service) -> Vec<(String, Option<&'a Arc<Service>>)> {
         let policy = self.snapshot.cluster().map(|cluster| &cluster.spec.policy);
-        if policy.is_none_or(|policy| policy.route_nodes.is_none() || policy.routes.ignores_traefik) {
+        let policy = policy.filter(|policy| policy.route_nodes.is_some() && !policy.routes.ignores_traefik);
+        if !policy.is_some_and(|policy| policy.routes.traefik.exposes(&service.effective_spec().labels)) {
             return Vec::new();
         }
         let hosts = routes::authenticator_hosts(&service.effective_spec().labels);
         hosts.into_iter().map(|host| (host.clone(), self.resolve(service, &host))).collect()
+    }
+
+    /// Like [`Self::of`], for the dynamic configuration. It belongs to no stack or network, so a host must be the full
+    /// name of a service.
+    pub(crate) fn of_file(&self, file: &routes::Labels) -> Vec<(String, Option<&'a Arc<Service>>)> {
+        routes::authenticator_hosts(file).into_iter().map(|host| (host.clone(), self.named(&host))).collect()
     }
 
     /// Resolves `host` for `client`, the service that defines the middleware. It searches the client's own stack first,
@@ -78,7 +85,7 @@ fn stack(service: &Service) -> Option<&String> {
 
 /// Returns true if the service can join the ingress network, as an authenticator must. Jobs, plugins and services on
 /// the `host` or `none` network cannot.
-fn can_authenticate(service: &Service) -> bool {
+pub(crate) fn can_authenticate(service: &Service) -> bool {
     let spec = service.effective_spec();
     !spec.mode.is_job()
         && spec.task.plugin().is_none()

@@ -2,4 +2,5 @@
 
 pub mod authenticators;
 pub(crate) mod forward_auth;
+pub mod route_settings;
 pub mod routing;

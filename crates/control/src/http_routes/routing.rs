@@ -1,8 +1,9 @@
 //! Pure functions that derive the HTTP routes from the labels of all services.
 
+use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
 use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
-use routes::{AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteTable};
+use routes::{AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteSettings, RouteTable};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
@@ -15,12 +16,35 @@ pub(crate) const WEB_PORTS: [u16; 2] = [HTTP, 443];
 const OVERRIDES_MAX: usize = 10;
 
 /// Returns the services that have routing labels, with those labels. The oldest service comes first and wins any
-/// conflict. The list is empty if no node serves routes.
+/// conflict. The list is empty if no node serves routes. The labels include the swarm's route settings, so they can
+/// be parsed only as a whole list.
 pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
     let Some(policy) = policy else { return Vec::new() };
+    let mut services = service_labels(snapshot, &policy.routes);
+    apply_settings(snapshot, &policy.routes.traefik, services.iter_mut().map(|(_, labels)| labels));
+    services
+}
+
+/// Adds the swarm's route settings to the labels from [`service_labels`].
+pub(crate) fn apply_settings<'a>(
+    snapshot: &Snapshot,
+    settings: &RouteSettings,
+    services: impl IntoIterator<Item = &'a mut Labels>,
+) {
+    let mut resolved = settings.clone();
+    resolved.file.extend(AuthenticatorResolver::new(snapshot).of_file(&settings.file).into_iter().map(resolution_label));
+    resolved.apply(services);
+}
+
+fn resolution_label((host, found): (String, Option<&Arc<Service>>)) -> (String, String) {
+    (format!("{AUTHENTICATOR_PREFIX}{host}"), found.map(|found| found.spec.name.to_string()).unwrap_or_default())
+}
+
+/// Like [`labeled_services`], but each service has only its own labels.
+pub(crate) fn service_labels<'a>(snapshot: &'a Snapshot, policy: &RoutePolicy) -> Vec<(&'a Arc<Service>, Labels)> {
     let resolver = AuthenticatorResolver::new(snapshot);
-    let services = snapshot.services().map(|service| (service, resolved_labels(&resolver, service, &policy.routes)));
+    let services = snapshot.services().map(|service| (service, resolved_labels(&resolver, service, policy)));
     // Include authenticators even if they have no labels, because the proxies need to know their tasks.
     let mut found: Vec<_> =
         services.filter(|(service, labels)| !labels.is_empty() || service.progress.is_authenticator).collect();
@@ -37,10 +61,7 @@ pub fn labels(service: &Service, policy: &RoutePolicy) -> Labels {
 /// the service that the host resolves to, or empty if the host does not resolve.
 pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> Labels {
     let mut labels = labels(service, policy);
-    for (host, found) in resolver.of(service) {
-        let name = found.map(|found| found.spec.name.to_string()).unwrap_or_default();
-        labels.insert(format!("{AUTHENTICATOR_PREFIX}{host}"), name);
-    }
+    labels.extend(resolver.of(service).into_iter().map(resolution_label));
     labels
 }
 
@@ -49,6 +70,7 @@ pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLa
     let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let mut readings = routes::read(&labels);
     readings.iter_mut().for_each(|parsed| parsed.routes.retain(|route| route.is_active));
+    readings.iter_mut().for_each(|parsed| parsed.tcp_routes.retain(|route| route.is_active));
     services.into_iter().zip(readings).collect()
 }
 
@@ -134,7 +156,8 @@ pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> 
 pub(crate) fn hosts(spec: &ServiceSpec, policy: &RoutePolicy) -> Vec<Host> {
     let parsed = routes::read([&labels_of(spec, policy)]);
     let active = parsed.iter().flat_map(|r| &r.routes).filter(|route| route.is_active);
-    active.flat_map(|route| route.rule.hosts()).cloned().collect()
+    let tcp = parsed.iter().flat_map(|r| &r.tcp_routes).filter(|route| route.is_active).map(|route| &route.rule);
+    active.map(|route| &route.rule).chain(tcp).flat_map(|rule| rule.hosts()).cloned().collect()
 }
 
 /// Infers the HTTP port from the published TCP ports: 80 if it is a target port, otherwise the first target port, or
@@ -149,10 +172,16 @@ pub(crate) fn http_port(spec: &ServiceSpec) -> Option<u16> {
 fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
     let mut labels = match policy.ignores_traefik {
         true => Labels::new(),
-        false => routes::traefik_labels(&spec.labels, spec.has_traefik_routes),
+        false => routes::traefik_labels(&spec.labels, true),
     };
-    if !policy.ignores_traefik && !spec.has_traefik_routes && !spec.mode.is_job() {
-        labels.extend(routes::inactive_labels(&spec.labels));
+    policy.traefik.select(&mut labels);
+    if !spec.has_traefik_routes {
+        let all = labels;
+        labels = routes::traefik_labels(&all, false);
+        if !spec.mode.is_job() {
+            labels.extend(routes::inactive_labels(&all));
+            labels.extend(routes::backend_labels(&all));
+        }
     }
     if !spec.routes.is_empty() {
         let routes: Vec<String> = spec.routes.iter().map(ToString::to_string).collect();
@@ -161,6 +190,7 @@ fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
     if spec.has_routes() {
         labels.extend(http_port(spec).map(|port| (PORT_LABEL.to_owned(), port.to_string())));
         labels.extend(spec.route_limits.labels());
+        labels.extend(can_sleep(spec).then(|| (routes::WAKE_LABEL.to_owned(), "true".to_owned())));
     }
     labels
 }

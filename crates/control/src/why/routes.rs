@@ -4,7 +4,7 @@ use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::http_routes::routing;
 use crate::tls::certificates::describe_order;
 use model::{Service, ServiceSpec, Timestamp};
-use routes::{Resolution, RouteTable};
+use routes::{Resolution, RouteSettings, RouteTable};
 use std::collections::BTreeSet;
 use store::{Kind, Snapshot};
 
@@ -19,15 +19,20 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     let activated =
         Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
     let own = routing::resolved_labels(&AuthenticatorResolver::new(snapshot), &activated, &policy.routes);
+    let labels = &service.spec.labels;
+    if own.is_empty() && !policy.routes.traefik.exposes(labels) && RouteSettings::default().has_routers(labels) {
+        return vec!["its Traefik labels are ignored, because the swarm requires the label traefik.enable=true".into()];
+    }
     let Some(known) = snapshot.service(&service.id).filter(|_| !own.is_empty()) else { return Vec::new() };
-    let mut all = routing::labeled_services(snapshot);
+    let mut all = routing::service_labels(snapshot, &policy.routes);
     all.retain(|(other, _)| other.id != service.id);
     let at = all.partition_point(|(other, _)| (other.meta.created_at, &other.id) < (known.meta.created_at, &known.id));
     all.insert(at, (known, own));
+    routing::apply_settings(snapshot, &policy.routes.traefik, all.iter_mut().map(|(_, labels)| labels));
     let all_parsed = routes::read(all.iter().map(|(_, labels)| labels));
     let parsed = all_parsed[at].clone();
     let mut lines: Vec<String> = parsed.errors.iter().map(ToString::to_string).collect();
-    if parsed.routes.is_empty() {
+    if parsed.routes.is_empty() && parsed.tcp_routes.is_empty() {
         return lines;
     }
     if parsed.routes.iter().any(|route| route.port.is_none()) {
@@ -48,7 +53,9 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     lines.extend(routing::WEB_PORTS.into_iter().filter_map(|port| port_conflict(snapshot, port)));
     let has_certificate =
         || snapshot.objects_of(Kind::Secret).filter_map(|o| o.dependency()).any(|s| s.spec.is_certificate());
-    if policy.acme.is_none() && !has_certificate() {
+    let terminated = || parsed.tcp_routes.iter().filter(|route| !route.is_passthrough).map(|route| &route.rule);
+    let rules = || parsed.routes.iter().map(|route| &route.rule).chain(terminated());
+    if rules().next().is_some() && policy.acme.is_none() && !has_certificate() {
         lines.push(
             "its hosts have no certificate: set an ACME server with `swarm update --acme-server`, or add your own certificate"
                 .into(),
@@ -63,14 +70,21 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         }
     }
     lines.extend(routing::override_warnings(snapshot, &service.id));
-    let (_, taken) = RouteTable::new(all_parsed);
+    let (table, taken) = RouteTable::new(all_parsed);
+    for route in &parsed.tcp_routes {
+        for host in route.rule.hosts().into_iter().filter(|host| table.has_https_route(&host.to_string())) {
+            let name = &route.name;
+            lines.push(format!("TCP route {name} gets no connections for {host}, because an HTTPS route has that host"));
+        }
+    }
     lines.extend(taken.iter().filter(|taken| taken.service == at && !taken.is_shared).filter_map(|taken| {
         let (owner, _) = all.get(taken.by_service)?;
         let reason = if taken.is_stricter { "whose route is stricter" } else { "which is older" };
         Some(format!("requests for {} go to service {}, {reason}", taken.route, owner.spec.name))
     }));
-    let hosts: BTreeSet<_> = parsed.routes.iter().flat_map(|route| route.rule.hosts()).collect();
-    lines.extend(hosts.into_iter().filter_map(|host| describe_order(cluster, host, now)));
+    let hosts: BTreeSet<_> = rules().flat_map(|rule| rule.hosts()).collect();
+    // Several hosts can share the order for a wildcard.
+    lines.extend(hosts.into_iter().filter_map(|host| describe_order(cluster, host, now)).collect::<BTreeSet<_>>());
     lines
 }
 

@@ -1,0 +1,74 @@
+//! Traefik's `errors` middleware: another service provides the body of error responses.
+
+use crate::Protocol;
+use crate::values::split_list;
+use std::ops::RangeInclusive;
+
+/// The settings of an `errors` middleware.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ErrorPages {
+    /// The service that provides the pages.
+    pub backend: ErrorBackend,
+    /// The name of the Traefik service, as the label gives it.
+    pub(crate) service: String,
+    statuses: Vec<RangeInclusive<u16>>,
+    rewrites: Vec<(RangeInclusive<u16>, u16)>,
+    query: String,
+}
+
+/// The destination of requests for error pages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct ErrorBackend {
+    /// The index of the swarm service in the list that was given to [`read`](crate::read).
+    pub service: usize,
+    /// The container port. `None` selects the service's default port.
+    pub port: Option<u16>,
+    /// The protocol that the tasks serve on that port.
+    pub protocol: Protocol,
+}
+
+impl ErrorPages {
+    /// Returns true if an error page replaces responses with this status.
+    pub fn handles(&self, status: u16) -> bool {
+        self.statuses.iter().any(|range| range.contains(&status))
+    }
+
+    /// Returns the status that the client receives instead of `original`.
+    pub fn status(&self, original: u16) -> u16 {
+        self.rewrites.iter().find(|(range, _)| range.contains(&original)).map_or(original, |(_, status)| *status)
+    }
+
+    /// Returns the target of the request for the page, given the original status and the URL that the client requested.
+    pub fn path_and_query(&self, original: u16, request_url: &str) -> String {
+        let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            true => char::from(byte).to_string(),
+            false => format!("%{byte:02X}"),
+        };
+        format!("/{}", self.query.strip_prefix('/').unwrap_or(&self.query))
+            .replace("{status}", &self.status(original).to_string())
+            .replace("{originalStatus}", &original.to_string())
+            .replace("{url}", &request_url.bytes().map(escape).collect::<String>())
+    }
+
+    pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
+        match option.split_once('.').unwrap_or((option, "")) {
+            ("status", "") => self.statuses = split_list(value).map(parse_range).collect::<Result<_, _>>()?,
+            ("service", "") => self.service = value.to_owned(),
+            ("query", "") if value.bytes().all(|byte| byte.is_ascii_graphic()) => self.query = value.to_owned(),
+            ("query", "") => return Err(format!("`{value}` is not a valid path: use one such as /{{status}}.html")),
+            ("statusrewrites", range) => self.rewrites.push((parse_range(range)?, parse_status(value)?)),
+            _ => return Err("this label is not supported".to_owned()),
+        }
+        Ok(())
+    }
+}
+
+fn parse_range(text: &str) -> Result<RangeInclusive<u16>, String> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Ok(parse_status(first)?..=parse_status(last)?)
+}
+
+fn parse_status(text: &str) -> Result<u16, String> {
+    let status = text.trim().parse().ok().filter(|status| (200..=999).contains(status));
+    status.ok_or_else(|| format!("`{text}` is not a valid status: use a number from 200 to 999"))
+}
