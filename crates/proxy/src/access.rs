@@ -1,19 +1,18 @@
 //! Access checks and middlewares that run before a request is forwarded.
 
-use crate::basic_auth::AuthResult;
-use crate::forward::Forwarder;
-use crate::headers::Client;
-use crate::middleware::{add_cors_headers, change_headers, change_response, normal_target};
+use crate::basic_auth::{AuthResult, credentials};
+use crate::compress::negotiate;
+use crate::forward::{Forwarder, RequestContext};
+use crate::headers::{Client, remove_with_aliases};
+use crate::middleware::{PassedSteps, RequestHead, add_cors_headers, change_headers, normal_target};
 use crate::response::{Body, payload_too_large, redirect, text_response, unauthorized};
 use crate::snapshot::{RouteMatch, RoutingSnapshot};
 use crate::target::{InvalidTarget, RequestTarget};
 use http::header::{ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION, ORIGIN};
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use routes::{Cors, MiddlewareStep, Redirect, Rewrite, Route, RouteRequest, is_allowed};
-use sources::ConnectionSlot;
-use std::sync::Arc;
 
 // === impl Forwarder ===
 
@@ -25,7 +24,7 @@ impl Forwarder {
         snapshot: &RoutingSnapshot,
         route: &Route,
         target: &RequestTarget,
-        client: Client,
+        &RequestContext { client, tls_options, .. }: &RequestContext<'_>,
         route_request: &RouteRequest<'_>,
     ) -> Option<Response<Body>> {
         if route.is_blocked() {
@@ -37,7 +36,14 @@ impl Forwarder {
             return Some(text_response(StatusCode::FORBIDDEN, text));
         }
         if client.with_tls {
-            return None;
+            // The handshake may have been for another host, or may have preceded a change of the options.
+            let text = "this connection does not meet the TLS options of the route";
+            let has_version = !route.tls.options.requires_tls13 || tls_options.requires_tls13 || client.is_offloaded;
+            let is_met = has_version && route.tls.options.is_met_by(tls_options);
+            return (!is_met).then(|| text_response(StatusCode::MISDIRECTED_REQUEST, text));
+        }
+        if !route.tls.options.client_cas.is_empty() && route.entry_points.https {
+            return Some(self.redirect_to_https(target, Redirect::Temporary));
         }
         // Once a host has a certificate, its plain HTTP requests are redirected to HTTPS by default. If a middleware
         // requires HTTPS explicitly, that redirect runs at its position in the middleware chain instead.
@@ -56,14 +62,15 @@ impl Forwarder {
     }
 
     /// Runs the middlewares of a route in declared order. Returns the response if the request must not reach a task.
-    pub(crate) async fn run_middlewares(
+    pub(crate) async fn run_middlewares<'a>(
         &self,
-        RouteMatch { route, service, .. }: &RouteMatch<'_>,
+        &RouteMatch { route, backends, .. }: &RouteMatch<'a>,
         target: &mut RequestTarget,
         request: &mut Request<Incoming>,
-        client: Client,
-        slot: &Arc<ConnectionSlot>,
+        context: &mut RequestContext<'_>,
+        passed: &mut PassedSteps<'a>,
     ) -> Option<Response<Body>> {
+        let (client, slot, service) = (context.client, context.slot, &backends.service);
         let (steps, limits) = (&route.middlewares.steps, route.middlewares.limits);
         for (at, step) in steps.iter().enumerate() {
             let response = match step {
@@ -104,17 +111,45 @@ impl Forwarder {
                     change_headers(request.headers_mut(), desired);
                     None
                 }
+                MiddlewareStep::UserHeader(name) => {
+                    set_user_header(request.headers_mut(), name);
+                    None
+                }
+                MiddlewareStep::InFlightLimit(limit) => {
+                    let host = target.host().trim_end_matches('.').to_ascii_lowercase();
+                    match self.in_flight_limiter.try_acquire(format!("{service} {} {at} {host}", route.name), *limit) {
+                        Some(permit) => {
+                            context.record.guards.permits.push(permit);
+                            None
+                        }
+                        None => Some(text_response(
+                            StatusCode::TOO_MANY_REQUESTS,
+                            "this route has too many requests in flight",
+                        )),
+                    }
+                }
+                MiddlewareStep::Compress(settings) => {
+                    if let Some(encoding) = negotiate(settings, request) {
+                        passed.compression = Some((settings, encoding));
+                    }
+                    None
+                }
+                MiddlewareStep::ErrorPages(_) => {
+                    passed.request.get_or_insert_with(|| {
+                        let url = target.origin_uri().unwrap_or_default().to_string();
+                        Box::new(RequestHead { url, headers: request.headers().clone() })
+                    });
+                    None
+                }
                 MiddlewareStep::ResponseHeaders(_) => None,
             };
-            if let Some(mut response) = response {
-                change_response(response.headers_mut(), &steps[..at]);
-                return Some(response);
+            if response.is_some() {
+                return response;
             }
+            passed.steps = &steps[..=at];
         }
         if route.is_noop {
-            let mut response = text_response(StatusCode::IM_A_TEAPOT, "this route has no backend service");
-            change_response(response.headers_mut(), steps);
-            return Some(response);
+            return Some(text_response(StatusCode::IM_A_TEAPOT, "this route has no backend service"));
         }
         limits.body_bytes.is_some_and(|limit| request.body().size_hint().lower() > limit).then(payload_too_large)
     }
@@ -145,6 +180,16 @@ fn redirect_by_pattern(
         redirect(&location, kind)
             .unwrap_or_else(|| text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str())),
     )
+}
+
+/// Replaces a header with the user name that basic authentication has accepted.
+fn set_user_header(headers: &mut HeaderMap, name: &str) {
+    let Ok(name) = name.parse::<HeaderName>() else { return };
+    let user = headers.get(AUTHORIZATION).and_then(credentials);
+    remove_with_aliases(headers, &[name.as_str()]);
+    if let Some(user) = user.and_then(|(user, _)| HeaderValue::from_bytes(&user).ok()) {
+        headers.insert(name, user);
+    }
 }
 
 /// Responds to a CORS preflight request.

@@ -51,6 +51,8 @@ pub(crate) struct Backend {
     pub(crate) address: SocketAddr,
     /// Whether the task runs on this node.
     pub(crate) is_local: bool,
+    /// The time at which the proxy learned that the task is ready.
+    pub(crate) added_at: Instant,
     /// The number of requests whose response has not ended.
     in_flight: AtomicUsize,
     /// The value of `REQUEST_COUNTER` at the most recent request.
@@ -123,6 +125,7 @@ impl Backend {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             address,
             is_local,
+            added_at: Instant::now(),
             in_flight: AtomicUsize::new(0),
             last_request: AtomicUsize::new(0),
             missing_since: watch::Sender::new(None),
@@ -150,6 +153,7 @@ impl Backend {
 
     /// Counts one more request in flight until the guard is dropped.
     pub(crate) fn track_request(self: &Arc<Self>) -> LoadGuard {
+        self.last_request.store(REQUEST_COUNTER.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         LoadGuard(Arc::clone(self))
     }
@@ -249,9 +253,14 @@ impl Backend {
         }
     }
 
-    async fn connect(&self, is_http2: bool, net: &dyn Net, connections: &seams::Tasks) -> io::Result<BackendSender> {
+    /// Opens a connection that fails once the task's container is gone.
+    pub(crate) async fn open_stream(&self, net: &dyn Net) -> io::Result<BackendStream> {
         let stream = timeout(CONNECT_TIMEOUT, net.connect(self.address)).await??;
-        let stream = BackendStream::new(stream, self.missing_since.subscribe());
+        Ok(BackendStream::new(stream, self.missing_since.subscribe()))
+    }
+
+    async fn connect(&self, is_http2: bool, net: &dyn Net, connections: &seams::Tasks) -> io::Result<BackendSender> {
+        let stream = self.open_stream(net).await?;
         if is_http2 {
             let mut builder = http2::Builder::new(StreamExecutor(connections.clone()));
             builder.timer(TokioTimer::new()).max_header_list_size(MAX_HEAD_BYTES as u32);
@@ -342,7 +351,6 @@ impl Drop for LoadGuard {
 
 impl InFlightRequest {
     fn begin(task: &Arc<Backend>, connections: &seams::Tasks) -> InFlightRequest {
-        task.last_request.store(REQUEST_COUNTER.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
         InFlightRequest {
             task: task.track_request(),
             sender: None,

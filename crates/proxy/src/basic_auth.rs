@@ -159,7 +159,7 @@ impl Drop for CheckGuard<'_> {
 }
 
 /// Extracts the user name and password from a `Basic` authorization header.
-fn credentials(authorization: &HeaderValue) -> Option<(Vec<u8>, Vec<u8>)> {
+pub(crate) fn credentials(authorization: &HeaderValue) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, text) = authorization.to_str().ok()?.split_once(' ')?;
     let text = BASE64_STANDARD.decode(text.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let colon = text.iter().position(|byte| *byte == b':')?;

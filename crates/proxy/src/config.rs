@@ -1,6 +1,7 @@
 //! The configuration that the daemon sends to the proxy.
 
 use ipnet::IpNet;
+use model::{ServiceId, TaskId};
 use routes::Labels;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,8 @@ use std::net::IpAddr;
 pub struct Config {
     /// The services that have routing labels, oldest first.
     pub services: Vec<Service>,
+    /// The IDs and canary tasks of the services, by name. The proxy collects metrics only for these services.
+    pub details: BTreeMap<String, ServiceDetails>,
     /// The addresses of all containers on the ingress network, including those that are draining. Requests in flight to
     /// any other address are aborted. `None` if the sender does not know the addresses.
     pub containers: Option<BTreeSet<IpAddr>>,
@@ -58,6 +61,26 @@ pub struct TaskAddress {
     /// Whether the task runs on this node.
     #[serde(rename = "is_here")]
     pub is_local: bool,
+}
+
+/// The IDs under which the traffic of a service is reported, and its canary deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceDetails {
+    /// The service's ID.
+    pub id: ServiceId,
+    /// The tasks, in the order of [`Service::tasks`].
+    pub tasks: Vec<TaskDetails>,
+    /// The percentage of requests that the canary tasks receive together.
+    pub canary_percent: u8,
+}
+
+/// The identity of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskDetails {
+    /// The task's ID.
+    pub id: TaskId,
+    /// Whether the task is a canary.
+    pub is_canary: bool,
 }
 
 impl fmt::Debug for Pem {

@@ -1,43 +1,43 @@
 //! Forwards a request to a backend and returns its response.
 
+use crate::access_log::AccessLog;
 use crate::affinity::pinned_task;
 use crate::backend::{Backend, BackendBody, SendError};
 use crate::basic_auth::BasicAuthenticator;
+use crate::client_body::ClientBody;
 use crate::connector::BackendConnector;
-use crate::headers::{Client, cookie as cookie_of, set_forwarding_headers, set_upgrade, strip_hop_by_hop};
-use crate::middleware::{add_cors_headers, change_response};
-use crate::rate_limit::RateLimiter;
+use crate::headers::{Client, MatchedHeaders, cookie as cookie_of, set_forwarding_headers, set_upgrade, strip_hop_by_hop};
+use crate::metrics::Metrics;
+use crate::middleware::{PassedSteps, add_cors_headers};
+use crate::pool::{BackendPool, BackendWait};
+use crate::rate_limit::{InFlightLimiter, RateLimiter};
+use crate::record::RequestRecord;
 use crate::resolver::is_acme_challenge;
 use crate::response::{Body, payload_too_large, text_response};
 use crate::snapshot::{RouteMatch, RoutingSnapshot};
 use crate::target::{InvalidTarget, RequestTarget};
 use crate::upload::{Upload, UploadProgress, discard};
 use http::header::{CONTENT_TYPE, HOST, ORIGIN, SET_COOKIE, TRANSFER_ENCODING};
-use http::{HeaderValue, Request, Response, StatusCode, Version};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper_util::rt::TokioIo;
-use routes::{Cors, Protocol, Redirect, RouteRequest};
+use routes::{Cors, Protocol, Redirect, RouteRequest, TlsOptions};
 use rustls::server::ClientHello;
 use seams::{Clock, Tasks};
 use sources::ConnectionSlot;
-use std::cmp::Reverse;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-/// How long a request waits for a task that is ready and accepts connections. The service's only task may be in the
-/// middle of a replacement, and many applications need seconds until they listen.
-const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The path prefix of HTTP-01 challenges (RFC 8555, 8.3).
 const ACME_CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 const CHALLENGE_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The delay before retrying after every task has refused the connection.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The shared state for handling requests.
 pub(crate) struct Forwarder {
@@ -51,12 +51,32 @@ pub(crate) struct Forwarder {
     pub(crate) tunnels: Tasks,
     pub(crate) basic_auth: BasicAuthenticator,
     pub(crate) rate_limiter: RateLimiter,
+    pub(crate) in_flight_limiter: InFlightLimiter,
+    pub(crate) metrics: Metrics,
+    pub(crate) access_log: AccessLog,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// A response extension with the name of the service whose route matched, for the access log.
-#[derive(Debug, Clone)]
-pub(crate) struct MatchedService(pub(crate) String);
+/// The client and connection of a request, and the record of its outcome.
+pub(crate) struct RequestContext<'a> {
+    pub(crate) client: Client,
+    /// The TLS server name (SNI).
+    pub(crate) server_name: Option<&'a str>,
+    /// The options that the TLS handshake met. Without a handshake, they are the defaults.
+    pub(crate) tls_options: &'a TlsOptions,
+    /// The connection's share of the connection limit.
+    pub(crate) slot: &'a Arc<ConnectionSlot>,
+    pub(crate) record: RequestRecord<'a>,
+}
+
+/// The settings for sending a request to a backend.
+pub(crate) struct Delivery<'a> {
+    pub(crate) protocol: Protocol,
+    /// The backend that the client's sticky-session cookie names.
+    pub(crate) sticky_id: Option<&'a str>,
+    /// Whether the backend receives its own address as the host.
+    pub(crate) replaces_host: bool,
+}
 
 /// The reason why no backend responded to a request.
 pub(crate) enum ForwardError {
@@ -110,66 +130,67 @@ impl ForwardError {
 // === impl Forwarder ===
 
 impl Forwarder {
-    /// Handles a request. `server_name` is the TLS server name (SNI), and `slot` is the connection's share of the
-    /// connection limit.
+    /// Handles a request.
     pub(crate) async fn handle(
         &self,
         request: Request<Incoming>,
-        client: Client,
-        server_name: Option<&str>,
-        slot: &Arc<ConnectionSlot>,
-    ) -> Response<Body> {
+        context: &mut RequestContext<'_>,
+    ) -> Response<ClientBody> {
+        let (since, client, server_name) = (Instant::now(), context.client, context.server_name);
         let target = match RequestTarget::parse(&request) {
             Ok(target) => target,
-            Err(error) => return text_response(StatusCode::BAD_REQUEST, error.as_str()),
+            Err(error) => return text_response(StatusCode::BAD_REQUEST, error.as_str()).map(Into::into),
         };
         // A proxy in front may use one server name for all hosts (RFC 9110, 7.4).
         let server_name = server_name.filter(|_| !client.is_behind_proxy);
         if server_name.is_some_and(|named| !self.shares_certificate(named, target.host())) {
             // 421 makes the client open a new connection for that host (RFC 9110, 15.5.20).
-            return text_response(StatusCode::MISDIRECTED_REQUEST, "the host does not match the TLS server name");
+            return text_response(StatusCode::MISDIRECTED_REQUEST, "the host does not match the TLS server name").map(Into::into);
         }
         if let Some(response) = self.acme_http_response(&target).await {
-            return text_response(StatusCode::OK, &response);
+            return text_response(StatusCode::OK, &response).map(Into::into);
         }
         let snapshot = Arc::clone(&self.snapshot.borrow());
-        let method = request.method().clone();
-        let route_request = RouteRequest { host: target.host(), path: &target.path, method: method.as_str() };
+        let headers = MatchedHeaders { headers: request.headers(), client };
+        let route_request = target.for_rules(request.method(), &headers);
         let Some(found) = snapshot.find_for(client, &route_request) else {
             if !client.with_tls && snapshot.find(true, &route_request).is_some() {
                 // Only an HTTPS route matches. Redirect, because most Traefik setups redirect all requests on port 80
                 // to HTTPS.
-                return self.redirect_to_https(&target, Redirect::Temporary);
+                return self.redirect_to_https(&target, Redirect::Temporary).map(Into::into);
             }
-            return text_response(StatusCode::NOT_FOUND, "no service has a route for this address");
+            return text_response(StatusCode::NOT_FOUND, "no service has a route for this address").map(Into::into);
         };
         if !client.with_tls
             && found.route.is_indeterminate()
             && snapshot.find(true, &route_request).is_some_and(|found| found.route.is_open)
         {
             // An unsupported rule on port 80 must not hide a service that is reachable over HTTPS.
-            return self.redirect_to_https(&target, Redirect::Temporary);
+            return self.redirect_to_https(&target, Redirect::Temporary).map(Into::into);
         }
         let route_of =
             |path: &str| snapshot.find_for(client, &RouteRequest { path, ..route_request }).map(|found| found.route);
         if !target.is_unambiguous(route_of) {
-            return text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str());
+            return text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str()).map(Into::into);
         }
         let cors = found.route.middlewares.cors();
         let origin = cors.and_then(|_| request.headers().get(ORIGIN).cloned());
-        let mut response = match self.check_access(&snapshot, found.route, &target, client, &route_request) {
+        context.record.set_route(&found.backends.service, &found.route.name);
+        let mut passed = PassedSteps::default();
+        let response = match self.check_access(&snapshot, found.route, &target, context, &route_request) {
             Some(response) => {
                 discard(request, &self.connections);
                 response
             }
-            None => self.forward(request, target, client, &found, slot).await,
+            None => self.forward(request, target, &found, context, &mut passed).await,
         };
+        if let Some(meter) = found.meter.filter(|_| !context.record.is_counted()) {
+            self.metrics.record(meter, since, response.status().is_server_error());
+        }
+        let mut response = self.finish_response(&snapshot, &passed, response).await;
         if let Some(cors) = cors {
             // Scripts from other origins must also be able to read the proxy's own error responses.
             add_cors_headers(response.headers_mut(), cors, origin.as_ref(), Cors::response_headers);
-        }
-        if snapshot.access_log {
-            response.extensions_mut().insert(MatchedService(found.service.to_owned()));
         }
         response
     }
@@ -207,14 +228,15 @@ impl Forwarder {
         named.zip(other).is_some_and(|(one, other)| Arc::ptr_eq(one, other))
     }
 
-    async fn forward(
+    async fn forward<'a>(
         &self,
         mut request: Request<Incoming>,
         mut request_target: RequestTarget,
-        client: Client,
-        found @ &RouteMatch { route, .. }: &RouteMatch<'_>,
-        slot: &Arc<ConnectionSlot>,
+        found: &RouteMatch<'a>,
+        context: &mut RequestContext<'_>,
+        passed: &mut PassedSteps<'a>,
     ) -> Response<Body> {
+        let (route, client, slot) = (found.route, context.client, context.slot);
         let wants_http2 = route.protocol == Protocol::H2c || is_grpc(&request);
         let protocol = strip_hop_by_hop(request.headers_mut());
         // Only HTTP/1.1 supports protocol upgrades.
@@ -224,7 +246,7 @@ impl Forwarder {
             upgrade::on(&mut request)
         });
         set_forwarding_headers(request.headers_mut(), client, request_target.host_header());
-        if let Some(response) = self.run_middlewares(found, &mut request_target, &mut request, client, slot).await {
+        if let Some(response) = self.run_middlewares(found, &mut request_target, &mut request, context, passed).await {
             discard(request, &self.connections);
             return response;
         }
@@ -248,14 +270,17 @@ impl Forwarder {
         let progress = (!limits.is_none()).then(UploadProgress::begin);
         let watch = progress.clone().map(|progress| (progress, limits.body_bytes));
         let request = request.map(|body| Upload::new(body, watch, &self.connections));
-        let method = request.method().clone();
-        let sending = self.send_to_backend(request, route.protocol, sticky_id.as_deref(), |snapshot| {
-            let route_request =
-                RouteRequest { host: request_target.host(), path: &request_target.path, method: method.as_str() };
-            // Fail if the request now matches a different route, because it has passed only the original route's access
-            // checks.
-            let found = snapshot.find_for(client, &route_request)?;
-            (std::ptr::eq(found.route, route) || found.route == route).then_some((found.service, found.backends))
+        let (record, replaces_host) = (&mut context.record, route.middlewares.replaces_host);
+        record.guards.route = found.meter.map(|meter| self.metrics.begin(meter));
+        let delivery = Delivery { protocol: route.protocol, sticky_id: sticky_id.as_deref(), replaces_host };
+        let sending = self.send_to_backend(request, delivery, record, |snapshot, request| {
+            snapshot.backends_if_unchanged(found).or_else(|| {
+                // Fail if the request now matches a different route, because it has passed only the original route's
+                // access checks.
+                let headers = MatchedHeaders { headers: request.headers(), client };
+                let found = snapshot.find_for(client, &request_target.for_rules(request.method(), &headers))?;
+                (found.route == route).then_some(found.backends)
+            })
         });
         let result = match progress.as_ref().zip(limits.timeout) {
             Some((progress, limit)) => {
@@ -267,8 +292,8 @@ impl Forwarder {
         match result.map_err(|error| if is_too_long { ForwardError::BodyTooLarge } else { error }) {
             Ok((response, task)) => {
                 let backend_id = cookie.map(|_| task.sticky_id());
-                let mut response = self.relay_response(response, client_upgrade, &task, slot);
-                change_response(response.headers_mut(), &route.middlewares.steps);
+                record.count_response(response.status().is_server_error());
+                let mut response = self.relay_response(response, client_upgrade, &task, slot, record);
                 if let Some(cookie) = cookie.filter(|_| current_id != backend_id)
                     && let Ok(cookie) = cookie.set_cookie_value(&backend_id.unwrap_or_default()).parse()
                 {
@@ -276,57 +301,65 @@ impl Forwarder {
                 }
                 response
             }
-            Err(error) => error.into_response(),
+            Err(error) => {
+                // A client that aborts its upload must not make a task look faulty, which could roll back an update.
+                if matches!(&error, ForwardError::ConnectionLost { error, .. } if error.is_user()) {
+                    record.fail_attempt(false);
+                }
+                let response = error.into_response();
+                record.count_response(response.status().is_server_error());
+                passed.skips_headers = true;
+                response
+            }
         }
     }
 
-    /// Sends a request to a backend and returns the response with that backend. It prefers the backend with
-    /// `sticky_id`, and tries others only while no part of the request has been sent. `backends_in` selects the
-    /// candidates from each new snapshot.
+    /// Sends a request to a backend and returns the response with that backend. It tries other backends only while no
+    /// part of the request has been sent. `backends_in` selects the candidates from each new snapshot.
     pub(crate) async fn send_to_backend(
         &self,
         mut request: Request<Upload>,
-        protocol: Protocol,
-        sticky_id: Option<&str>,
-        backends_in: impl for<'a> Fn(&'a RoutingSnapshot) -> Option<(&'a str, &'a [Arc<Backend>])>,
+        Delivery { protocol, sticky_id, replaces_host }: Delivery<'_>,
+        record: &mut RequestRecord<'_>,
+        backends_in: impl for<'a> Fn(&'a RoutingSnapshot, &Request<Upload>) -> Option<&'a BackendPool>,
     ) -> Result<(Response<BackendBody>, Arc<Backend>), ForwardError> {
-        let (since, mut snapshot) = (Instant::now(), self.snapshot.clone());
+        let (mut wait, mut snapshot) = (BackendWait::begin(), self.snapshot.clone());
         let net = self.connector.for_protocol(protocol, request.version() == Version::HTTP_2);
         let mut refused: Option<io::Error> = None;
         loop {
             let current = Arc::clone(&snapshot.borrow_and_update());
-            let (service, tasks) = backends_in(&current).ok_or(ForwardError::RouteChanged)?;
-            let mut candidates: Vec<&Arc<Backend>> = tasks.iter().collect();
-            let sticky =
-                || sticky_id.and_then(|backend_id| candidates.iter().position(|task| task.sticky_id() == backend_id));
-            let mut preferred = pinned_task(&request, candidates.iter().map(|task| task.id)).or_else(sticky);
-            while let Some(at) = preferred.take().or_else(|| least_busy(&candidates)) {
-                let task = candidates.swap_remove(at);
-                request = match task.send(request, net, &self.connections).await {
-                    Ok(response) => return Ok((response, Arc::clone(task))),
+            let pool = backends_in(&current, &request).ok_or(ForwardError::RouteChanged)?;
+            let preferred = pinned_task(&request, pool.members.iter().map(|task| task.backend.id))
+                .or_else(|| sticky_id.and_then(|id| pool.members.iter().position(|task| task.backend.sticky_id() == id)));
+            for task in pool.candidates(preferred) {
+                if replaces_host {
+                    replace_host(&mut request, task.backend.address);
+                }
+                record.begin_attempt(&self.metrics, task);
+                request = match task.backend.send(request, net, &self.connections).await {
+                    Ok(response) => return Ok((response, Arc::clone(&task.backend))),
                     Err(SendError::ConnectionLost(error)) => {
-                        return Err(ForwardError::ConnectionLost { service: service.to_owned(), error });
+                        return Err(ForwardError::ConnectionLost { service: pool.service.clone(), error });
                     }
                     Err(SendError::NotSent(unsent, error)) => {
+                        record.fail_attempt(wait.is_task_error(task));
                         refused = Some(error);
                         *unsent
                     }
                 };
             }
-            let until = since + BACKEND_WAIT_TIMEOUT;
-            if Instant::now() >= until {
-                let service = service.to_owned();
+            let Some(retry_at) = wait.next_attempt(pool, &self.metrics) else {
+                let service = pool.service.clone();
                 return Err(match refused {
                     Some(error) => ForwardError::Refused { service, error },
                     None => ForwardError::NoTask { service },
                 });
+            };
+            if pool.can_sleep {
+                // The route's timeout is for a running task, and may be shorter than its start.
+                request.body().restart_timeout(retry_at);
             }
-            if tasks.is_empty() {
-                // Wait with a timeout, because the daemon may never send another update.
-                let _changed = timeout_at(until, snapshot.changed()).await;
-            } else {
-                sleep(RETRY_DELAY).await;
-            }
+            let _changed = timeout_at(retry_at, snapshot.changed()).await;
         }
     }
 
@@ -337,6 +370,7 @@ impl Forwarder {
         client_upgrade: Option<OnUpgrade>,
         task: &Arc<Backend>,
         slot: &Arc<ConnectionSlot>,
+        record: &mut RequestRecord<'_>,
     ) -> Response<Body> {
         let backend_upgrade =
             (response.status() == StatusCode::SWITCHING_PROTOCOLS).then(|| upgrade::on(&mut response));
@@ -348,10 +382,10 @@ impl Forwarder {
         match (client_upgrade, backend_upgrade) {
             (Some(client_upgrade), Some(backend_upgrade)) => {
                 protocol.into_iter().for_each(|protocol| set_upgrade(response.headers_mut(), protocol));
-                let (slot, busy) = (Arc::clone(slot), task.track_request());
+                let held = (Arc::clone(slot), task.track_request(), std::mem::take(&mut record.guards));
                 self.tunnels.spawn_graceful("upgraded connection", async move {
                     copy_upgraded(client_upgrade, backend_upgrade).await;
-                    drop((slot, busy));
+                    drop(held);
                 });
             }
             (None, Some(_)) => {
@@ -375,11 +409,17 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
     request.version() == Version::HTTP_2 && rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// Selects the backend with the fewest requests in flight. Ties go to a local backend, then to the least recently used
-/// one.
-fn least_busy(tasks: &[&Arc<Backend>]) -> Option<usize> {
-    let busy = |task: &Backend| (task.in_flight(), Reverse(task.is_local), task.last_used());
-    tasks.iter().enumerate().min_by_key(|(_, task)| busy(task)).map(|(at, _)| at)
+/// Sets the host of a request to the address of its backend.
+fn replace_host(request: &mut Request<Upload>, address: SocketAddr) {
+    if request.version() == Version::HTTP_2 {
+        let mut parts = request.uri().clone().into_parts();
+        parts.authority = address.to_string().parse().ok();
+        if let Ok(uri) = Uri::from_parts(parts) {
+            *request.uri_mut() = uri;
+        }
+    } else if let Ok(host) = HeaderValue::try_from(address.to_string()) {
+        request.headers_mut().insert(HOST, host);
+    }
 }
 
 /// Copies data in both directions until both sides have closed.

@@ -1,14 +1,15 @@
 //! Forward authentication, like Traefik's `forwardauth`: an auth service approves or rejects each request.
 
-use crate::forward::{ForwardError, Forwarder};
+use crate::forward::{Delivery, ForwardError, Forwarder};
 use crate::headers::{FORWARDING_HEADERS, remove_with_aliases, strip_hop_by_hop};
 use crate::middleware::normal_target;
+use crate::record::RequestRecord;
 use crate::response::{Body, text_response};
 use crate::target::RequestTarget;
 use crate::upload::Upload;
 use http::header::{CONTENT_LENGTH, HOST};
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Either, Full, Limited};
+use http::{HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use routes::{AuthService, ForwardAuth, Protocol};
 use sources::ConnectionSlot;
@@ -45,17 +46,18 @@ impl Forwarder {
         if self.snapshot.borrow().auth_backends(&auth.service).is_none() {
             return Some(not_found());
         }
-        let result = self.send_to_backend(auth_request, auth.service.protocol, None, |snapshot| {
-            snapshot.auth_backends(&auth.service)
-        });
-        let (response, task) = match timeout(AUTH_TIMEOUT, result).await.unwrap_or(Err(ForwardError::TimedOut)) {
+        let delivery = Delivery { protocol: auth.service.protocol, sticky_id: None, replaces_host: false };
+        let mut record = RequestRecord::default();
+        let result = self
+            .send_to_backend(auth_request, delivery, &mut record, |snapshot, _| snapshot.auth_backends(&auth.service));
+        let result = timeout(AUTH_TIMEOUT, result).await.unwrap_or(Err(ForwardError::TimedOut));
+        record.count_response(!result.as_ref().is_ok_and(|(response, _)| !response.status().is_server_error()));
+        let (response, task) = match result {
             Ok(result) => result,
             Err(error) => return Some(error.into_response()),
         };
         if !response.status().is_success() {
-            let response = self.relay_response(response, None, &task, slot);
-            let wants_head = request.method() == Method::HEAD;
-            return Some(if wants_head { response.map(|_| Either::Right(Full::default())) } else { response });
+            return Some(self.relay_response(response, None, &task, slot, &mut record));
         }
         let (head, body) = response.into_parts();
         for name in auth.response_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok()) {

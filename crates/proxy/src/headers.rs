@@ -57,6 +57,27 @@ pub(crate) struct Client {
     pub(crate) is_offloaded: bool,
 }
 
+/// The request headers as rules see them. Only a trusted proxy can select a route with forwarding headers.
+pub(crate) struct MatchedHeaders<'a> {
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) client: Client,
+}
+
+// === impl MatchedHeaders ===
+
+impl routes::RequestHeaders for MatchedHeaders<'_> {
+    fn any(&self, name: &str, is_match: &dyn Fn(&[u8]) -> bool) -> bool {
+        let client = self.client;
+        match name {
+            "x-real-ip" => is_match(client.address.to_canonical().to_string().as_bytes()),
+            "x-forwarded-proto" => is_match(if client.with_tls { b"https" } else { b"http" }),
+            "x-forwarded-port" => is_match(client.port.to_string().as_bytes()),
+            _ if !client.is_behind_proxy && CLIENT_IDENTITY_HEADERS.contains(&name) => false,
+            _ => self.headers.get_all(name).iter().any(|value| is_match(value.as_bytes())),
+        }
+    }
+}
+
 // === impl Client ===
 
 impl Client {

@@ -3,8 +3,26 @@
 use crate::target::RequestTarget;
 use http::header::{ORIGIN, VARY};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use routes::{Cors, MiddlewareStep};
+use routes::{Compression, Cors, Encoding, MiddlewareStep};
 use std::collections::BTreeMap;
+
+/// The middleware steps that a request has passed, with the state that they need for its response.
+#[derive(Default)]
+pub(crate) struct PassedSteps<'a> {
+    pub(crate) steps: &'a [MiddlewareStep],
+    /// The negotiated compression.
+    pub(crate) compression: Option<(&'a Compression, Encoding)>,
+    /// The request as the first `errors` middleware saw it.
+    pub(crate) request: Option<Box<RequestHead>>,
+    /// Set if no task responded. Headers meant for the task's responses could make the proxy's error cacheable.
+    pub(crate) skips_headers: bool,
+}
+
+/// The parts of a request from which the request for an error page is built.
+pub(crate) struct RequestHead {
+    pub(crate) url: String,
+    pub(crate) headers: HeaderMap,
+}
 
 /// Sets these headers. An empty value removes the header.
 pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String, String>) {
@@ -14,15 +32,6 @@ pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String,
             continue;
         };
         if value.is_empty() { drop(headers.remove(name)) } else { drop(headers.insert(name, header)) }
-    }
-}
-
-/// Sets the response headers of the middleware steps that the request has passed, in reverse order.
-pub(crate) fn change_response(headers: &mut HeaderMap, passed: &[MiddlewareStep]) {
-    for step in passed.iter().rev() {
-        if let MiddlewareStep::ResponseHeaders(desired) = step {
-            change_headers(headers, desired);
-        }
     }
 }
 

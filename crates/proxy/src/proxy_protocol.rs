@@ -1,8 +1,8 @@
 //! PROXY protocol versions 1 and 2, with which a load balancer passes on the client's address.
 
-use proxy_header::{ParseConfig, ProxyHeader};
+use proxy_header::{ParseConfig, ProxiedAddress, ProxyHeader};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// The signature of a version 2 header. The fixed part of the header ends with the length of the rest.
@@ -30,6 +30,15 @@ pub(crate) async fn read_client_address(stream: &mut (impl AsyncRead + Unpin)) -
         |_| io::Error::new(io::ErrorKind::InvalidData, "the load balancer did not send a valid PROXY protocol header");
     let (header, _length) = ProxyHeader::parse(&header, ParseConfig::default()).map_err(invalid)?;
     Ok(header.proxied_address().map(|client| client.source.ip()))
+}
+
+/// Encodes a header for a task. The destination has only a port, because the proxy listens on all addresses.
+pub(crate) fn header(version: u8, client: SocketAddr, port: u16) -> io::Result<Vec<u8>> {
+    let any: IpAddr = if client.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let header = ProxyHeader::with_address(ProxiedAddress::stream(client, SocketAddr::new(any, port)));
+    let mut bytes = Vec::new();
+    let encoded = if version == 1 { header.encode_v1(&mut bytes) } else { header.encode_v2(&mut bytes) };
+    encoded.map(|()| bytes).map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
-//! Per-client rate limiting for routes.
+//! Limits on the request rate of each client, and on the concurrent requests of a route.
 
 use parking_lot::Mutex;
 use routes::Rate;
 use sources::RateLimit;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use tokio::time::Instant;
 
 /// The maximum number of tracked clients. Clients whose burst has refilled are evicted first.
@@ -13,6 +14,37 @@ const MAX_CLIENTS: usize = 100_000;
 /// Stores, for each route and source network, the time at which the client's burst is fully refilled.
 #[derive(Default)]
 pub(crate) struct RateLimiter(Mutex<BTreeMap<(String, IpAddr), Instant>>);
+
+/// Stores the number of requests in flight for each key that has any.
+#[derive(Clone, Default)]
+pub(crate) struct InFlightLimiter(Arc<Mutex<BTreeMap<String, u32>>>);
+
+/// Counts toward a limit of an [`InFlightLimiter`] until dropped.
+pub(crate) struct InFlightPermit(InFlightLimiter, String);
+
+// === impl InFlightLimiter ===
+
+impl InFlightLimiter {
+    pub(crate) fn try_acquire(&self, key: String, limit: u32) -> Option<InFlightPermit> {
+        let mut counts = self.0.lock();
+        let count = counts.get(&key).copied().unwrap_or(0);
+        (count < limit).then(|| {
+            counts.insert(key.clone(), count + 1);
+            InFlightPermit(self.clone(), key)
+        })
+    }
+}
+
+impl Drop for InFlightPermit {
+    fn drop(&mut self) {
+        let InFlightPermit(limiter, key) = &*self;
+        let mut counts = limiter.0.lock();
+        match counts.get_mut(key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(counts.remove(key)),
+        }
+    }
+}
 
 // === impl RateLimiter ===
 

@@ -38,9 +38,9 @@ pub(crate) fn payload_too_large() -> Response<Body> {
     text_response(StatusCode::PAYLOAD_TOO_LARGE, "the request body exceeds the size limit of this route")
 }
 
-/// Removes the body of a generated response to a HEAD request. Backends omit the body themselves.
-pub(crate) fn without_body(body: Body) -> Body {
-    if let Either::Right(_) = body { Either::Right(Full::default()) } else { body }
+/// Returns the body for a response to a HEAD request.
+pub(crate) fn empty_body() -> Body {
+    Either::Right(Full::default())
 }
 
 /// Builds a redirect. Returns `None` if `to` is not a valid header value.

@@ -1,42 +1,50 @@
 //! The proxy's listeners and client connections.
 
-use crate::access_log::AccessLogEntry;
+use crate::access_log::{AccessLog, AccessLogPage, AccessLogQuery};
 use crate::affinity::{ClientContext, PinnedConnections};
 use crate::backend::MAX_HEADERS;
 use crate::basic_auth::BasicAuthenticator;
+use crate::client_body::ClientBody;
 use crate::client_stream::{ClientStream, StreamControl};
 use crate::config::Config;
 use crate::connector::BackendConnector;
 use crate::executor::StreamExecutor;
-use crate::forward::Forwarder;
+use crate::forward::{Forwarder, RequestContext};
 use crate::headers::Client;
 use crate::http2_pool::{STREAM_WINDOW, connection_window};
+use crate::metrics::Metrics;
 use crate::proxy_protocol;
-use crate::rate_limit::RateLimiter;
-use crate::resolver::CertResolver;
-use crate::response::{self, Body};
+use crate::rate_limit::{InFlightLimiter, RateLimiter};
+use crate::record::RequestRecord;
+use crate::resolver::{CertResolver, is_acme_challenge};
+use crate::response::empty_body;
 use crate::snapshot::RoutingSnapshot;
+use crate::tcp::TcpClient;
+use crate::tls::{self, PendingHandshake, TlsConfigs};
 use ca::WebServerConfigs;
 use hyper::body::Incoming;
+use hyper::header::HOST;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use rustls::server::Acceptor;
+use model::TrafficSample;
+use routes::{TcpRoute, TlsOptions};
+use rustls::{ProtocolVersion, ServerConfig};
+use rustls::server::ClientHello;
 use seams::{BoxStream, Clock, Listener, Net, Rand, Stream, Tasks, ThreadPerCore};
 use sources::{ConnectionLimiter, ConnectionSlot};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::error::Error;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::LazyConfigAcceptor;
 
 /// An error that ends a client connection.
 type ConnectionError = Box<dyn Error + Send + Sync>;
@@ -81,7 +89,7 @@ pub struct EntryPoint {
 #[derive(Clone)]
 struct ConnectionContext {
     forwarder: Arc<Forwarder>,
-    tls: Arc<WebServerConfigs>,
+    tls: Arc<TlsConfigs>,
     /// The async tasks of client connections. Stopping them closes the listeners and lets requests in flight finish.
     clients: Tasks,
     counts: Arc<StatusCounts>,
@@ -93,6 +101,7 @@ struct RequestHandler {
     client: Client,
     /// The TLS server name (SNI).
     server_name: Option<String>,
+    tls_options: TlsOptions,
     slot: Arc<ConnectionSlot>,
     requests: RequestTracker,
     counts: Arc<StatusCounts>,
@@ -146,11 +155,14 @@ impl Proxy {
         let fallback = ca::self_signed(FALLBACK_HOST, clock.unix_now(), rand).map_err(io::Error::other)?;
         let fallback = ca::WebCertificate::parse(fallback.as_bytes()).map_err(io::Error::other)?.key;
         let resolver = Arc::new(CertResolver { snapshot: snapshot.subscribe(), fallback });
-        let tls = Arc::new(WebServerConfigs::new(resolver, Arc::clone(&clock)).map_err(io::Error::other)?);
+        let tls = WebServerConfigs::new(resolver, Arc::clone(&clock)).map_err(io::Error::other)?;
+        let tls = Arc::new(TlsConfigs::new(tls));
         let (connections, tunnels) = (Tasks::new(), Tasks::new());
         let (basic_auth, rate_limiter, routes) =
             (BasicAuthenticator::new(rand), RateLimiter::default(), snapshot.subscribe());
         let connector = BackendConnector::new(net, &clock).map_err(io::Error::other)?;
+        let mut log_id = [0; 8];
+        rand.fill(&mut log_id);
         let forwarder = Forwarder {
             snapshot: routes,
             https_port,
@@ -159,6 +171,9 @@ impl Proxy {
             tunnels,
             basic_auth,
             rate_limiter,
+            in_flight_limiter: InFlightLimiter::default(),
+            metrics: Metrics::new(),
+            access_log: AccessLog::new(u64::from_be_bytes(log_id)),
             clock,
         };
         let forwarder = Arc::new(forwarder);
@@ -189,6 +204,21 @@ impl Proxy {
         self.connections.counts.0.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
+    /// Returns the traffic since the previous call.
+    pub fn take_traffic(&self) -> TrafficSample {
+        self.connections.forwarder.metrics.take_sample()
+    }
+
+    /// Resolves when a service has received its first waiting request since the previous call.
+    pub async fn request_waiting(&self) {
+        self.connections.forwarder.metrics.started_waiting.notified().await;
+    }
+
+    /// Returns one page of the access log.
+    pub fn read_access_log(&self, query: &AccessLogQuery) -> AccessLogPage {
+        self.connections.forwarder.access_log.read(query)
+    }
+
     /// Accepts client connections until [`stop`](Proxy::stop) is called.
     pub async fn serve(&self, entry_point: EntryPoint) {
         loop {
@@ -211,7 +241,7 @@ impl Proxy {
             };
             self.threads.spawn_graceful(&self.connections.clients, "client", async move {
                 // Box the large future, so that it is not copied on every move.
-                let served = async { Box::pin(connections.serve(open()?, client, Arc::new(slot))).await };
+                let served = async { Box::pin(connections.serve(open()?, client, remote.port(), Arc::new(slot))).await };
                 if let Err(error) = served.await {
                     tracing::debug!(%remote, %error, "client connection failed");
                 }
@@ -239,6 +269,7 @@ impl ConnectionContext {
         self,
         mut stream: BoxStream,
         mut client: Client,
+        source_port: u16,
         slot: Arc<ConnectionSlot>,
     ) -> Result<(), ConnectionError> {
         let address = client.address.to_canonical();
@@ -252,6 +283,7 @@ impl ConnectionContext {
             forwarder,
             client,
             server_name: None,
+            tls_options: TlsOptions::default(),
             slot,
             requests,
             counts,
@@ -261,17 +293,74 @@ impl ConnectionContext {
         if !client.with_tls {
             return self.serve_http(stream, Arc::new(handler)).await;
         }
-        let hello = timeout(HANDSHAKE_TIMEOUT, LazyConfigAcceptor::new(Acceptor::default(), stream)).await??;
-        self.forwarder.wait_for_tls_challenge(&hello.client_hello()).await;
-        let tls = self.tls.for_client(&hello.client_hello());
-        let stream = timeout(HANDSHAKE_TIMEOUT, hello.into_stream(tls)).await??;
-        let (_, session) = stream.get_ref();
-        handler.server_name = session.server_name().map(str::to_owned);
-        if session.alpn_protocol() == Some(ca::ACME_PROTOCOL) {
-            // A TLS-ALPN-01 challenge ends with the handshake.
+        let has_tcp_routes = self.forwarder.snapshot.borrow().table().has_tcp_routes();
+        let handshake = timeout(HANDSHAKE_TIMEOUT, PendingHandshake::read(stream, has_tcp_routes)).await??;
+        let hello = handshake.accepted.client_hello();
+        let name = hello.server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
+        let source = SocketAddr::new(client.address.to_canonical(), source_port);
+        let tcp_route = {
+            let snapshot = Arc::clone(&self.forwarder.snapshot.borrow());
+            handler.tls_options = snapshot.table().tls_options(&name).clone();
+            snapshot.find_tcp(&name, source.ip()).map(|found| (found.route.clone(), found.backends.service.clone()))
+        };
+        // A task behind a passthrough route may run its own ACME client.
+        if is_acme_challenge(&hello) && !tcp_route.as_ref().is_some_and(|(route, _)| route.is_passthrough) {
+            self.forwarder.wait_for_tls_challenge(&hello).await;
+            // A TLS-ALPN-01 challenge is exempt from the host's TLS options, so it must end with the handshake.
+            let config = self.tls.default.for_client(&hello);
+            timeout(HANDSHAKE_TIMEOUT, handshake.accept(config)).await??;
             return Ok(());
         }
+        if let Some((route, service)) = tcp_route {
+            return Box::pin(self.serve_tcp(handshake, &route, &service, name, source)).await;
+        }
+        if handshake.is_postgres {
+            return Err("no TCP route matches the server name".into());
+        }
+        handler.server_name = hello.server_name().map(str::to_owned);
+        let config = self.tls_config(&handler.tls_options, &hello)?;
+        let stream = timeout(HANDSHAKE_TIMEOUT, handshake.accept(config)).await??;
+        handler.tls_options.requires_tls13 = stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_3);
         self.serve_http(stream, Arc::new(handler)).await
+    }
+
+    /// Returns the configuration that enforces these TLS options.
+    fn tls_config(&self, options: &TlsOptions, hello: &ClientHello<'_>) -> Result<Arc<ServerConfig>, ConnectionError> {
+        let has_certificate = |name| self.forwarder.snapshot.borrow().certificates.find(name).is_some();
+        if options.is_sni_strict && !hello.server_name().is_some_and(has_certificate) {
+            return Err("no certificate matches the server name".into());
+        }
+        self.tls.select(options, hello).ok_or_else(|| "the TLS options of the server name are invalid".into())
+    }
+
+    /// Serves a connection of a TCP route. It continues during shutdown, until the drain timeout.
+    async fn serve_tcp(
+        &self,
+        handshake: PendingHandshake,
+        route: &TcpRoute,
+        service: &str,
+        server_name: String,
+        address: SocketAddr,
+    ) -> Result<(), ConnectionError> {
+        let (forwarder, mut record) = (&self.forwarder, RequestRecord::default());
+        if forwarder.snapshot.borrow().access_log {
+            record.enable_log(&forwarder.access_log, &*forwarder.clock, address.ip(), "TCP", &server_name, "");
+        }
+        record.set_route(service, &route.name);
+        record.set_status(StatusCode::FORBIDDEN.as_u16());
+        if !route.admits(address.ip()) {
+            return Err("the TCP route is closed, or does not allow this client".into());
+        }
+        let client = if route.is_passthrough {
+            let PendingHandshake { stream, received, is_postgres, .. } = handshake;
+            TcpClient { stream, address, server_name, replay: received, is_postgres }
+        } else {
+            let hello = handshake.accepted.client_hello();
+            let config = tls::for_tcp(&*self.tls_config(&route.tls.options, &hello)?, &hello);
+            let stream = Box::new(timeout(HANDSHAKE_TIMEOUT, handshake.accept(config)).await??);
+            TcpClient { stream, address, server_name, replay: Vec::new(), is_postgres: false }
+        };
+        Ok(forwarder.forward_tcp(route, client, &mut record).await?)
     }
 
     /// Serves HTTP/2 if the client sends its preface, with or without TLS (RFC 9113, 3.3), and HTTP/1 otherwise.
@@ -364,21 +453,32 @@ impl RequestTracker {
 // === impl RequestHandler ===
 
 impl RequestHandler {
-    async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        let RequestHandler { forwarder, client, server_name, slot, requests, counts, pinned, stream } = &*self;
+    async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response<ClientBody>, Infallible> {
+        let RequestHandler { forwarder, client, server_name, tls_options, slot, requests, counts, pinned, stream } = &*self;
         let in_flight = InFlightRequest::begin(requests);
         let wants_head = request.method() == Method::HEAD;
         let (is_logged, client) = {
             let snapshot = forwarder.snapshot.borrow();
             (snapshot.access_log, client.resolve_forwarded(&snapshot.trusted_proxies, request.headers()))
         };
-        let log_entry = is_logged.then(|| AccessLogEntry::begin(&request, client));
+        let mut record = RequestRecord::default();
+        if is_logged {
+            let (method, uri) = (request.method().as_str(), request.uri());
+            let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).or(uri.host());
+            let host = host.unwrap_or_default();
+            record.enable_log(&forwarder.access_log, &*forwarder.clock, client.address, method, host, uri.path());
+        }
+        let mut context = RequestContext { client, server_name: server_name.as_deref(), tls_options, slot, record };
         request.extensions_mut().insert(ClientContext::new(pinned, client));
-        let response = forwarder.handle(request, client, server_name.as_deref(), slot).await;
+        let mut response = forwarder.handle(request, &mut context).await;
         stream.interim_sent().await;
         drop(in_flight);
         counts.add(response.status());
-        log_entry.into_iter().for_each(|log_entry| log_entry.end(&response));
-        Ok(if wants_head { response.map(response::without_body) } else { response })
+        context.record.set_status(response.status().as_u16());
+        response.body_mut().guards = std::mem::take(&mut context.record.guards);
+        if wants_head {
+            response.body_mut().body = empty_body();
+        }
+        Ok(response)
     }
 }

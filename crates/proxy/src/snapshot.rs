@@ -2,10 +2,15 @@
 
 use crate::backend::Backend;
 use crate::certificates::Certificates;
-use crate::config::{Config, TaskAddress};
+use crate::config::{Config, Service, ServiceDetails, TaskAddress};
 use crate::headers::Client;
+use crate::metrics::{Meter, MeterSubject};
+use crate::pool::{BackendPool, PoolMember};
 use ipnet::IpNet;
-use routes::{AuthService, Labels, ParsedLabels, Protocol, Resolution, Route, RouteConflict, RouteRequest, RouteTable};
+use routes::{
+    AuthService, ErrorBackend, Labels, ParsedLabels, Protocol, Resolution, Route, RouteConflict, RouteRequest,
+    RouteTable, TcpRoute,
+};
 use rustls::sign::CertifiedKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -25,8 +30,8 @@ pub(crate) struct RoutingSnapshot {
     /// Backends of earlier snapshots that get no new requests but still have some in flight. They are reused if their
     /// task reappears.
     draining: BTreeMap<BackendKey, Weak<Backend>>,
-    /// The service name and backends of each auth service.
-    auth_services: BTreeMap<AuthService, (String, Vec<Arc<Backend>>)>,
+    /// The backends of each auth service.
+    auth_services: BTreeMap<AuthService, BackendPool>,
     pub(crate) certificates: Certificates,
     /// ACME challenge responses, keyed as in [`Config::acme_responses`].
     pub(crate) acme_responses: BTreeMap<String, String>,
@@ -48,32 +53,37 @@ struct Routes {
     /// The destinations of each service's routes.
     destinations: Vec<Vec<Destination>>,
     auth_services: BTreeSet<AuthService>,
+    /// The service index, port and protocol of each source of error pages.
+    error_backends: BTreeSet<(usize, Option<u16>, Protocol)>,
     /// The routes that several services define.
     conflicts: Vec<RouteConflict>,
 }
 
 /// A service and its backends.
 struct RoutedService {
-    name: String,
     /// The container port for routes that specify none.
     port: u16,
     /// The backends for each port and protocol that the service's routes use.
-    tasks: BTreeMap<(u16, Protocol), Vec<Arc<Backend>>>,
+    tasks: BTreeMap<(u16, Protocol), BackendPool>,
     /// The combined backends of routes that other services share, by route name.
-    shared: BTreeMap<String, Vec<Arc<Backend>>>,
+    shared: BTreeMap<String, BackendPool>,
+    /// The meters by route name.
+    meters: BTreeMap<String, Box<Meter>>,
 }
 
-/// The route that matches a request, with its service and backends.
-pub(crate) struct RouteMatch<'a> {
-    pub(crate) route: &'a Route,
-    /// The service's name.
-    pub(crate) service: &'a str,
-    pub(crate) backends: &'a [Arc<Backend>],
+/// The route that matches a request or a TCP connection, with its backends.
+pub(crate) struct RouteMatch<'a, R = Route> {
+    pub(crate) route: &'a R,
+    pub(crate) backends: &'a BackendPool,
+    pub(crate) meter: Option<&'a Meter>,
+    /// The routes in which the match was found, and the index of its service there.
+    origin: (&'a Arc<Routes>, usize),
 }
 
 /// Collects the backends of a new snapshot, reusing those of the previous one.
 struct BackendSetBuilder<'a> {
     previous: &'a RoutingSnapshot,
+    details: &'a BTreeMap<String, ServiceDetails>,
     all: BTreeMap<BackendKey, Arc<Backend>>,
 }
 
@@ -91,11 +101,11 @@ fn merge_shared_routes(services: &mut [RoutedService], Routes { destinations, co
     {
         let tasks = |at: usize, route: &str| {
             let destination = destinations.get(at)?.iter().find(|destination| destination.route == route)?;
-            Some(services.get(at)?.tasks(destination.port, destination.protocol).to_vec())
+            services.get(at)?.tasks(destination.port, destination.protocol).cloned()
         };
         let (Some(own), Some(more)) = (tasks(*by_service, by_route), tasks(*service, route)) else { continue };
         if let Some(owner) = services.get_mut(*by_service) {
-            owner.shared.entry(by_route.clone()).or_insert(own).extend(more);
+            owner.shared.entry(by_route.clone()).or_insert(own).merge(&more);
         }
     }
 }
@@ -111,8 +121,9 @@ impl BackendSetBuilder<'_> {
         known.filter(|(key, _)| !self.all.contains_key(key)).collect()
     }
 
-    /// Returns the backends for this port of these tasks.
-    fn backends_at(&mut self, port: u16, protocol: Protocol, tasks: &[TaskAddress]) -> Vec<Arc<Backend>> {
+    /// Returns the backends for this port of a service's tasks.
+    fn backends_at(&mut self, port: u16, protocol: Protocol, service: &Service) -> BackendPool {
+        let details = self.details.get(&service.name);
         let mut one = |at: &TaskAddress| {
             let address = SocketAddr::new(at.address, port);
             let key = (address, protocol, at.is_local);
@@ -123,7 +134,22 @@ impl BackendSetBuilder<'_> {
             let task = known.unwrap_or_else(|| Arc::new(Backend::new(address, at.is_local)));
             Arc::clone(self.all.entry(key).or_insert(task))
         };
-        tasks.iter().map(&mut one).collect()
+        let members = service.tasks.iter().enumerate().map(|(at, address)| {
+            let task = details.and_then(|details| details.tasks.get(at));
+            let meter = details
+                .zip(task)
+                .map(|(service, task)| Arc::new(Meter::new(service.id.clone(), MeterSubject::Task(task.id.clone()))));
+            PoolMember { backend: one(address), meter, is_canary: task.is_some_and(|task| task.is_canary) }
+        });
+        let members: Vec<PoolMember> = members.collect();
+        let has_canary = members.iter().any(|task| task.is_canary);
+        BackendPool {
+            service: service.name.clone(),
+            service_id: details.map(|details| details.id.clone()),
+            members,
+            canary_percent: details.filter(|_| has_canary).map(|details| details.canary_percent),
+            can_sleep: service.labels.contains_key(routes::WAKE_LABEL),
+        }
     }
 }
 
@@ -131,20 +157,27 @@ impl BackendSetBuilder<'_> {
 
 impl Routes {
     /// Parses the labels, or reuses `previous` if they are unchanged.
-    fn update(previous: &Arc<Routes>, labels: Vec<Labels>) -> Arc<Routes> {
-        if labels == previous.labels {
+    fn update(previous: &Arc<Routes>, services: &[Service]) -> Arc<Routes> {
+        let labels = services.iter().map(|service| &service.labels);
+        if labels.clone().eq(&previous.labels) {
             return Arc::clone(previous);
         }
+        let labels: Vec<Labels> = labels.cloned().collect();
         // The managers report label errors to users.
         let parsed_labels = routes::read(&labels);
-        let destinations = |parsed: &ParsedLabels| parsed.routes.iter().map(Destination::from_route).collect();
+        let destinations = |parsed: &ParsedLabels| {
+            let tcp = parsed.tcp_routes.iter().map(Destination::from_tcp_route);
+            parsed.routes.iter().map(Destination::from_route).chain(tcp).collect()
+        };
         let destinations: Vec<Vec<Destination>> = parsed_labels.iter().map(destinations).collect();
         let routes = parsed_labels.iter().flat_map(|parsed| &parsed.routes);
+        let error_backends = routes.clone().flat_map(|route| route.middlewares.error_backends());
+        let error_backends = error_backends.map(|backend| (backend.service, backend.port, backend.protocol)).collect();
         let auth_services: BTreeSet<AuthService> =
             routes.flat_map(|route| route.middlewares.authenticators()).cloned().collect();
         // The managers report route conflicts to users.
         let (table, conflicts) = RouteTable::new(parsed_labels);
-        Arc::new(Routes { labels, table, destinations, auth_services, conflicts })
+        Arc::new(Routes { labels, table, destinations, auth_services, error_backends, conflicts })
     }
 }
 
@@ -154,14 +187,23 @@ impl Destination {
     fn from_route(route: &Route) -> Destination {
         Destination { route: route.name.clone(), port: route.port, protocol: route.protocol }
     }
+
+    fn from_tcp_route(route: &TcpRoute) -> Destination {
+        Destination { route: route.name.clone(), port: route.port, protocol: Protocol::default() }
+    }
 }
 
 // === impl RoutedService ===
 
 impl RoutedService {
     /// Returns the backends for a route's port and protocol.
-    fn tasks(&self, port: Option<u16>, protocol: Protocol) -> &[Arc<Backend>] {
-        self.tasks.get(&(port.unwrap_or(self.port), protocol)).map_or(&[], Vec::as_slice)
+    fn tasks(&self, port: Option<u16>, protocol: Protocol) -> Option<&BackendPool> {
+        self.tasks.get(&(port.unwrap_or(self.port), protocol))
+    }
+
+    /// Returns the backends of an HTTP route, including those of services that share it.
+    fn backends_of(&self, route: &Route) -> Option<&BackendPool> {
+        self.shared.get(&route.name).or_else(|| self.tasks(route.port, route.protocol))
     }
 }
 
@@ -169,10 +211,10 @@ impl RoutedService {
 
 impl RoutingSnapshot {
     /// Builds the snapshot that replaces `previous`.
-    pub(crate) fn update(previous: &RoutingSnapshot, mut config: Config) -> RoutingSnapshot {
-        let labels = config.services.iter_mut().map(|service| std::mem::take(&mut service.labels));
-        let routes = Routes::update(&previous.routes, labels.collect());
-        let (mut services, mut tasks) = (Vec::new(), BackendSetBuilder { previous, all: BTreeMap::new() });
+    pub(crate) fn update(previous: &RoutingSnapshot, config: Config) -> RoutingSnapshot {
+        let routes = Routes::update(&previous.routes, &config.services);
+        let mut tasks = BackendSetBuilder { previous, details: &config.details, all: BTreeMap::new() };
+        let mut services = Vec::new();
         let mut auth_services = BTreeMap::new();
         for auth_service in &routes.auth_services {
             let found = match &auth_service.resolution {
@@ -191,22 +233,27 @@ impl RoutingSnapshot {
                 }
             };
             if let Some(service) = found {
-                let tasks = tasks.backends_at(auth_service.port, auth_service.protocol, &service.tasks);
-                auth_services.insert(auth_service.clone(), (service.name.clone(), tasks));
+                let tasks = tasks.backends_at(auth_service.port, auth_service.protocol, service);
+                auth_services.insert(auth_service.clone(), tasks);
             }
         }
-        for (service, destinations) in std::mem::take(&mut config.services).into_iter().zip(&routes.destinations) {
-            let mut by_port = BTreeMap::new();
-            for Destination { port, protocol, .. } in destinations {
+        for (service, destinations) in config.services.iter().zip(&routes.destinations) {
+            let (mut by_port, mut meters) = (BTreeMap::new(), BTreeMap::new());
+            for Destination { route, port, protocol } in destinations {
                 let (port, protocol) = (port.unwrap_or(service.port), *protocol);
-                by_port.entry((port, protocol)).or_insert_with(|| tasks.backends_at(port, protocol, &service.tasks));
+                by_port.entry((port, protocol)).or_insert_with(|| tasks.backends_at(port, protocol, service));
+                if let Some(details) = config.details.get(&service.name) {
+                    let meter = Meter::new(details.id.clone(), MeterSubject::Route(route.clone()));
+                    meters.insert(route.clone(), Box::new(meter));
+                }
             }
-            services.push(RoutedService {
-                name: service.name,
-                port: service.port,
-                tasks: by_port,
-                shared: BTreeMap::new(),
-            });
+            services.push(RoutedService { port: service.port, tasks: by_port, shared: BTreeMap::new(), meters });
+        }
+        for &(at, port, protocol) in &routes.error_backends {
+            if let Some((routed, service)) = services.get_mut(at).zip(config.services.get(at)) {
+                let port = port.unwrap_or(service.port);
+                routed.tasks.entry((port, protocol)).or_insert_with(|| tasks.backends_at(port, protocol, service));
+            }
         }
         merge_shared_routes(&mut services, &routes);
         let certificates = Certificates::update(&previous.certificates, &config.certificates);
@@ -250,9 +297,32 @@ impl RoutingSnapshot {
     pub(crate) fn find(&self, with_tls: bool, route_request: &RouteRequest<'_>) -> Option<RouteMatch<'_>> {
         let (at, route) = self.routes.table.find(with_tls, route_request)?;
         let service = self.services.get(at)?;
-        let shared = service.shared.get(&route.name).map(Vec::as_slice);
-        let tasks = shared.unwrap_or_else(|| service.tasks(route.port, route.protocol));
-        Some(RouteMatch { route, service: &service.name, backends: tasks })
+        let (backends, meter) = (service.backends_of(route)?, service.meters.get(&route.name).map(Box::as_ref));
+        Some(RouteMatch { route, backends, meter, origin: (&self.routes, at) })
+    }
+
+    /// Returns the TCP route for a TLS connection, or `None` if the connection is for the HTTP routes.
+    pub(crate) fn find_tcp(&self, server_name: &str, client: IpAddr) -> Option<RouteMatch<'_, TcpRoute>> {
+        let (at, route) = self.routes.table.find_tcp(server_name, client)?;
+        let service = self.services.get(at)?;
+        let backends = service.tasks(route.port, Protocol::default())?;
+        let meter = service.meters.get(&route.name).map(Box::as_ref);
+        Some(RouteMatch { route, backends, meter, origin: (&self.routes, at) })
+    }
+
+    /// Returns the current backends for an earlier match, or `None` if any route has changed since.
+    pub(crate) fn backends_if_unchanged(&self, found: &RouteMatch<'_>) -> Option<&BackendPool> {
+        let (routes, at) = found.origin;
+        self.services.get(at).filter(|_| Arc::ptr_eq(routes, &self.routes))?.backends_of(found.route)
+    }
+
+    /// Returns the backends that serve the error pages for a route of this snapshot.
+    pub(crate) fn error_backends(&self, backend: &ErrorBackend) -> Option<&BackendPool> {
+        self.services.get(backend.service)?.tasks(backend.port, backend.protocol)
+    }
+
+    pub(crate) fn table(&self) -> &RouteTable {
+        &self.routes.table
     }
 
     /// Like `find`, but a request from a trusted proxy can also match plain HTTP routes, because that proxy may have
@@ -275,9 +345,9 @@ impl RoutingSnapshot {
         self.routes.table.stricter_with_tls(plain, route_request).is_some()
     }
 
-    /// Returns the service name and backends of an auth service.
-    pub(crate) fn auth_backends(&self, auth_service: &AuthService) -> Option<(&str, &[Arc<Backend>])> {
-        self.auth_services.get(auth_service).map(|(service, tasks)| (service.as_str(), tasks.as_slice()))
+    /// Returns the backends of an auth service.
+    pub(crate) fn auth_backends(&self, auth_service: &AuthService) -> Option<&BackendPool> {
+        self.auth_services.get(auth_service)
     }
 }
 
@@ -331,7 +401,7 @@ mod tests {
         config.services[0].labels = [("swarmlite.route".to_owned(), "b.org".to_owned())].into();
         let after = RoutingSnapshot::update(&previous, config);
         for (host, is_present) in [("a.org", false), ("b.org", true)] {
-            let found = after.find(true, &RouteRequest { host, path: "/", method: "GET" });
+            let found = after.find(true, &RouteRequest::new(host, "/", "GET"));
             assert_eq!(found.is_some(), is_present, "{host}");
         }
     }

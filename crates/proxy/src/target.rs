@@ -3,11 +3,12 @@
 //! Servers in front of and behind the proxy must interpret a request as the proxy does, so ambiguous requests are
 //! rejected.
 
+use crate::headers::MatchedHeaders;
 use http::header::HOST;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
 use percent_encoding::percent_decode_str;
-use routes::{PathChange, Protocol};
+use routes::{PathChange, Protocol, RouteRequest};
 
 /// Headers that tell the backend which path the client requested.
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
@@ -75,6 +76,18 @@ impl RequestTarget {
     /// The host, without its port.
     pub(crate) fn host(&self) -> &str {
         self.authority.host()
+    }
+
+    /// Returns the view of the request that rules match against.
+    pub(crate) fn for_rules<'a>(&'a self, method: &'a Method, headers: &'a MatchedHeaders<'_>) -> RouteRequest<'a> {
+        RouteRequest {
+            host: self.host(),
+            path: &self.path,
+            method: method.as_str(),
+            query: self.query.as_deref().unwrap_or_default(),
+            client: Some(headers.client.address.to_canonical()),
+            headers,
+        }
     }
 
     /// Returns the value for the `Host` header.

@@ -82,6 +82,13 @@ impl Upload {
         Upload { body: Some(body), limits: watch, tasks }
     }
 
+    /// Makes the route's timeout count from `start`.
+    pub(crate) fn restart_timeout(&self, start: Instant) {
+        if let Some(limits) = &self.limits {
+            *limits.progress.last_data_at.lock() = start;
+        }
+    }
+
     /// Returns a handle that stays alive while part of the body may remain to be sent.
     pub(crate) fn pending_handle(&self) -> Weak<Tasks> {
         self.tasks.as_ref().map(Arc::downgrade).unwrap_or_default()

@@ -6,6 +6,9 @@ mod affinity;
 mod connections;
 mod flow_control;
 mod labels;
+mod responses;
+mod tls_routes;
+mod traffic;
 mod transparency;
 
 use ca::WebCertificate;
@@ -145,6 +148,14 @@ impl Message {
     fn status(&self) -> &str {
         self.head[0].split(' ').nth(1).unwrap()
     }
+}
+
+/// Builds a service with local tasks. `labels` has one `key=value` pair on each line.
+fn service(name: &str, labels: &str, tasks: &[IpAddr]) -> Service {
+    let labels = labels.lines().filter_map(|line| line.trim().split_once('='));
+    let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let tasks = tasks.iter().map(|address| TaskAddress { address: *address, is_local: true }).collect();
+    Service { name: name.into(), labels, port: PORT, tasks }
 }
 
 fn ok_response(body: &str) -> String {

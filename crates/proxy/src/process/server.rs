@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long existing connections may continue after another proxy takes over. Downloads and WebSockets can be
 /// long-lived.
@@ -25,6 +25,9 @@ pub const TAKEOVER_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a control message in flight may take at shutdown.
 pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between traffic samples. A waiting request shortens it to the minimum.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The sockets and the initial configuration of a proxy process. The sockets are not yet registered with a Tokio
 /// runtime.
@@ -59,6 +62,8 @@ struct ProxyState {
     next: parking_lot::Mutex<Option<UnixStream>>,
     /// The number of daemons that need this proxy.
     daemon_count: AtomicUsize,
+    /// Held by the connection that receives the traffic samples, so that only one node reports this proxy.
+    reporter: Mutex<()>,
     exit: watch::Sender<Option<ProxyExit>>,
 }
 
@@ -89,7 +94,9 @@ impl ProxyProcess {
         let (config, daemon_count, exit) = (Mutex::new(config), AtomicUsize::new(0), watch::Sender::new(None));
         let ports = parking_lot::Mutex::new(ports?);
         let (config_changed, next) = (Notify::new(), parking_lot::Mutex::default());
-        let state = Arc::new(ProxyState { proxy, ports, name, config, config_changed, next, daemon_count, exit });
+        let reporter = Mutex::new(());
+        let state =
+            Arc::new(ProxyState { proxy, ports, name, config, config_changed, next, daemon_count, reporter, exit });
         let (entry_points, daemons, others) = (Tasks::new(), Tasks::new(), Tasks::new());
         for (port, with_tls) in state.ports.lock().iter().zip([false, true]) {
             let number = ports::number(port)?;
@@ -197,6 +204,10 @@ impl ProxyState {
                 ProxyCommand::Count => {
                     frames::write(&mut stream, &ResponseCounts { answered: self.proxy.response_counts() }).await?
                 }
+                ProxyCommand::NextTraffic => return self.send_traffic(stream, stops).await,
+                ProxyCommand::ReadAccessLog(query) => {
+                    frames::write(&mut stream, &self.proxy.read_access_log(&query)).await?;
+                }
                 ProxyCommand::TakeOver => {
                     // Hold the configuration lock during the handover. Otherwise this proxy could accept an update that
                     // the new proxy would miss.
@@ -210,6 +221,37 @@ impl ProxyState {
                 }
             }
         }
+    }
+
+    /// Sends traffic samples to a daemon. Another daemon takes over if this one disconnects or stops requesting them.
+    async fn send_traffic(&self, mut stream: UnixStream, stops: Tasks) -> io::Result<()> {
+        // The daemon sends nothing while it waits for a sample, so a completed read means that it has disconnected.
+        let _reporter = tokio::select! {
+            biased;
+            _ = stream.read_u8() => return Ok(()),
+            () = stops.stopped() => return Ok(()),
+            reporter = self.reporter.lock() => reporter,
+        };
+        let (mut was_idle, mut is_last) = (true, false);
+        while !is_last {
+            sleep(MIN_SAMPLE_INTERVAL).await;
+            is_last = tokio::select! {
+                biased;
+                _ = stream.read_u8() => return Ok(()),
+                () = stops.stopped() => true,
+                _ = timeout(SAMPLE_INTERVAL - MIN_SAMPLE_INTERVAL, self.proxy.request_waiting()) => false,
+            };
+            let sample = self.proxy.take_traffic();
+            // One empty sample reports that the traffic has ended.
+            if std::mem::replace(&mut was_idle, sample.services.is_empty()) && was_idle {
+                continue;
+            }
+            timeout(CONTROL_TIMEOUT, frames::write(&mut stream, &sample)).await??;
+            if !is_last {
+                timeout(CONTROL_TIMEOUT, frames::read::<ProxyCommand>(&mut stream)).await??;
+            }
+        }
+        Ok(())
     }
 
     /// Sends the set of live containers to the previous proxy until it exits, so that it can abort requests to

@@ -1,6 +1,6 @@
 //! The proxy's control protocol. Fields are only ever added, because either side may briefly run an older release.
 
-use crate::Config;
+use crate::{AccessLogQuery, Config};
 use network::frames;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -38,6 +38,11 @@ pub enum ProxyCommand {
     Leave,
     /// Requests the [`ResponseCounts`].
     Count,
+    /// Requests the next [`model::TrafficSample`], which the proxy sends once it has traffic to report. From then on,
+    /// the connection carries only this message.
+    NextTraffic,
+    /// Requests an [`AccessLogPage`](crate::AccessLogPage).
+    ReadAccessLog(AccessLogQuery),
     /// A new proxy takes over. It receives the sockets and then a [`Config`].
     TakeOver,
 }

@@ -1,5 +1,5 @@
 //! Benchmarks the HTTPS performance of Swarmlite's proxy and of other proxies, with the same backend on the same host
-//! (row 17 of the results table).
+//! (row 17 of the results table), and the cost of its request metrics (row 28).
 
 use crate::idle::memory;
 use crate::plan::Rounds;
@@ -22,6 +22,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub(crate) const ROW: u8 = 17;
+pub(crate) const METRICS_ROW: u8 = 28;
 /// The flag that makes this binary run the handshake-only baseline server.
 pub(crate) const HANDSHAKE_SERVER_FLAG: &str = "--handshakes";
 const HOST: &str = "a.example.org";
@@ -113,6 +114,39 @@ async fn compare(rounds: &Rounds, table: &mut ResultTable) -> Outcome<()> {
     }
     table.put(Product::Lite, "https-memory", Measurement::new(memory));
     Ok(())
+}
+
+pub(crate) async fn measure_metrics(rounds: &Rounds, table: &mut ResultTable) {
+    match metrics_ratio(rounds).await {
+        Ok(ratio) => table.put(Product::Lite, "proxy-metrics", ratio),
+        Err(reason) => table.mark_missing(Product::Lite, METRICS_ROW, &reason),
+    }
+}
+
+/// Compares the keep-alive throughput of one proxy process with and without metrics. The difference is smaller than the
+/// noise of one run, so the result is the median of many short pairs of runs in alternating order.
+async fn metrics_ratio(rounds: &Rounds) -> Outcome<Measurement> {
+    let dir = tempfile::tempdir().map_err(to_message)?;
+    let dir = dir.path();
+    let with_metrics = config(vec![create_certificate(dir, HOST)?]);
+    let mut without = with_metrics.clone();
+    without["Tell"]["details"] = json!({});
+    let tls = tls_client(dir)?;
+    let mut backend = tokio::task::JoinSet::new();
+    backend.spawn(serve(TcpListener::bind(("127.0.0.1", BACKEND_PORT)).await.map_err(to_message)?));
+    let _running = start_swarmlite(dir)?;
+    let mut rates = [Vec::new(), Vec::new()];
+    for _ in 0..3 * rounds.seconds {
+        for side in [0, 1, 1, 0] {
+            send_config(dir, [&with_metrics, &without][side]).await?;
+            wait::until("the proxy responds", START_TIMEOUT, || async { send_request(&mut connect(&tls).await?).await })
+                .await?;
+            rates[side].push(load(&tls, Duration::from_millis(500), true).await?.0);
+        }
+    }
+    let ratios: Vec<f64> = rates[0].iter().zip(&rates[1]).map(|(with, without)| with / without).collect();
+    let detail = format!("{:.0} /s with, {:.0} /s without", median(&rates[0]), median(&rates[1]));
+    Ok(Measurement::with_detail(median(&ratios), detail))
 }
 
 fn to_message(error: impl ToString) -> String {
@@ -395,7 +429,12 @@ fn config(certificates: Vec<String>) -> Value {
             "tasks": [{ "address": address, "is_here": true }] })
     };
     let services: Vec<Value> = (0..certificates.len()).map(service).collect();
-    json!({ "Tell": { "services": services, "certificates": certificates } })
+    let details = (0..certificates.len()).map(|number| {
+        let id = format!("{number:025}");
+        (format!("web-{number}"), json!({ "id": id, "tasks": [{ "id": id, "is_canary": false }], "canary_percent": 0 }))
+    });
+    let details: BTreeMap<String, Value> = details.collect();
+    json!({ "Tell": { "services": services, "details": details, "certificates": certificates } })
 }
 
 /// Sends the configuration as soon as the proxy listens.

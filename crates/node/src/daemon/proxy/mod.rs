@@ -12,11 +12,13 @@ pub use proxy::process::drop_privileges;
 use crate::daemon::data_path::spawn;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
-use agent::{NodeNetworks, RoutedService, Routing};
-use model::{Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
+use agent::{NodeNetworks, RoutedService, Routing, TrafficInbox};
+use model::{
+    Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord,
+};
 use network::{DesiredNetworks, frames};
-use proxy::process::{ProxyCommand, ResponseCounts, Welcome, handshake, ports};
-use proxy::{Config, Pem, Service, TaskAddress};
+use proxy::process::{AccessLogReader, ProxyCommand, ResponseCounts, Welcome, handshake, ports, watch_traffic};
+use proxy::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails};
 use seams::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -38,6 +40,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for polling the request counts.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay before reconnecting for traffic samples.
+const TRAFFIC_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a new proxy may take to open its socket before the daemon checks whether the ports are free.
 const CHECK_PORTS_AFTER: Duration = Duration::from_secs(1);
 
@@ -82,6 +86,7 @@ struct ProxySupervisor {
 /// Keeps a proxy running while this node serves routes, until `tasks` stops. The proxy outlives the daemon.
 pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) {
     let socket = Layout::new(&config.options.dir).proxy_socket();
+    networks.access_log.get_or_init(|| AccessLogReader::new(socket.clone()));
     let supervisor = ProxySupervisor {
         socket: socket.clone(),
         config,
@@ -91,10 +96,24 @@ pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Ta
         error: networks.proxy_error.clone(),
     };
     tasks.spawn("proxy supervisor", supervisor.run());
+    tasks.spawn("route traffic", report_traffic(networks.traffic.clone(), socket.clone(), networks.routing.subscribe()));
     tasks.spawn(
         "route request counts",
         poll_request_counts(networks.route_requests.clone(), socket, networks.routing.subscribe()),
     );
+}
+
+/// Passes the proxy's traffic samples to the agent while this node serves routes.
+async fn report_traffic(inbox: TrafficInbox, socket: PathBuf, mut routing: watch::Receiver<Routing>) {
+    while routing.wait_for(|routing| matches!(routing, Routing::On { .. })).await.is_ok() {
+        tokio::select! {
+            biased;
+            _ = routing.wait_for(|routing| !matches!(routing, Routing::On { .. })) => {}
+            // The supervisor reports and restarts a proxy that has exited.
+            _ = watch_traffic(&socket, |sample| inbox.record(sample)) => {}
+        }
+        sleep(TRAFFIC_RETRY_DELAY).await;
+    }
 }
 
 /// Periodically polls the proxy's request counts.
@@ -133,8 +152,8 @@ fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
     Some(endpoints.flat_map(|endpoint| endpoint.addresses.iter().copied()).collect())
 }
 
-/// Returns the services with routing labels and their ready tasks.
-fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> Vec<Service> {
+/// Returns the services with routing labels and their ready tasks, and the details of each service by name.
+fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service>, BTreeMap<String, ServiceDetails>) {
     let ingress = ingress(desired);
     let mut ready: BTreeMap<&ServiceId, Vec<&EndpointRecord>> = BTreeMap::new();
     let endpoints = ingress.into_iter().flat_map(|ingress| desired.endpoints_on(ingress));
@@ -146,19 +165,24 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> Vec<Service>
     let services = routed.iter().map(|service| {
         let tasks = ready.get(&service.id).into_iter().flatten().flat_map(|endpoint| {
             let is_here = endpoint.data_path == desired.data_path;
-            endpoint.addresses.iter().map(move |address| TaskAddress { address: *address, is_local: is_here })
+            let task = TaskDetails { id: endpoint.task.clone(), is_canary: service.canary_tasks.contains(&endpoint.task) };
+            let addresses = endpoint.addresses.iter().copied();
+            addresses.map(move |address| (TaskAddress { address, is_local: is_here }, task.clone()))
         });
+        let (addresses, tasks) = tasks.unzip();
+        let details = ServiceDetails { id: service.id.clone(), tasks, canary_percent: service.canary_percent };
         let ports = records.get(&service.id).into_iter().flat_map(|record| &record.ports);
         let published = ports.into_iter().find(|port| port.protocol == Protocol::Tcp);
         let default_ports = ready.get(&service.id).into_iter().flatten().filter_map(|task| task.default_route_port);
-        Service {
+        let configured = Service {
             name: service.name.clone(),
             labels: service.labels.clone(),
             port: published.map_or_else(|| model::most_common_route_port(default_ports), |port| port.target_port),
-            tasks: tasks.collect(),
-        }
+            tasks: addresses,
+        };
+        (configured, (service.name.clone(), details))
     });
-    services.collect()
+    services.unzip()
 }
 
 /// Returns the newest data of the given secrets.
@@ -240,9 +264,10 @@ impl ProxySupervisor {
                 (self.desired.borrow_and_update().clone(), self.payloads.borrow_and_update().clone());
             let Some((desired, payloads)) = desired.zip(payloads) else { continue };
             let certificates = certificates(&secrets, &payloads);
-            let (services, containers) = (services(&desired, &routed), containers(&desired));
+            let ((services, details), containers) = (services(&desired, &routed), containers(&desired));
             let config = Config {
                 services,
+                details,
                 containers,
                 certificates,
                 acme_responses: answers,
@@ -335,8 +360,15 @@ mod tests {
             desired.endpoints.insert((ingress.clone(), endpoint.task.clone()), Arc::new(endpoint));
         }
         assert_eq!(containers(&desired), Some([address(1), address(2)].into()));
-        let routed = RoutedService { id: id(1), name: "web".into(), labels: BTreeMap::new() };
-        let services = services(&desired, &[routed]);
+        let routed = RoutedService {
+            id: id(1),
+            name: "web".into(),
+            labels: BTreeMap::new(),
+            canary_tasks: [id(1)].into(),
+            canary_percent: 10,
+        };
+        let (services, details) = services(&desired, &[routed]);
+        assert_eq!(details["web"].tasks, [TaskDetails { id: id(1), is_canary: true }]);
         assert_eq!(services[0].tasks, [TaskAddress { address: address(1), is_local: true }]);
         assert_eq!(services[0].port, 3000, "only ready tasks choose the default port");
     }

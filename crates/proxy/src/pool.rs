@@ -1,0 +1,151 @@
+//! The backends of a route: load balancing between them, and waiting while none accepts connections.
+
+use crate::backend::Backend;
+use crate::metrics::{Meter, Metrics, WaitingRequest};
+use model::ServiceId;
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a request waits for a task that is ready and accepts connections. The service's only task may be in the
+/// middle of a replacement, and many applications need seconds until they listen.
+const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same timeout for a service that scales to zero, whose task may not have been created yet.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of requests that may wait for one service that scales to zero.
+const MAX_WAKING_REQUESTS: u64 = 1000;
+/// The delay between attempts. It grows with the number of waiting requests, which all retry.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The backends to which a route sends its requests.
+#[derive(Clone, Default)]
+pub(crate) struct BackendPool {
+    /// The service's name.
+    pub(crate) service: String,
+    pub(crate) service_id: Option<ServiceId>,
+    pub(crate) members: Vec<PoolMember>,
+    /// The percentage of requests for the canary tasks. `None` if no member is a canary.
+    pub(crate) canary_percent: Option<u8>,
+    /// Whether the service scales to zero.
+    pub(crate) can_sleep: bool,
+}
+
+/// A backend, and the task that currently has its address.
+#[derive(Clone)]
+pub(crate) struct PoolMember {
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) meter: Option<Arc<Meter>>,
+    pub(crate) is_canary: bool,
+}
+
+/// The state of a request that no backend has accepted yet.
+pub(crate) struct BackendWait<'a> {
+    since: Instant,
+    waiting: Option<WaitingRequest<'a>>,
+}
+
+/// Returns a number below 100. The sequence (SplitMix64) has no pattern that periodic requests could align with.
+fn next_percentile() -> u64 {
+    static STATE: AtomicU64 = AtomicU64::new(0);
+    let mut bits = STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    (bits ^ (bits >> 31)) % 100
+}
+
+// === impl BackendPool ===
+
+impl BackendPool {
+    /// Returns the members in the order in which one request tries them, starting with the index `preferred`.
+    ///
+    /// The backend with the fewest requests in flight comes first. Ties go to a local backend, then to the least
+    /// recently used one. During a canary deployment, the traffic share selects the canaries or the other tasks before
+    /// load counts, because a task that fails fast always looks idle. Locality is then ignored, so that every canary
+    /// gets requests.
+    pub(crate) fn candidates(&self, mut preferred: Option<usize>) -> impl Iterator<Item = &PoolMember> + Send {
+        let wants_canary = self.canary_percent.is_some_and(|percent| next_percentile() < u64::from(percent));
+        let mut remaining: Vec<&PoolMember> = self.members.iter().collect();
+        std::iter::from_fn(move || {
+            let rank = |at: &usize| {
+                let PoolMember { backend, is_canary, .. } = remaining[*at];
+                let is_local = backend.is_local && self.canary_percent.is_none();
+                (*is_canary != wants_canary, backend.in_flight(), Reverse(is_local), backend.last_used())
+            };
+            let at = preferred.take().or_else(|| (0..remaining.len()).min_by_key(rank))?;
+            Some(remaining.swap_remove(at))
+        })
+    }
+
+    /// Adds the backends of a service that shares the route. Canary shares are weighted by the number of tasks.
+    pub(crate) fn merge(&mut self, other: &BackendPool) {
+        let weight = |pool: &BackendPool| usize::from(pool.canary_percent.unwrap_or(0)) * pool.members.len();
+        let percent = (weight(self) + weight(other)).div_ceil((self.members.len() + other.members.len()).max(1));
+        self.canary_percent = self.canary_percent.or(other.canary_percent).and(u8::try_from(percent).ok());
+        self.members.extend(other.members.iter().cloned());
+    }
+}
+
+// === impl BackendWait ===
+
+impl<'a> BackendWait<'a> {
+    pub(crate) fn begin() -> BackendWait<'a> {
+        BackendWait { since: Instant::now(), waiting: None }
+    }
+
+    /// Returns true if a failed connection counts as an error of the task. It counts once for each request, and not
+    /// while a new task may still be opening its port.
+    pub(crate) fn is_task_error(&self, task: &PoolMember) -> bool {
+        self.waiting.is_none() && task.backend.added_at.elapsed() >= BACKEND_WAIT_TIMEOUT
+    }
+
+    /// Counts the request as waiting, and returns the time of its next attempt. Returns `None` if it must fail.
+    pub(crate) fn next_attempt(&mut self, pool: &BackendPool, metrics: &'a Metrics) -> Option<Instant> {
+        let waiting = self.waiting.get_or_insert_with(|| metrics.wait(&pool.service, pool.service_id.as_ref()));
+        let (now, limit) = (Instant::now(), if pool.can_sleep { WAKE_TIMEOUT } else { BACKEND_WAIT_TIMEOUT });
+        if now >= self.since + limit || (pool.can_sleep && waiting.position >= MAX_WAKING_REQUESTS) {
+            return None;
+        }
+        if pool.members.is_empty() && !pool.can_sleep {
+            return Some(self.since + limit);
+        }
+        Some(now + Duration::from_millis(waiting.position).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    #[test]
+    fn idle_local_canary_gets_only_its_share() {
+        let members = [false, true].map(|is_canary| {
+            let backend = Arc::new(Backend::new(([127, 0, 0, 1], 80).into(), is_canary));
+            PoolMember { backend, meter: None, is_canary }
+        });
+        let _busy = members[0].backend.track_request();
+        for (percent, expected) in [(0, 0..=0), (10, 850..=1150), (100, 10_000..=10_000)] {
+            let pool = BackendPool { members: members.to_vec(), canary_percent: Some(percent), ..Default::default() };
+            let count = (0..10_000).filter(|_| pool.candidates(None).next().unwrap().is_canary).count();
+            assert!(expected.contains(&count), "{percent}%: {count}");
+            assert_eq!(pool.candidates(None).count(), 2, "the other group is the fallback");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waking_is_bounded_in_number_and_time() {
+        let (metrics, pool) = (Metrics::new(), BackendPool { can_sleep: true, ..BackendPool::default() });
+        let mut waits: Vec<_> = (0..MAX_WAKING_REQUESTS).map(|_| BackendWait::begin()).collect();
+        assert!(waits.iter_mut().all(|wait| wait.next_attempt(&pool, &metrics).is_some()));
+        assert_eq!(BackendWait::begin().next_attempt(&pool, &metrics), None);
+        waits.pop();
+        assert!(BackendWait::begin().next_attempt(&pool, &metrics).is_some());
+        advance(Duration::from_secs(59)).await;
+        assert!(waits[0].next_attempt(&pool, &metrics).is_some());
+        advance(Duration::from_secs(1)).await;
+        assert_eq!(waits[0].next_attempt(&pool, &metrics), None);
+    }
+}

@@ -1,0 +1,105 @@
+//! The middlewares that act on responses: error pages, response headers and compression.
+
+use crate::backend::SendError;
+use crate::client_body::ClientBody;
+use crate::compress::BodyEncoder;
+use crate::forward::Forwarder;
+use crate::headers::strip_hop_by_hop;
+use crate::middleware::{PassedSteps, RequestHead, change_headers};
+use crate::response::Body;
+use crate::snapshot::RoutingSnapshot;
+use crate::upload::Upload;
+use http::header::{
+    CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, RANGE, RETRY_AFTER,
+    WWW_AUTHENTICATE,
+};
+use http::{Request, Response, StatusCode, Version};
+use http_body_util::Either;
+use routes::{ErrorPages, MiddlewareStep, Protocol};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The timeout for the response head of an error page. After it, the client receives the original response.
+const ERROR_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+// === impl Forwarder ===
+
+impl Forwarder {
+    /// Applies the steps that the request has passed to its response, in reverse order.
+    pub(crate) async fn finish_response(
+        &self,
+        snapshot: &RoutingSnapshot,
+        passed: &PassedSteps<'_>,
+        mut response: Response<Body>,
+    ) -> Response<ClientBody> {
+        let mut sets_headers = !passed.skips_headers;
+        for step in passed.steps.iter().rev() {
+            match (step, &passed.request) {
+                (MiddlewareStep::ResponseHeaders(desired), _) if sets_headers => {
+                    change_headers(response.headers_mut(), desired);
+                }
+                (MiddlewareStep::ErrorPages(pages), Some(request)) if pages.handles(response.status().as_u16()) => {
+                    let page = Box::pin(self.error_page(snapshot, pages, request, response.status()));
+                    let Ok(Some(mut page)) = timeout(ERROR_PAGE_TIMEOUT, page).await else { continue };
+                    // Without the challenge, a browser would not prompt for a password.
+                    for name in [WWW_AUTHENTICATE, RETRY_AFTER] {
+                        for value in response.headers().get_all(&name) {
+                            page.headers_mut().append(&name, value.clone());
+                        }
+                    }
+                    (response, sets_headers) = (page, true);
+                }
+                _ => {}
+            }
+        }
+        let encoder =
+            passed.compression.and_then(|(settings, encoding)| BodyEncoder::start(settings, encoding, &mut response));
+        response.map(|body| ClientBody { encoder, ..body.into() })
+    }
+
+    /// Requests an error page. It neither waits for a task nor wakes a service.
+    async fn error_page(
+        &self,
+        snapshot: &RoutingSnapshot,
+        pages: &ErrorPages,
+        original: &RequestHead,
+        status: StatusCode,
+    ) -> Option<Response<Body>> {
+        let new_status = StatusCode::from_u16(pages.status(status.as_u16())).ok()?;
+        if status.is_informational() || new_status.is_informational() {
+            return None;
+        }
+        let mut request = page_request(pages, original, status)?;
+        let net = self.connector.for_protocol(pages.backend.protocol, false);
+        for task in snapshot.error_backends(&pages.backend)?.candidates(None) {
+            request = match task.backend.send(request, net, &self.connections).await {
+                Ok(mut page) => {
+                    strip_hop_by_hop(page.headers_mut());
+                    (*page.status_mut(), *page.version_mut()) = (new_status, Version::HTTP_11);
+                    page.extensions_mut().remove::<hyper::ext::ReasonPhrase>();
+                    return Some(page.map(Either::Left));
+                }
+                Err(SendError::NotSent(unsent, _)) => *unsent,
+                Err(SendError::ConnectionLost(_)) => return None,
+            };
+        }
+        None
+    }
+}
+
+/// Builds the GET request for an error page.
+fn page_request(pages: &ErrorPages, original: &RequestHead, status: StatusCode) -> Option<Request<Upload>> {
+    let mut headers = original.headers.clone();
+    strip_hop_by_hop(&mut headers);
+    // These refer to the original resource, and would select an empty or partial page.
+    for name in [CONTENT_LENGTH, RANGE, IF_MATCH, IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE] {
+        headers.remove(name);
+    }
+    let (mut request, mut uri) = (Request::new(Upload::default()), pages.path_and_query(status.as_u16(), &original.url));
+    if pages.backend.protocol == Protocol::H2c {
+        uri = format!("http://{}{uri}", headers.remove(HOST)?.to_str().ok()?);
+        *request.version_mut() = Version::HTTP_2;
+    }
+    (*request.uri_mut(), *request.headers_mut()) = (uri.parse().ok()?, headers);
+    Some(request)
+}

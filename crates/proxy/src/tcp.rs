@@ -1,0 +1,90 @@
+//! TCP routes: connections on the TLS port that reach a task by server name, with or without TLS termination.
+
+use crate::backend::LoadGuard;
+use crate::forward::Forwarder;
+use crate::pool::BackendWait;
+use crate::proxy_protocol;
+use crate::record::RequestRecord;
+use crate::tls::{POSTGRES_SSL_ACCEPTED, POSTGRES_SSL_REQUEST};
+use http::StatusCode;
+use routes::{Protocol, TcpRoute};
+use seams::{BoxStream, Stream};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{timeout, timeout_at};
+
+/// How long a task may take to accept the start of a connection.
+const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A client that a TCP route has admitted.
+pub(crate) struct TcpClient {
+    pub(crate) stream: BoxStream,
+    pub(crate) address: SocketAddr,
+    pub(crate) server_name: String,
+    /// The bytes that the proxy has consumed and that the task must receive first.
+    pub(crate) replay: Vec<u8>,
+    /// Whether the task expects PostgreSQL's request for TLS before these bytes.
+    pub(crate) is_postgres: bool,
+}
+
+// === impl Forwarder ===
+
+impl Forwarder {
+    /// Connects a client to a task, and copies data until both sides have closed or the task's container is gone.
+    pub(crate) async fn forward_tcp(
+        &self,
+        route: &TcpRoute,
+        mut client: TcpClient,
+        record: &mut RequestRecord<'_>,
+    ) -> io::Result<()> {
+        let connected = self.connect_tcp(route, &client.server_name, client.address, record).await;
+        record.count_response(connected.is_none());
+        record.set_status(if connected.is_some() { 0 } else { StatusCode::SERVICE_UNAVAILABLE.as_u16() });
+        let (mut task, _busy) = connected.ok_or_else(|| io::Error::other("no task accepts connections"))?;
+        let header = route.proxy_protocol.map(|version| proxy_protocol::header(version, client.address, self.https_port));
+        let (header, replay) = (header.transpose()?.unwrap_or_default(), std::mem::take(&mut client.replay));
+        timeout(PREAMBLE_TIMEOUT, send_preamble(&mut task, header, client.is_postgres, replay)).await??;
+        tokio::io::copy_bidirectional(&mut client.stream, &mut task).await.map(drop)
+    }
+
+    async fn connect_tcp(
+        &self,
+        route: &TcpRoute,
+        server_name: &str,
+        client: SocketAddr,
+        record: &mut RequestRecord<'_>,
+    ) -> Option<(BoxStream, LoadGuard)> {
+        let (mut wait, mut snapshot) = (BackendWait::begin(), self.snapshot.clone());
+        loop {
+            let current = Arc::clone(&snapshot.borrow_and_update());
+            // The client has passed only the original route's access checks.
+            let found = current.find_tcp(server_name, client.ip()).filter(|found| found.route == route)?;
+            if record.guards.route.is_none() {
+                record.guards.route = found.meter.map(|meter| self.metrics.begin(meter));
+            }
+            for task in found.backends.candidates(None) {
+                record.begin_attempt(&self.metrics, task);
+                let busy = task.backend.track_request();
+                match task.backend.open_stream(self.connector.for_protocol(Protocol::Http, false)).await {
+                    Ok(stream) => return Some((Box::new(stream), busy)),
+                    Err(_) => record.fail_attempt(wait.is_task_error(task)),
+                }
+            }
+            let _changed = timeout_at(wait.next_attempt(found.backends, &self.metrics)?, snapshot.changed()).await;
+        }
+    }
+}
+
+async fn send_preamble(task: &mut impl Stream, header: Vec<u8>, is_postgres: bool, replay: Vec<u8>) -> io::Result<()> {
+    task.write_all(&header).await?;
+    if is_postgres {
+        task.write_all(&POSTGRES_SSL_REQUEST).await?;
+        if task.read_u8().await? != POSTGRES_SSL_ACCEPTED {
+            return Err(io::Error::other("the PostgreSQL server does not accept TLS"));
+        }
+    }
+    task.write_all(&replay).await
+}

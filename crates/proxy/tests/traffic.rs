@@ -1,0 +1,155 @@
+//! Request metrics, the access log, sleeping services and canary traffic.
+
+use crate::{Message, PORT, TestProxy, ok_response, send_request, service};
+use model::ServiceTraffic;
+use model::testing::id;
+use network::frames;
+use std::net::IpAddr;
+use std::time::Duration;
+use swarmlite_proxy::process::{AccessLogReader, ProxyCommand, ProxyProcess, handshake, ports, watch_traffic};
+use swarmlite_proxy::{AccessLogQuery, Config, ServiceDetails, TaskDetails};
+use tokio::io::{AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+const GET: &str = "GET /x?secret HTTP/1.1\nHost: a.org\n\n";
+const ROUTER: &str = "traefik.http.routers.a.rule=Host(`a.org`)";
+
+/// Configures the router `a`. The first task has the ID 1, and the second is a canary with the ID 2.
+fn config(labels: &str, addresses: &[IpAddr], canary_percent: u8) -> Config {
+    let tasks = vec![TaskDetails { id: id(1), is_canary: false }, TaskDetails { id: id(2), is_canary: true }];
+    Config {
+        services: vec![service("web", &format!("{ROUTER}\n{labels}"), addresses)],
+        details: [("web".into(), ServiceDetails { id: id(1), tasks, canary_percent })].into(),
+        access_log: true,
+        ..Config::default()
+    }
+}
+
+fn traffic(world: &TestProxy) -> ServiceTraffic {
+    world.proxy.take_traffic().services.into_values().next().unwrap_or_default()
+}
+
+// Promise: proxy-metrics
+#[tokio::test]
+async fn errors_count_once_for_their_route_and_task() {
+    let world = TestProxy::new().await;
+    let good = world.spawn_backend(|_| ok_response("")).await;
+    let failing = world.spawn_backend(|_| "HTTP/1.1 500 Error\r\ncontent-length: 0\r\n\r\n".into()).await;
+    let invalid = world.spawn_backend(|_| "nonsense\r\n\r\n".into()).await;
+    let silent = world.spawn_backend(|_| String::new()).await;
+    for (labels, canary, percent, status) in [
+        ("", failing, 0, "200"),
+        ("", failing, 100, "500"),
+        ("", invalid, 100, "502"),
+        ("swarmlite.route.timeout=1s", silent, 100, "504"),
+    ] {
+        world.proxy.configure(config(labels, &[good, canary], percent));
+        assert_eq!(world.get(GET).await.status(), status);
+    }
+    let ServiceTraffic { routes, tasks, .. } = traffic(&world);
+    let counts: Vec<_> = routes.values().chain(tasks.values()).map(|all| (all.requests, all.errors)).collect();
+    assert_eq!(counts, [(4, 3), (1, 0), (3, 3)]);
+    assert!(traffic(&world).routes.values().all(|counts| counts.requests == 0));
+    let log = world.proxy.read_access_log(&AccessLogQuery::default()).entries;
+    assert_eq!(log.iter().map(|entry| entry.status).collect::<Vec<_>>(), [200, 500, 502, 504]);
+    assert_eq!((&*log[0].path, &*log[0].service, &*log[0].route, log[0].backend), ("/x", "web", "a", Some(good)));
+}
+
+#[tokio::test]
+async fn sticky_session_overrides_the_canary_share() {
+    let world = TestProxy::new().await;
+    let tasks = [world.spawn_backend(|_| ok_response("old")).await, world.spawn_backend(|_| ok_response("new")).await];
+    let sticky = "traefik.http.services.a.loadbalancer.sticky.cookie.name=task";
+    world.proxy.configure(config(sticky, &tasks, 0));
+    let cookie = world.get(GET).await.header("set-cookie").unwrap().to_owned();
+    world.proxy.configure(config(sticky, &tasks, 100));
+    assert_eq!(world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: {cookie}\n\n")).await.body, "old");
+    assert_eq!(world.get(GET).await.body, "new");
+}
+
+#[tokio::test]
+async fn upgraded_connection_stays_in_flight() {
+    let world = TestProxy::new().await;
+    let task = world.spawn_backend(|_| "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n".into()).await;
+    let limit = "traefik.http.routers.a.middlewares=one\ntraefik.http.middlewares.one.inflightreq.amount=1";
+    world.proxy.configure(config(limit, &[task], 0));
+    let mut stream = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
+    let upgrade = "GET / HTTP/1.1\nHost: a.org\nConnection: upgrade\nUpgrade: x\n\n";
+    assert_eq!(send_request(&mut stream, upgrade).await.status(), "101");
+    traffic(&world);
+    assert_eq!(world.get(GET).await.status(), "429");
+    let sample = world.proxy.take_traffic();
+    let in_flight = sample.services.values().next().unwrap().routes["a"].in_flight_micros;
+    assert!(in_flight.abs_diff(sample.interval_micros) <= 1, "{sample:?}");
+}
+
+// Promise: proxy-wake
+#[tokio::test]
+async fn only_authenticated_requests_wake_a_service() {
+    let world = TestProxy::new().await;
+    let labels = "swarmlite.route.wake=true
+        swarmlite.route.timeout=1s
+        traefik.http.routers.a.middlewares=login
+        traefik.http.middlewares.login.basicauth.users=ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=";
+    world.proxy.configure(config(labels, &[], 0));
+    assert_eq!(world.get(GET).await.status(), "401");
+    let rejected = traffic(&world);
+    assert_eq!((rejected.waiting, rejected.routes["a"].requests, rejected.routes["a"].in_flight_micros), (0, 1, 0));
+    let starting = async {
+        world.proxy.request_waiting().await;
+        assert_eq!(traffic(&world).waiting, 1);
+        let address = IpAddr::from([127, 80, 36, 1]);
+        world.proxy.configure(config(labels, &[address], 0));
+        // The task opens its port later than the route's timeout allows for a response.
+        tokio::time::sleep(Duration::from_millis(1200)).await;
+        let listener = TcpListener::bind((address, PORT)).await.unwrap();
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        Message::read(&mut stream).await.unwrap();
+        stream.write_all(ok_response("awake").as_bytes()).await.unwrap();
+    };
+    let request = "GET / HTTP/1.1\nHost: a.org\nAuthorization: Basic YW5uOmEgbG9uZyBwYXNzd29yZCwg\n\n";
+    tokio::join!(async { assert_eq!(world.get(request).await.body, "awake") }, starting);
+    let served = traffic(&world);
+    assert_eq!((served.waiting, served.tasks.values().map(|counts| counts.errors).max()), (0, Some(0)));
+}
+
+// Promise: proxy-metrics
+#[tokio::test]
+async fn one_daemon_at_a_time_receives_the_traffic() {
+    let (directory, port, tasks) = (tempfile::tempdir().unwrap(), ports::open(0).unwrap(), seams::Tasks::new());
+    let socket = directory.path().join("proxy.sock");
+    let process = ProxyProcess {
+        name: "test".into(),
+        https_port: 443,
+        ports: vec![ports::duplicate(&port).unwrap()],
+        control: UnixListener::bind(&socket).unwrap().into_std().unwrap(),
+        former: None,
+        config: config("swarmlite.route.wake=true", &[], 0),
+    };
+    let serving = tasks.spawn("proxy", async { process.serve(std::future::pending()).await.unwrap() });
+    let (sender, mut samples) = mpsc::unbounded_channel();
+    let daemons = [0, 1].map(|daemon: usize| {
+        let (socket, sender) = (socket.clone(), sender.clone());
+        tasks.spawn("daemon", async move {
+            let _ended = watch_traffic(&socket, |sample| drop(sender.send((daemon, sample)))).await;
+        })
+    });
+    let mut next = async || {
+        let (daemon, sample) = timeout(Duration::from_secs(30), samples.recv()).await.unwrap().unwrap();
+        (daemon, sample.services.values().map(|traffic| traffic.waiting).sum::<u64>())
+    };
+    let mut client = TcpStream::connect(("127.0.0.1", ports::number(&port).unwrap())).await.unwrap();
+    client.write_all(GET.as_bytes()).await.unwrap();
+    let (first, _) = next().await;
+    assert_eq!(next().await, (first, 1));
+    daemons[first].abort();
+    while next().await != (1 - first, 1) {}
+    drop(client);
+    while next().await.1 > 0 {}
+    let log = AccessLogReader::new(socket.clone()).read(AccessLogQuery::default()).await.unwrap();
+    assert_eq!(log.entries[0].status, 499);
+    frames::write(&mut handshake(&socket).await.unwrap().0, &ProxyCommand::Leave).await.unwrap();
+    serving.await.unwrap();
+}
