@@ -1,6 +1,6 @@
 //! Handles managers' inspect and exec calls for the containers of this node's tasks, and their network probe requests.
 //! Any other container is reported as not found, even if the engine has it. Volume calls arrive on the same stream, and
-//! are passed to `volumes`.
+//! are passed to `volumes`. Access log queries are passed to the proxy.
 //!
 //! Commands and their input and output are never logged.
 
@@ -156,6 +156,10 @@ async fn execute(
             let json = engine.describe_container(&container.id, MAX_DESCRIPTION_BYTES).await?;
             Body::Container(json.ok_or_else(|| no_such_container(&request.container_id))?.into())
         }
+        Some(What::Stats(request)) => {
+            let container = own_container(node, &request.container_id).await?;
+            Body::Container(engine.container_stats(&container.id).await?.into())
+        }
         Some(What::Create(request)) => {
             let container = own_container(node, &request.container_id).await?;
             tracing::info!(container = container.name, "running a command in the container at a manager's request");
@@ -168,6 +172,7 @@ async fn execute(
             Body::Resized(proto::Resized {})
         }
         Some(What::Probe(request)) => Body::Probed(probe(node, &request).await?),
+        Some(What::AccessLog(query)) => Body::AccessLogPage(read_access_log(node, &query).await?),
         Some(What::Start(request)) => {
             own_exec(node, &request.exec_id).await?;
             let start = ExecStart { detach: request.detach, tty: request.tty, size: size(request.size) };
@@ -198,6 +203,15 @@ async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallErr
         .await
         .ok_or_else(|| call_error(501, "this node cannot probe other nodes"))?;
     rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
+}
+
+/// Reads one page of the proxy's access log.
+async fn read_access_log(node: &RequestContext, query: &[u8]) -> Result<Vec<u8>, CallError> {
+    let query = persisted::decode(query)
+        .map_err(|error| call_error(400, &format!("this node failed to decode the access log query: {error}")))?;
+    let reader = node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "this node has no proxy"))?;
+    let page = reader.read(query).await.map_err(|e| call_error(503, &format!("its proxy does not respond: {e}")))?;
+    rmp_serde::to_vec_named(&page).map_err(|error| call_error(500, &error.to_string()))
 }
 
 /// Inspects a container, provided that it belongs to one of this node's tasks.

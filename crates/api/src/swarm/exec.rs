@@ -25,6 +25,11 @@ pub enum ExecCall {
         /// The container's id.
         container: String,
     },
+    /// Takes one sample of a container's resource usage.
+    Stats {
+        /// The container's id.
+        container: String,
+    },
     /// Creates an exec instance.
     Create {
         /// The container's id.
@@ -56,7 +61,7 @@ pub enum ExecCall {
 /// The response to an [`ExecCall`].
 #[derive(Debug)]
 pub enum ExecResponse {
-    /// The container's inspect output, as JSON.
+    /// The container's inspect output or usage, as JSON.
     Container(Bytes),
     /// The engine's ID of the new exec instance.
     Created(String),

@@ -69,7 +69,7 @@ impl<'a> RouteHealth<'a> {
         if ports.is_empty() {
             return Vec::new();
         }
-        let of_nodes = self.node_faults.get_or_init(|| node_faults(self.snapshot)).iter().map(|fault| lasting(fault));
+        let of_nodes = self.node_faults().iter().map(|fault| lasting(fault));
         // If a Traefik service publishes the web ports, it serves the routes in Traefik labels, whether or not the
         // built-in proxy is running.
         let needs_proxy =
@@ -79,7 +79,12 @@ impl<'a> RouteHealth<'a> {
         of_nodes.chain(of_tasks).collect()
     }
 
-    fn port_fault(&self, service: &Service, port: Option<u16>) -> Option<RouteFault> {
+    /// Returns the faults of the proxy nodes, which affect every route.
+    pub(super) fn node_faults(&self) -> &[String] {
+        self.node_faults.get_or_init(|| node_faults(self.snapshot))
+    }
+
+    pub(super) fn port_fault(&self, service: &Service, port: Option<u16>) -> Option<RouteFault> {
         let is_closed = |listeners: &Listeners| {
             port.map_or_else(|| listeners.default_route_port().is_none(), |p| listeners.lacks(p))
         };
@@ -164,13 +169,17 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
     by_error.into_iter().take(NAMED_MAX).map(message).collect()
 }
 
+/// Returns whether the service's image is named `traefik`.
+pub(super) fn runs_traefik(service: &Service) -> bool {
+    let Some(container) = service.spec.task.container() else { return false };
+    container.image.rsplit('/').next().unwrap_or_default().split([':', '@']).next() == Some("traefik")
+}
+
 /// Returns whether a service runs Traefik on port 80 or 443 of the nodes.
 fn has_traefik(snapshot: &Snapshot) -> bool {
     snapshot.services().any(|service| {
-        let Some(container) = service.spec.task.container() else { return false };
-        let name = container.image.rsplit('/').next().unwrap_or_default().split([':', '@']).next();
         let holds_port = routing::WEB_PORTS.into_iter().any(|port| routing::publishes(service, port));
-        name == Some("traefik")
+        runs_traefik(service)
             && (holds_port || service.spec.task.networks.iter().any(|r| !r.network.has_own_interface()))
     })
 }
@@ -185,7 +194,7 @@ fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
 
 /// Returns false if the route may never forward a request to a task, as with a redirect. Traefik requires a port even
 /// for such routes, so stack files name an arbitrary one, which must not be checked.
-fn forwards(route: &Route) -> bool {
+pub(super) fn forwards(route: &Route) -> bool {
     let may_redirect = route.middlewares.steps.iter().any(|step| matches!(step, routes::MiddlewareStep::Redirect(..)));
     !route.is_blocked() && !route.is_noop && !route.is_https_redirect() && !may_redirect
 }

@@ -8,6 +8,7 @@ use engine::{ExecState, NewExec, TerminalSize};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use model::{NodeId, ProbeReport, ProbeRequest, persisted};
+use proxy::{AccessLogPage, AccessLogQuery};
 use rpc::proto::exec as pb;
 use rpc::proto::exec::agent_message::Body;
 use rpc::proto::exec::{AgentMessage, call::What, manager_message};
@@ -34,6 +35,7 @@ pub(crate) async fn call_agent(manager: &Manager, request: ExecRequest) -> Resul
         | Body::Output(_)
         | Body::End(_)
         | Body::Probed(_)
+        | Body::AccessLogPage(_)
         | Body::VolumeProgress(_)
         | Body::VolumeResult(_) => Err(invalid_response()),
     }
@@ -41,15 +43,31 @@ pub(crate) async fn call_agent(manager: &Manager, request: ExecRequest) -> Resul
 
 /// Asks the node's agent to probe its connectivity to other nodes.
 pub(crate) async fn probe(manager: &Manager, node: &NodeId, request: &ProbeRequest) -> Result<ProbeReport, ExecError> {
-    let unavailable = |e: RelayError| ExecError { status: 503, message: e.to_string() };
     // Plain data always encodes.
-    let request = rmp_serde::to_vec_named(request).unwrap_or_default();
-    let call = pb::Call { id: String::new(), what: Some(What::Probe(request)) };
-    let RelayedRequest { input: _open, mut output } = manager.calls.call(node, call).await.map_err(unavailable)?;
-    match next_message(&mut output).await? {
+    match call_once(manager, node, What::Probe(rmp_serde::to_vec_named(request).unwrap_or_default())).await? {
         Body::Probed(report) => persisted::decode(&report).map_err(|_| invalid_response()),
         _ => Err(invalid_response()),
     }
+}
+
+/// Reads one page of the access log of the node's proxy.
+pub(crate) async fn access_log(
+    manager: &Manager,
+    node: &NodeId,
+    query: &AccessLogQuery,
+) -> Result<AccessLogPage, ExecError> {
+    match call_once(manager, node, What::AccessLog(rmp_serde::to_vec_named(query).unwrap_or_default())).await? {
+        Body::AccessLogPage(page) => persisted::decode(&page).map_err(|_| invalid_response()),
+        _ => Err(invalid_response()),
+    }
+}
+
+/// Makes a call that has a single response.
+async fn call_once(manager: &Manager, node: &NodeId, what: What) -> Result<Body, ExecError> {
+    let unavailable = |e: RelayError| ExecError { status: 503, message: e.to_string() };
+    let call = pb::Call { id: String::new(), what: Some(what) };
+    let RelayedRequest { input: _open, mut output } = manager.calls.call(node, call).await.map_err(unavailable)?;
+    next_message(&mut output).await
 }
 
 fn tunnel(input: mpsc::Sender<pb::ManagerMessage>, output: Output) -> ExecTunnel {
@@ -95,6 +113,7 @@ fn invalid_response() -> ExecError {
 fn call_to_proto(call: ExecCall) -> What {
     match call {
         ExecCall::Inspect { container } => What::Inspect(pb::Inspect { container_id: container }),
+        ExecCall::Stats { container } => What::Stats(pb::Inspect { container_id: container }),
         ExecCall::Create { container, exec } => What::Create(pb::Create {
             container_id: container,
             command: exec.command,

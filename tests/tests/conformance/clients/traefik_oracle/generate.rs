@@ -6,14 +6,19 @@ use std::collections::BTreeSet;
 
 const HOSTS: [&str; 3] = ["a.test", "x.a.test", "x1.a.test"];
 const PATHS: [&str; 5] = ["/admin", "/admin/public", "/app", "/app/admin", "/."];
-/// Rule conditions that the proxy does not support, so it blocks the route. Traefik accepts some and rejects others.
-const UNSUPPORTED: [&str; 12] = [
+/// Rule conditions on other parts of a request than its host and path prefix.
+const MATCHERS: [&str; 8] = [
+    "ClientIP(`198.51.100.0/24`)",
+    "!Header(`x-user`, `eve`)",
     "ClientIP(`127.0.0.0/8`)",
     "!ClientIP(`198.51.100.0/24`)",
     "Header(`X-Token`, `ok`)",
     "Query(`debug`, `1`)",
     "PathRegexp(`admin$`)",
     "PathRegexp(`(?i)^/ADMIN`)",
+];
+/// Rule conditions for which the proxy may block the route. Traefik accepts some and rejects others.
+const UNSUPPORTED: [&str; 6] = [
     "HostRegexp(`^x.*\\.test$`)",
     "Host(`a.test:80`)",
     "Host(`*`)",
@@ -47,7 +52,12 @@ const MIDDLEWARES: [&str; 22] = [
     "digest.digestauth.users=ann:traefik:00000000000000000000000000000000",
     "zip.compress=true",
 ];
-const SUPPORTED_NAMES: [&str; 15] = [
+const SUPPORTED_NAMES: [&str; 20] = [
+    "local@file",
+    "staff@file",
+    "trim@file",
+    "secured@file",
+    "zip",
     "login",
     "logout",
     "sso",
@@ -89,7 +99,11 @@ pub(super) fn authenticator(port: u16) -> Labels {
     let label = |(name, value): (&str, &str)| {
         (format!("traefik.http.middlewares.{name}"), value.replace("PORT", &port.to_string()))
     };
-    definitions.map(label).chain([port_label("gate", port)]).collect()
+    definitions.map(label).chain([port_label("gate", port), enable_label("true")]).collect()
+}
+
+pub(super) fn enable_label(value: &str) -> (String, String) {
+    ("traefik.enable".to_owned(), value.to_owned())
 }
 
 pub(super) fn port_label(service: &str, port: u16) -> (String, String) {
@@ -120,6 +134,11 @@ impl Generator {
     /// Generates the labels of a service whose tasks listen on `port`.
     pub(super) fn service(&mut self, name: &str, port: u16) -> Labels {
         let mut labels = Labels::from([port_label(name, port)]);
+        match self.below(10) {
+            0 | 1 => {}
+            2 => labels.extend([enable_label("false")]),
+            _ => labels.extend([enable_label("true")]),
+        }
         let has_tls = self.below(2) == 0;
         for number in 0..=self.below(3) {
             let label = |(option, value)| (format!("traefik.http.routers.{name}-{number}.{option}"), value);
@@ -195,11 +214,12 @@ impl Generator {
             }
             _ => format!("Host(`{one}`)"),
         };
-        let condition = match self.below(6) {
+        let condition = match self.below(8) {
             _ if self.injects_error(5) => self.pick(&UNSUPPORTED).to_owned(),
             0 => format!("Path(`{path}`)"),
             1 => format!("!PathPrefix(`{path}`)"),
             2 => "Method(`POST`)".to_owned(),
+            3 | 4 => self.pick(&MATCHERS).to_owned(),
             _ => format!("PathPrefix(`{path}`)"),
         };
         match self.below(3) {

@@ -10,8 +10,11 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use routes::Labels;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme};
+use seams::Clock as _;
+use seams::real::{OsRand, SystemClock};
 use serde_json::{Value, json};
 use std::error::Error;
 use std::net::Ipv4Addr;
@@ -54,6 +57,48 @@ pub(super) async fn task(name: &'static str) -> Fallible<u16> {
         Response::builder().header("x-served", format!("{name} {path} user={user} login={login};")).body(String::new())
     })
     .await
+}
+
+/// Starts a backend that describes each request in an HTML page, and returns its port. `/status/N` has that status,
+/// and `/large` is large enough to be compressed.
+pub(super) async fn site(name: &'static str, with_tls: bool) -> Fallible<u16> {
+    let port = serve(move |request| {
+        let path = request.uri().path();
+        // The request headers that an error page receives are not compared.
+        let user = if path.ends_with(".html") { "" } else { header(request, "x-user") };
+        let padding = " ".repeat(if path == "/large" { 5000 } else { 0 });
+        let response = Response::builder().status(path.strip_prefix("/status/").unwrap_or("200"));
+        response.header("content-type", "text/html").body(format!("page {name}{padding} {path} {user}"))
+    })
+    .await?;
+    if with_tls { terminate_tls(port).await } else { Ok(port) }
+}
+
+/// Forwards the content of TLS connections to `target`, and returns the port on which it accepts them.
+async fn terminate_tls(target: u16) -> Fallible<u16> {
+    let pem = certificate("task.test")?.into_bytes();
+    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(vec![CertificateDer::from_pem_slice(&pem)?], PrivateKeyDer::from_pem_slice(&pem)?)?;
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let port = listener.local_addr()?.port();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let handshake = acceptor.accept(stream);
+            tokio::spawn(async move {
+                let (mut client, mut task) = (handshake.await?, TcpStream::connect((Ipv4Addr::LOCALHOST, target)).await?);
+                tokio::io::copy_bidirectional(&mut client, &mut task).await
+            });
+        }
+    });
+    Ok(port)
+}
+
+/// Returns a self-signed certificate followed by its key.
+pub(super) fn certificate(name: &str) -> Fallible<String> {
+    Ok(ca::self_signed(name, SystemClock.unix_now(), &OsRand)?)
 }
 
 /// Starts a forward-auth service that approves requests with a token, except those for `/admin`. Returns its port.

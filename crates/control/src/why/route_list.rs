@@ -1,0 +1,271 @@
+//! `route ls`: every route with its backends, certificates and problems.
+
+use super::route_health::{RouteHealth, default_port, forwards};
+use crate::http_routes::routing;
+use crate::tls::certificate_health;
+use crate::tls::certificate_use::{CertificateScope, ParseCertificate};
+use crate::tls::certificates::order_for;
+use model::{Cluster, Service, Task, TaskState, Timestamp};
+use routes::{EntryPoints, LabelError, ParsedLabels, Resolution, Route, RouteSettings, RouteTable, TcpRoute};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::{Kind, Snapshot, Store, Transaction};
+
+/// The endings of the labels whose values never contain credentials.
+const PUBLIC_OPTIONS: [&str; 7] = [".middlewares", ".service", ".entrypoints", ".port", ".options", ".tls", ".priority"];
+
+/// The state of one route.
+#[derive(Debug, Clone)]
+pub struct RouteStatus {
+    /// The route's name.
+    pub name: String,
+    /// The service whose labels define the route.
+    pub service: Arc<Service>,
+    /// Whether the route forwards TCP connections instead of HTTP requests.
+    pub is_tcp: bool,
+    /// The rule in Traefik's syntax.
+    pub rule: String,
+    /// The hosts that the rule names.
+    pub hosts: Vec<String>,
+    /// The ports on which the route applies.
+    pub entry_points: EntryPoints,
+    /// The container port, or `None` if the route forwards nothing.
+    pub port: Option<u16>,
+    /// The number of tasks that should be running.
+    pub backends: usize,
+    /// The number of running tasks, except those known not to listen on the port.
+    pub healthy_backends: usize,
+    /// Each host for which the proxy terminates TLS, with the expiry of its certificate if it has one.
+    pub certificates: Vec<(String, Option<Timestamp>)>,
+    /// The reasons why requests fail or will fail.
+    pub problems: Vec<String>,
+}
+
+/// The latest expiry for each name in the swarm's certificates, including expired ones.
+pub(super) struct CertificateIndex(BTreeMap<String, Timestamp>);
+
+struct RouteLister<'a> {
+    snapshot: &'a Snapshot,
+    cluster: &'a Cluster,
+    health: RouteHealth<'a>,
+    certificates: CertificateIndex,
+    now: Timestamp,
+}
+
+/// Lists the routes of all services. While the proxy is off, these are the routes that it would serve.
+pub fn list(snapshot: &Snapshot, parse: ParseCertificate, now: Timestamp) -> Vec<RouteStatus> {
+    let Some(cluster) = snapshot.cluster() else { return Vec::new() };
+    let policy = &cluster.spec.policy;
+    let settings = (!policy.routes.ignores_traefik).then_some(&policy.routes.traefik);
+    let preview = policy.route_nodes.is_none().then(|| with_proxy(snapshot, settings, None, now));
+    let snapshot = preview.as_ref().unwrap_or(snapshot);
+    let (services, labels): (Vec<_>, Vec<_>) = routing::labeled_services(snapshot).into_iter().unzip();
+    let parsed = routes::read(&labels);
+    let (health, certificates) = (RouteHealth::new(snapshot, now), CertificateIndex::new(snapshot, parse));
+    let lister = RouteLister { snapshot, cluster, health, certificates, now };
+    let mut all: Vec<_> = services.iter().zip(&parsed).map(|(service, own)| lister.routes_of(service, own)).collect();
+    for conflict in RouteTable::new(parsed).1.into_iter().filter(|conflict| !conflict.is_shared) {
+        let own = all.get_mut(conflict.service).and_then(|own| own.iter_mut().find(|r| r.name == conflict.route));
+        // It makes no difference which of two identical redirects responds.
+        if let (Some(route), Some(winner)) = (own.filter(|r| r.port.is_some()), services.get(conflict.by_service)) {
+            route.problems.push(format!("its requests go to service {}, which has the same route", winner.spec.name));
+        }
+    }
+    let mut all: Vec<RouteStatus> = all.into_iter().flatten().collect();
+    if preview.is_some() {
+        let problem = "the built-in proxy is off: see `route check`, or run `swarm update --route-nodes managers`";
+        all.iter_mut().for_each(|route| route.problems.insert(0, problem.to_owned()));
+    }
+    all
+}
+
+/// Returns a copy of the state in which the proxy is on, all services are attached to it, and `removed` is gone.
+/// Without `settings`, the proxy ignores Traefik labels.
+pub(super) fn with_proxy(
+    snapshot: &Snapshot,
+    settings: Option<&RouteSettings>,
+    removed: Option<&Service>,
+    now: Timestamp,
+) -> Snapshot {
+    let Some(cluster) = snapshot.cluster() else { return snapshot.clone() };
+    let (mut cluster, mut transaction) = (Cluster::clone(cluster), Transaction::new(now));
+    let policy = &mut cluster.spec.policy;
+    policy.route_nodes.get_or_insert_default();
+    policy.routes.ignores_traefik = settings.is_none();
+    policy.routes.traefik = settings.cloned().unwrap_or_default();
+    transaction.update(cluster);
+    for service in snapshot.services() {
+        let spec = &service.spec;
+        let can_attach = !spec.mode.is_job() && has_own_network(service);
+        if removed.is_some_and(|removed| removed.id == service.id) {
+            transaction.remove(service.id.clone(), service.meta.version);
+        } else if can_attach && !spec.has_traefik_routes && !routes::traefik_labels(&spec.labels, true).is_empty() {
+            let mut attached = Service::clone(service);
+            attached.spec.has_traefik_routes = true;
+            transaction.update(attached);
+        }
+    }
+    let store: Arc<Store> = snapshot.clone().into();
+    let _no_conflict = store.apply(snapshot.index() + 1, &transaction);
+    store.snapshot()
+}
+
+/// Returns false for a service on the network `host` or `none`, which the proxy cannot reach.
+pub(super) fn has_own_network(service: &Service) -> bool {
+    service.spec.task.networks.iter().all(|request| request.network.has_own_interface())
+}
+
+/// Describes a label error without the quoted parts of the label's value, which may be credentials.
+pub(super) fn redacted(error: &LabelError) -> String {
+    let (key, message) = (error.label.to_ascii_lowercase(), &error.message);
+    let is_public = PUBLIC_OPTIONS.iter().any(|option| key.ends_with(option)) || message.starts_with("the rule ");
+    let parts = message.split_once('`').and_then(|(before, rest)| Some((before, rest.rsplit_once('`')?)));
+    match parts.filter(|(_, (quoted, _))| !is_public && !key.contains(quoted)) {
+        Some((before, (_, after))) => format!("label {}: {before}`...`{after}", error.label),
+        None => format!("label {}: {message}", error.label),
+    }
+}
+
+// === impl CertificateIndex ===
+
+impl CertificateIndex {
+    pub(super) fn new(snapshot: &Snapshot, parse: ParseCertificate) -> CertificateIndex {
+        let secrets = snapshot.objects_of(Kind::Secret).filter_map(|object| object.dependency());
+        let mut names = BTreeMap::new();
+        for scope in secrets.filter_map(|secret| CertificateScope::of(snapshot, &secret, parse, Timestamp(0))) {
+            for host in &scope.hosts {
+                let latest = names.entry(host.to_string()).or_insert(scope.expires_at);
+                *latest = scope.expires_at.max(*latest);
+            }
+        }
+        CertificateIndex(names)
+    }
+
+    pub(super) fn expiry(&self, host: &str) -> Option<Timestamp> {
+        let wildcard = host.split_once('.').and_then(|(_, parent)| self.0.get(&format!("*.{parent}")));
+        self.0.get(host).max(wildcard).copied()
+    }
+}
+
+// === impl RouteStatus ===
+
+impl RouteStatus {
+    fn new(service: &Arc<Service>, name: &str, rule: Option<&routes::Rule>) -> RouteStatus {
+        let mut hosts: Vec<String> = rule.iter().flat_map(|rule| rule.hosts()).map(ToString::to_string).collect();
+        hosts.sort();
+        hosts.dedup();
+        RouteStatus {
+            name: name.to_owned(),
+            service: Arc::clone(service),
+            is_tcp: false,
+            rule: String::new(),
+            hosts,
+            entry_points: EntryPoints { http: false, https: false },
+            port: None,
+            backends: 0,
+            healthy_backends: 0,
+            certificates: Vec::new(),
+            problems: Vec::new(),
+        }
+    }
+}
+
+// === impl RouteLister ===
+
+impl RouteLister<'_> {
+    fn routes_of(&self, service: &Arc<Service>, parsed: &ParsedLabels) -> Vec<RouteStatus> {
+        let http = parsed.routes.iter().map(|route| self.http_route(service, route));
+        let mut all: Vec<_> = http.chain(parsed.tcp_routes.iter().map(|route| self.tcp_route(service, route))).collect();
+        for error in &parsed.errors {
+            let is_tcp = error.label.to_ascii_lowercase().starts_with("traefik.tcp.");
+            let named = all.iter_mut().filter(|route| route.name == error.route);
+            match named.max_by_key(|route| route.is_tcp == is_tcp) {
+                Some(route) => route.problems.push(redacted(error)),
+                // A router that the proxy ignores has no route, but its owner expects to find it.
+                None => {
+                    let problems = vec![redacted(error)];
+                    all.push(RouteStatus { is_tcp, problems, ..RouteStatus::new(service, &error.route, None) });
+                }
+            }
+        }
+        all
+    }
+
+    fn http_route(&self, service: &Arc<Service>, route: &Route) -> RouteStatus {
+        let mut status = RouteStatus::new(service, &route.name, Some(&route.rule));
+        (status.rule, status.entry_points) = (route.rule_text.to_string(), route.entry_points);
+        self.add_reachability(&mut status, route.is_active);
+        if !route.is_blocked() && !route.is_noop && !route.is_https_redirect() {
+            self.add_backends(&mut status, route.port, forwards(route));
+        }
+        if route.entry_points.https {
+            self.add_certificates(&mut status, !route.entry_points.http || route.middlewares.requires_https());
+        }
+        for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
+            status.problems.push(format!("its auth service {} resolves to no service or to several", auth.host));
+        }
+        status
+    }
+
+    fn tcp_route(&self, service: &Arc<Service>, route: &TcpRoute) -> RouteStatus {
+        let mut status = RouteStatus::new(service, &route.name, Some(&route.rule));
+        (status.is_tcp, status.entry_points.https) = (true, true);
+        status.rule = route.rule_text.to_string();
+        self.add_reachability(&mut status, route.is_active);
+        if route.is_open && route.is_active {
+            self.add_backends(&mut status, route.port, true);
+        }
+        if !route.is_passthrough {
+            self.add_certificates(&mut status, true);
+        }
+        status
+    }
+
+    fn add_reachability(&self, status: &mut RouteStatus, is_active: bool) {
+        status.problems.extend_from_slice(self.health.node_faults());
+        if !is_active {
+            status.problems.push(match has_own_network(&status.service) {
+                true => format!("it is inactive: run `service update --force {}`", status.service.spec.name),
+                false => "the proxy cannot reach a service on the network host or none".to_owned(),
+            });
+        }
+    }
+
+    fn add_backends(&self, status: &mut RouteStatus, port: Option<u16>, needs_tasks: bool) {
+        let service = &status.service;
+        let number = port.unwrap_or_else(|| default_port(self.snapshot, service));
+        let is_healthy = |task: &Task| {
+            task.status.state == TaskState::Running && task.status.listeners.as_ref().is_none_or(|l| !l.lacks(number))
+        };
+        // A slot has several tasks during an update, and its task may be waiting for a restart delay.
+        let mut slots = BTreeMap::new();
+        for task in self.snapshot.tasks_of_service(&service.id).filter(|task| task.desired <= TaskState::Running) {
+            *slots.entry(task.slot_key()).or_insert(false) |= task.should_run() && is_healthy(task);
+        }
+        (status.port, status.backends) = (Some(number), slots.len());
+        status.healthy_backends = slots.values().filter(|is_healthy| **is_healthy).count();
+        let is_asleep = slots.is_empty() && crate::autoscale::can_sleep(&service.spec);
+        if needs_tasks && !is_asleep {
+            let fault = self.health.port_fault(service, port).map(|fault| fault.message);
+            let none = || format!("no task is ready on port {number}: see `service why {}`", service.spec.name);
+            status.problems.extend(fault.or_else(|| (status.healthy_backends == 0).then(none)));
+        }
+    }
+
+    /// A route that also works without TLS needs no certificate, unless an order for one fails.
+    fn add_certificates(&self, status: &mut RouteStatus, requires_tls: bool) {
+        for host in &status.hosts {
+            let expiry = self.certificates.expiry(host);
+            status.certificates.push((host.clone(), expiry));
+            status.problems.extend(match (order_for(self.cluster, host), expiry) {
+                (Some((name, order)), _) if !order.error.is_empty() => {
+                    Some(certificate_health::describe(name, order, self.now))
+                }
+                (_, Some(at)) => (at <= self.now).then(|| format!("the certificate for {host} has expired")),
+                (Some(_), None) => requires_tls.then(|| format!("the certificate for {host} is still being ordered")),
+                (None, None) => requires_tls
+                    .then(|| format!("{host} has no certificate: check the ACME settings, or add your own certificate")),
+            });
+        }
+    }
+}

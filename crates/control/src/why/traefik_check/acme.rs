@@ -1,0 +1,84 @@
+//! Compares Traefik's certificate resolvers with the swarm's ACME settings.
+
+use super::Severity::{Broken, Note};
+use super::{Comparison, Finding, shell_word, swarm_update};
+use crate::tls::acme_settings::{EAB_SECRET_LABEL, PROVIDER_LABEL};
+
+/// The hosts of the ACME servers that `--acme-server` has a name for. The first is Traefik's default.
+const SERVERS: [(&str, &str); 4] = [
+    ("acme-v02.api.letsencrypt.org", "letsencrypt"),
+    ("acme-staging-v02.api.letsencrypt.org", "letsencrypt-staging"),
+    ("acme.zerossl.com", "zerossl"),
+    ("dv.acme-v02.api.pki.goog", "google"),
+];
+const DNS_PROVIDERS: [&str; 4] = ["rfc2136", "cloudflare", "route53", "httpreq"];
+
+/// The options of a certificate resolver.
+struct Resolver {
+    section: String,
+    /// `None` for another server, whose URL may contain a token.
+    server: Option<&'static str>,
+    email: Option<String>,
+    storage: String,
+    dns_provider: Option<String>,
+    has_eab: bool,
+}
+
+/// Returns the findings, which belong after the import of the certificates.
+pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
+    let names = comparison.options.names("certificatesresolvers");
+    let mut all: Vec<Resolver> = names.iter().filter_map(|name| Resolver::read(comparison, name)).collect();
+    all.sort_by_key(|resolver| (resolver.server == Some("letsencrypt-staging"), resolver.dns_provider.is_none()));
+    let Some((main, others)) = all.split_first() else { return Vec::new() };
+    comparison.acme_storage = Some(main.storage.clone());
+    let (spec, mut findings) = (&comparison.cluster.spec, Vec::new());
+    let lacks = |label: &str| spec.labels.get(label).is_none_or(|value| matches!(value.as_str(), "" | "off"));
+    if main.has_eab && lacks(EAB_SECRET_LABEL) {
+        let command = swarm_update("acme-eab-secret", "SECRET");
+        let fix = format!("store LEGO_EAB_KID and LEGO_EAB_HMAC in a secret, then run `{command}`");
+        let subject = format!("{}.eab", main.section);
+        findings.push(Finding::new(Broken, &subject, "the swarm has no external account binding", fix));
+    }
+    if let Some(provider) = main.dns_provider.as_deref().filter(|_| lacks(PROVIDER_LABEL)) {
+        let command = |provider| format!("`{} --acme-dns-secret SECRET`", swarm_update("acme-dns-provider", provider));
+        let fix = match DNS_PROVIDERS.contains(&provider) {
+            true => format!("store the provider's environment variables in a secret, then run {}", command(provider)),
+            false => format!("{provider} is not supported: set up an HTTP hook, then run {}", command("httpreq")),
+        };
+        let message = "without DNS-01, the swarm cannot renew certificates for wildcards and private hosts";
+        findings.push(Finding::new(Broken, &format!("{}.dnschallenge", main.section), message, fix));
+    }
+    if spec.policy.acme.is_none() {
+        let email = main.email.as_deref().map(|email| format!(" --acme-email {}", shell_word(email)));
+        let command = swarm_update("acme-server", main.server.unwrap_or("URL")) + &email.unwrap_or_default();
+        let fix = if main.server.is_some() { command } else { format!("run `{command}` with the URL in caserver") };
+        findings.push(Finding::new(Broken, &main.section, "the swarm would not order or renew certificates", fix));
+    }
+    for other in others {
+        let fix = "add your own certificates for hosts that need this resolver";
+        findings.push(Finding::new(Note, &other.section, "the swarm uses one ACME configuration for all hosts", fix));
+    }
+    findings
+}
+
+// === impl Resolver ===
+
+impl Resolver {
+    fn read(comparison: &mut Comparison<'_>, name: &str) -> Option<Resolver> {
+        let options = &mut comparison.options;
+        if !options.names(&format!("certificatesresolvers.{name}")).contains("acme") {
+            return None;
+        }
+        let section = format!("certificatesresolvers.{name}.acme");
+        let [url, email, storage, dns_provider] = ["caserver", "email", "storage", "dnschallenge.provider"]
+            .map(|option| options.take(&format!("{section}.{option}")));
+        let known = SERVERS.iter().find(|(host, _)| url.as_ref().is_none_or(|url| url.split('/').nth(2) == Some(*host)));
+        let has_eab = options.take_section(&format!("{section}.eab"));
+        for challenge in ["httpchallenge", "tlschallenge", "dnschallenge"] {
+            options.take_section(&format!("{section}.{challenge}"));
+        }
+        options.take(&section);
+        let storage = storage.unwrap_or_else(|| "acme.json".to_owned());
+        Some(Resolver { section, server: known.map(|(_, name)| *name), email, storage, dns_provider, has_eab })
+    }
+}
