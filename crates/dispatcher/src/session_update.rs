@@ -3,12 +3,12 @@
 //!
 //! Thousands of sessions call these functions, so none of them iterates over all nodes.
 
-use crate::liveness::gossips;
+use crate::liveness::{gossips, heartbeat_period};
 use crate::needs;
+use control::canary::traffic_percent;
 use control::routing;
 use model::{NodeId, RoutePolicy};
 use rpc::proto::dispatcher::{GossipKey, Manager, RoutedService, Routing, SessionMessage};
-use std::time::Duration;
 use store::{Delta, Object, Snapshot};
 
 /// Builds the session message for a node, or `None` if it is not a member.
@@ -32,6 +32,8 @@ fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
         service_id: service.id.to_string(),
         name: service.spec.name.to_string(),
         labels: labels.into_iter().collect(),
+        canary_tasks: service.progress.canary.iter().flat_map(|c| &c.tasks).map(ToString::to_string).collect(),
+        canary_percent: traffic_percent(service).into(),
     });
     Routing {
         certificates: needs::certificates(snapshot, node).map(|secret| secret.id.to_string()).collect(),
@@ -73,11 +75,6 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
     }
 }
 
-pub(crate) fn heartbeat_period(snapshot: &Snapshot) -> Duration {
-    // A zero period would make every loop spin. The API rejects it, but an old store may contain it.
-    snapshot.cluster().map_or(Duration::from_secs(1), |c| c.spec.heartbeat_period.max(Duration::from_millis(10)))
-}
-
 /// Returns whether a change may affect every node's session message.
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     match (&delta.before, &delta.after) {
@@ -99,7 +96,8 @@ fn affects_routes(delta: &Delta) -> bool {
         Some(Object::Service(service)) => {
             // The service's network aliases determine how the address of a `forwardauth` middleware resolves.
             let networks = service.effective_spec().task.networks.clone();
-            Some((routing::labels(service, &RoutePolicy::default()), networks, service.progress.is_authenticator))
+            let canaries = service.progress.canary.as_ref().map(|c| (c.tasks.clone(), traffic_percent(service)));
+            Some((routing::labels(service, &RoutePolicy::default()), networks, canaries, service.progress.is_authenticator))
         }
         _ => None,
     };

@@ -91,7 +91,7 @@ const UPDATE_IN_PROGRESS: &str = "its update is in progress";
 
 fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>) {
     let mut slots: BTreeMap<SlotKey, Vec<&Arc<Task>>> = BTreeMap::new();
-    for task in snapshot.tasks_of_service(&service.id) {
+    for task in snapshot.tasks_of_service(&service.id).filter(|task| !service.is_canary(task)) {
         slots.entry(task.slot_key()).or_default().push(task);
     }
     let update = service.current_update().map(|u| u.state);
@@ -123,7 +123,7 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
                 }
             }
             [task] => {
-                let paused = paused || !is_fillable(snapshot, service, slot);
+                let paused = paused || service.active_canary().is_some() || !is_fillable(snapshot, service, slot);
                 if let Some(message) = task_divergence(snapshot, service, task, paused) {
                     report(message, is_explained(snapshot, task));
                 }
@@ -137,6 +137,12 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
     }
     let message = match (slot_count_mismatch(snapshot, service, &filled), update) {
         (Some(missing), _) => missing,
+        (None, Some(UpdateState::Updating)) if service.active_canary().is_some() => {
+            let mut canaries = snapshot.tasks_of_service(&service.id).filter(|t| service.is_canary(t) && t.should_run());
+            let explained = canaries.all(|t| t.status.state == TaskState::Running || is_explained(snapshot, t));
+            let message = "its canaries have not been promoted".into();
+            return out.push(Divergence { service: service.id.clone(), slot: None, message, explained });
+        }
         (None, Some(u)) if u.is_in_progress() => UPDATE_IN_PROGRESS.into(),
         _ => return,
     };
@@ -242,6 +248,11 @@ pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
         let updating = service.current_update().is_some_and(|update| update.state.is_in_progress());
         let keep = limit.max(if attempts == 0 { 0 } else { attempts.saturating_add(1) });
         let keep = keep.max(if updating { UPDATE_HISTORY_MAX } else { 1 });
+        // A slot's canaries and its stable tasks have separate histories.
+        let keep = service.progress.canary.as_ref().map_or(keep, |canary| {
+            let attempts = canary.stable.task.restart_policy().max_attempts.unwrap_or(0);
+            keep.max(attempts.saturating_add(1)).saturating_mul(2)
+        });
         let mut dead: BTreeMap<SlotKey, u64> = BTreeMap::new();
         for task in snapshot.tasks_of_service(&service.id) {
             *dead.entry(task.slot_key()).or_default() +=

@@ -2,7 +2,7 @@
 //!
 //! Two are allowed in a start-first update, while a standby task is being prepared to replace an outdated one, and
 //! while a task moves to another node. Also, no task is started while another task of its slot is still stopping on a
-//! node that is up.
+//! node that is up. A canary and the stable task of its slot are independent of each other.
 
 use crate::Violation;
 use model::{Node, NodeState, Service, ServiceId, SlotKey, Task, TaskState, UpdateOrder};
@@ -36,7 +36,9 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
     for service in services {
         let may_have_two = |desired: &[&Arc<Task>]| {
             let has_standby = desired.iter().any(|t| t.is_held_back());
-            has_standby || after.service(service).is_some_and(|s| uses_start_first(s) || is_moved(s, desired))
+            let has_canary = |s: &Service| desired.iter().filter(|t| s.is_canary(t)).count() == 1;
+            has_standby
+                || after.service(service).is_some_and(|s| uses_start_first(s) || is_moved(s, desired) || has_canary(s))
         };
         for (slot, desired) in desired_tasks_by_slot(after, service) {
             if desired.len() > 1 && !may_have_two(&desired) && slots.contains(&(service.clone(), slot.clone())) {
@@ -59,16 +61,19 @@ pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after
     starting.for_each(|t| _ = slots.entry(&t.service_id).or_default().insert(t.slot_key(), t));
     for (service, started) in slots {
         let desired = desired_tasks_by_slot(after, service);
+        let is_canary = |t: &Task| [before, after].iter().any(|s| s.service(service).is_some_and(|s| s.is_canary(t)));
+        let peers = |new: &Task| {
+            desired.get(&new.slot_key()).into_iter().flatten().filter(|t| is_canary(t) == is_canary(new)).count()
+        };
         for old in after.tasks_of_service(service).filter(|t| !t.should_run() && awaits_final_status(before, t)) {
-            let key = old.slot_key();
-            let is_alone = || desired.get(&key).is_some_and(|tasks| tasks.len() == 1);
-            let Some(new) = started.get(&key).filter(|_| is_alone()) else { continue };
+            let successor = started.get(&old.slot_key()).filter(|new| is_canary(new) == is_canary(old));
+            let Some(new) = successor.filter(|new| peers(new) == 1) else { continue };
             let message = format!("task {} may run while task {} of its slot is being stopped", new.id, old.id);
             out.push(Violation::new("S17", message));
         }
         let was_held_back = |t: &Task| before.task(&t.id).is_some_and(|t| t.is_held_back());
-        for (key, new) in started.iter().filter(|(_, new)| was_held_back(new)) {
-            if desired.get(key).is_some_and(|tasks| tasks.len() > 1) {
+        for new in started.values().filter(|new| was_held_back(new)) {
+            if peers(new) > 1 {
                 out.push(Violation::new(
                     "S17",
                     format!("standby task {} may run alongside the task it replaces", new.id),

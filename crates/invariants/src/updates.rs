@@ -39,6 +39,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
 fn check_stopped(before: &Snapshot, after: &Snapshot, old: &Task, out: &mut Vec<Violation>) {
     let Some(service) = before.service(&old.service_id).filter(|s| !s.spec.mode.is_job()) else { return };
     let is_updated = old.desired == TaskState::Shutdown
+        && service.progress.canary.is_none()
         && service.spec.task.container().is_some()
         && is_outdated(service, old)
         && is_well_placed(before, service, old)
@@ -72,7 +73,7 @@ fn replaces(before: &Snapshot, after: &Snapshot, new: &Task) -> bool {
     let key = new.slot_key();
     let mut old = before.tasks_of_service(&service.id).filter(|t| t.slot_key() == key);
     let outdated = |t: &Task| is_running_as_desired(t) && is_outdated(service, t);
-    old.any(|t| outdated(t) && is_well_placed(before, service, t) && !was_evicted(after, t))
+    !service.is_canary(new) && old.any(|t| outdated(t) && is_well_placed(before, service, t) && !was_evicted(after, t))
 }
 
 /// Returns true if the task was stopped for a volume operation, or because its node became unsuitable, for example by
@@ -158,8 +159,8 @@ fn check_rollback(before: &Service, after: &Service, out: &mut Vec<Violation>) {
     let begins = state(after).is_some_and(|(u, _)| u == UpdateState::RollbackStarted) && state(after) != state(before);
     let is_previous = before.previous_spec.as_ref().is_some_and(|p| {
         // Compare only what defines the tasks. Other fields of the spec may differ, as may the data versions of secrets
-        // and configs.
-        p.mode == after.spec.mode
+        // and configs. S45 checks the count of an autoscaled service.
+        (p.mode == after.spec.mode || p.labels.contains_key(model::AUTOSCALE_LABEL))
             && p.task.matches_ignoring_data_versions(&after.spec.task)
             && p.endpoint == after.spec.endpoint
     });

@@ -1,4 +1,4 @@
-//! Tests that S21 detects each broken update guarantee, without false positives.
+//! Tests that S21 and S46 detect each broken update guarantee, without false positives.
 
 use model::*;
 use std::sync::Arc;
@@ -98,7 +98,7 @@ impl Fixture {
         self.store.apply(self.index, &transaction).expect("nothing is checked");
         let Some(Event::Commit(commit)) = stream.try_next() else { panic!("nothing was changed") };
         let all = check_commit(&before, &commit, &self.store.snapshot());
-        all.into_iter().filter(|v| v.invariant == "S21").map(|v| v.message).collect()
+        all.into_iter().filter(|v| ["S21", "S46"].contains(&v.invariant)).map(|v| v.message).collect()
     }
 }
 
@@ -226,4 +226,27 @@ fn rollback_must_restore_the_previous_spec() {
     assert_eq!(rolled_back(image("v1"), four.clone()), [""; 0]);
     assert!(rolled_back(image("v0"), four)[0].contains("to a spec other than its previous one"));
     assert_eq!(rolled_back(image("v1"), Mode::Replicated { replicas: 5 }).len(), 1, "another number of replicas");
+}
+
+// Promise: S46
+#[test]
+fn losing_the_stable_version_is_a_violation() {
+    let mut deploying = in_state(UpdateState::Updating);
+    deploying.progress.canary = Some(Box::new(CanaryDeployment {
+        stable: service(1).spec,
+        stable_version: 1,
+        tasks: Default::default(),
+        running_since: None,
+        is_withdrawn: false,
+    }));
+    let found = |change: Change| Fixture::new(deploying.clone()).commit(vec![change]).join("; ");
+    let canary = task(1, 2, TaskState::Assigned);
+    assert_eq!(found(put(canary.clone())), "");
+    for desired in [TaskState::Shutdown, TaskState::Remove] {
+        assert!(found(put(Task { desired, ..task(1, 1, TaskState::Running) })).contains("before the promotion"));
+    }
+    assert!(found(put(Task { slot: 5, ..canary.clone() })).contains("without a stable task"));
+    assert!(found(put(Task { spec_version: 1, ..canary })).contains("not created from the stable spec"));
+    let overwritten = Service { previous_spec: Some(service(2).spec), ..deploying.clone() };
+    assert!(found(put(overwritten)).contains("rollback target"));
 }

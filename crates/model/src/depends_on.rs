@@ -58,7 +58,8 @@ impl Service {
     pub fn specs(&self) -> impl Iterator<Item = &ServiceSpec> {
         let earlier = self.revision_before_pending_change().map(|earlier| (&earlier.spec, &earlier.previous_spec));
         let (effective, before) = earlier.unzip();
-        [Some(&self.spec), self.previous_spec.as_ref(), effective, before.and_then(Option::as_ref)]
+        let stable = self.progress.canary.as_ref().map(|canary| &canary.stable);
+        [Some(&self.spec), self.previous_spec.as_ref(), stable, effective, before.and_then(Option::as_ref)]
             .into_iter()
             .flatten()
     }

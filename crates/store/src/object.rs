@@ -115,7 +115,8 @@ impl Object {
     pub(crate) fn references(&self) -> Vec<ObjectId> {
         match self {
             Object::Service(o) => {
-                let specs = [Some(&o.spec), o.revision_before_pending_change().map(|earlier| &earlier.spec)]
+                let stable = o.progress.canary.as_ref().map(|canary| &canary.stable);
+                let specs = [Some(&o.spec), stable, o.revision_before_pending_change().map(|earlier| &earlier.spec)]
                     .into_iter()
                     .flatten();
                 let named = specs.flat_map(|spec| {

@@ -110,6 +110,9 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
     if let Some(run) = a.job.filter(|run| b.job.is_some_and(|b| b.iteration != run.iteration)) {
         out.push(format!("run {} of the job", run.iteration + 1));
     }
+    if b.canary.is_some() && a.canary.is_none() {
+        out.push("canaries promoted".into());
+    }
     if moves && a.rebalance.is_some() && a.rebalance != b.rebalance {
         out.push("rebalance requested".into());
     }

@@ -17,6 +17,9 @@ pub(super) fn placed(
     names: &NodeNames,
 ) -> (StepAction, String) {
     let service = after.service(&task.service_id);
+    if service.is_some_and(|s| s.is_canary(task)) {
+        return (StepAction::Create, "canary: the old task keeps running until the promotion".into());
+    }
     let before = predecessor.filter(|f| f.desired != TaskState::Remove && f.job_iteration == task.job_iteration);
     let Some(before) = before else { return (StepAction::Create, created(base, service.map(AsRef::as_ref), task)) };
     if let Some(reason) = node_unavailable(after, before, names) {
@@ -39,6 +42,7 @@ pub(super) fn stopped(after: &Snapshot, task: &Task, names: &NodeNames) -> Strin
     let service = after.service(&task.service_id);
     node_unavailable(after, task, names).unwrap_or_else(|| match service {
         None => SERVICE_REMOVED.into(),
+        Some(s) if s.is_canary(task) => "the canary is withdrawn".into(),
         Some(s) if is_outdated(s, task) => updated(s, task),
         Some(s) if rebalance::is_requested(&s.progress) => REBALANCED.into(),
         Some(_) => unsuited(task, names),

@@ -23,7 +23,7 @@ pub(super) struct RunRecord {
 pub(super) struct Recorder {
     base: Snapshot,
     names: BTreeMap<NodeId, String>,
-    /// The newest task of each slot.
+    /// The newest task of each slot, other than a canary.
     newest: BTreeMap<SlotId, Arc<Task>>,
     /// The predecessor of each task that is waiting for a node.
     predecessors: BTreeMap<TaskId, Option<Arc<Task>>>,
@@ -53,7 +53,7 @@ impl Recorder {
             steps_max,
         };
         let age = |t: &Task| (t.should_run(), t.spec_version, t.meta.created_at, t.id.clone());
-        for task in changed.tasks() {
+        for task in changed.tasks().filter(|t| !is_canary(changed, t)) {
             let newest = recorder.newest.entry(slot_id(task)).or_insert_with(|| task.clone());
             if age(newest) < age(task) {
                 *newest = task.clone();
@@ -120,7 +120,9 @@ impl Recorder {
         if let Some(task) = task.filter(|t| runs(Some(t)) && state(before) != Some(TaskState::Running)) {
             self.task_step(at, StepAction::Start, task, (None, task.node_id.clone()), String::new());
         }
-        self.track_newest(task, before);
+        if !is_canary(after, any) {
+            self.track_newest(task, before);
+        }
     }
 
     /// Records that a task's desired state is no longer running.
@@ -213,6 +215,10 @@ impl Recorder {
         self.records.duration = duration;
         self.records
     }
+}
+
+fn is_canary(snapshot: &Snapshot, task: &Task) -> bool {
+    snapshot.service(&task.service_id).is_some_and(|service| service.is_canary(task))
 }
 
 fn task_of(object: &Option<Object>) -> Option<&Arc<Task>> {

@@ -227,6 +227,11 @@ impl Notes {
                     "the update of {name} is paused: its tasks are not replaced until the service is updated again"
                 ));
             }
+            if service.active_canary().is_some() && state == Some(UpdateState::Updating) {
+                self.0.push(format!(
+                    "the plan for {name} ends with its canaries: the old tasks are replaced only after the promotion"
+                ));
+            }
             let failed = end
                 .tasks_of_service(id)
                 .filter(|t| matches!(t.status.state, TaskState::Failed | TaskState::Rejected))

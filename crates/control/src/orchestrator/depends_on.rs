@@ -91,7 +91,7 @@ fn clear_wait(service: &mut Service) {
 
 /// The state of a service with respect to its dependencies.
 pub(crate) enum DependencyStatus {
-    /// The service is not waiting.
+    /// The service is not waiting, or its canary deployment keeps the earlier spec in effect and delays the canaries.
     NotWaiting,
     /// The dependencies are now satisfied. Contains the service with its wait cleared.
     Satisfied(Service),
@@ -110,6 +110,7 @@ pub(crate) fn status(snapshot: &Snapshot, service: &Service) -> DependencyStatus
             DependencyStatus::Satisfied(released)
         }
         (Some(why), None) => DependencyStatus::Blocked(why),
+        (Some(_), Some(_)) if service.progress.canary.is_some() => DependencyStatus::NotWaiting,
         (Some(_), Some(earlier)) => {
             let ServiceRevision { spec, spec_version, previous_spec, update_status } = earlier.as_ref().clone();
             // Scaling is never deferred.
@@ -181,6 +182,7 @@ fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCo
             Some(_) => slot.present().any(|item| has_progressed(&item.task)),
             None => slot
                 .newest()
+                .filter(|i| !service.is_canary(&i.task))
                 .is_some_and(|i| has_progressed(&i.task) && spec_cache.is_up_to_date(snapshot, service, &i.task)),
         }
     };

@@ -1,5 +1,6 @@
 //! The control loops that decide which tasks should exist, and when to update, restart, move or delete them.
 
+pub(crate) mod canary;
 pub(crate) mod cron;
 pub mod data_versions;
 pub(crate) mod depends_on;
@@ -10,6 +11,7 @@ pub(crate) mod global;
 pub(crate) mod inherit;
 pub(crate) mod job;
 pub(crate) mod placement;
+pub mod promotion;
 pub(crate) mod reaper;
 pub(crate) mod rebalance;
 pub(crate) mod replicated;

@@ -14,8 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
-/// Assigns unplaced tasks to nodes, and records the reason on those that cannot be placed.
-pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, planner: &mut Planner<'_>) {
+/// Assigns unplaced tasks to nodes, and records the reason on those that cannot be placed. During a canary
+/// deployment, `others` has the tasks of the service's other version, which count when tasks are spread.
+pub(crate) fn place_tasks(
+    context: &mut ServiceContext<'_>,
+    slots: &mut Slots,
+    others: &Slots,
+    planner: &mut Planner<'_>,
+) {
     let snapshot = context.snapshot;
     slots.values().flat_map(|s| vacated_nodes(snapshot, s)).for_each(|n| planner.discount_task(n));
     if !slots.values().flat_map(|s| &s.items).any(SlotTask::is_unplaced) {
@@ -26,7 +32,10 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
         unplaced.for_each(|item| assign(item, None, Some(reason), context));
         return;
     }
-    let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref());
+    // The other version's tasks count until their stop is committed.
+    let others = others.values().flat_map(Slot::present);
+    let others = others.map(|i| snapshot.task(&i.task.id).filter(|t| t.node_id.is_some()).unwrap_or(&i.task).as_ref());
+    let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref()).chain(others);
     let mut spread = TaskDistribution::of(tasks, context.service.spec_version, context.now);
     standby::discount_old_tasks(slots, &mut spread);
     // A plan that exceeds its budget can be cut off after any slot that starts a task, so the stops in later slots may

@@ -65,7 +65,7 @@ fn keeps_its_spec(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
 }
 
 /// Shuts down the tasks that have ended or cannot stay on their node.
-fn retire(context: &mut ServiceContext<'_>, slot: &mut Slot) {
+pub(crate) fn retire(context: &mut ServiceContext<'_>, slot: &mut Slot) {
     // A completed task of a job is in its desired state.
     for item in slot.present_mut().filter(|i| i.is_wanted() && !is_done(i)) {
         let ended = item.task.status.state.is_terminal() && !is_in_restart_delay(context, item);
@@ -158,7 +158,7 @@ pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize
 
 /// Returns the replacement's earliest start time (`None`: as soon as the slot is free) and its count of consecutive
 /// failures.
-fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> RestartState {
+pub(crate) fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> RestartState {
     if !newest.ended_on_its_own() {
         // The task was evicted, so pass on its delay unchanged. Moving to another node must not shorten the delay of a
         // task that has not started yet.

@@ -1,6 +1,7 @@
 //! The updater: replaces outdated tasks, a few at a time. It derives its progress from the tasks, and stores only the
 //! outcome (paused, completed or rolled back) in the service's update status.
 
+use crate::canary::lifecycle;
 use crate::change::service::{begin_rollback, check_host_access, with_spec};
 use crate::orchestrator::restart::{may_restart, restart_delay};
 use crate::planning::context::ServiceContext;
@@ -8,9 +9,10 @@ use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::{orchestrator::data_versions, orchestrator::rebalance, orchestrator::standby};
 use model::{
     DependencyId, FailureAction, NetworkId, Service, SlotKey, TaskId, TaskState, Timestamp, UpdateConfig, UpdateOrder,
-    UpdateState, UpdateStatus, limits,
+    UpdateState, limits,
 };
 use std::time::Duration;
+use store::Snapshot;
 
 /// The progress of an update, derived from the tasks.
 struct UpdateProgress {
@@ -73,7 +75,9 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
             FailureAction::Pause => return Some(paused(context, &progress.failed[0])),
             FailureAction::Rollback if rolling_back(service) => return Some(paused(context, &progress.failed[0])),
             FailureAction::Rollback => {
-                let rolled_back = roll_back(context, &progress.failed[0]);
+                let failed = &progress.failed[0];
+                let message = format!("update rolled back due to failure or early termination of task {failed}");
+                let rolled_back = roll_back(context.snapshot, service, message, context.now);
                 return Some(rolled_back.unwrap_or_else(|| paused(context, &progress.failed[0])));
             }
             FailureAction::Continue => {}
@@ -299,7 +303,7 @@ fn replace(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder, ke
 
 /// Stops the old task once the new one runs, for start-first updates and moves. A slot never has more than two active
 /// tasks.
-fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
+pub(crate) fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut() {
         let wanted = slot.present().filter(|i| i.is_wanted()).count();
         if wanted < 2 {
@@ -323,9 +327,7 @@ fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
 
 fn with_status(context: &ServiceContext<'_>, state: UpdateState, message: String) -> Service {
     let mut service = context.service.clone();
-    let started_at = service.current_update().map_or(context.now, |u| u.started_at);
-    let spec_version = service.spec_version;
-    service.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
+    lifecycle::set_status(&mut service, state, message, context.now);
     service
 }
 
@@ -342,6 +344,11 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
         0 => message.to_owned(),
         1 => format!("{message}, but for 1 task the replacement failed and the old task is still running"),
         n => format!("{message}, but for {n} tasks the replacements failed and the old tasks are still running"),
+    };
+    // A rollback of canaries completes almost immediately, so keep its reason visible.
+    let message = match lifecycle::rollback_reason(context.service) {
+        Some(reason) => format!("{message}; {}{reason}", lifecycle::FAILED),
+        None => message,
     };
     let mut service = with_status(context, state, message);
     if let Some(status) = &mut service.update_status {
@@ -361,27 +368,23 @@ fn paused(context: &ServiceContext<'_>, failed: &TaskId) -> Service {
 
 /// Returns the service rolled back to its previous spec. Returns `None` if there is no previous spec, if it references
 /// a removed secret, config or network, or if the cluster's policy no longer allows its host access.
-fn roll_back(context: &ServiceContext<'_>, failed: &TaskId) -> Option<Service> {
-    let service = context.service;
+pub(crate) fn roll_back(snapshot: &Snapshot, service: &Service, message: String, now: Timestamp) -> Option<Service> {
     let mut previous = service.previous_spec.clone()?;
-    let is_gone = |of: &DependencyId| context.snapshot.get(&of.into()).is_none();
-    let has_network = |id: &NetworkId| context.snapshot.network(id).is_some();
+    let is_gone = |of: &DependencyId| snapshot.get(&of.into()).is_none();
+    let has_network = |id: &NetworkId| snapshot.network(id).is_some();
     if previous.task.dependencies().any(|of| is_gone(&of)) || !previous.task.swarm_networks().all(has_network) {
         return None;
     }
     // The cluster's policy may have changed since that spec was accepted.
-    check_host_access(context.snapshot, &previous).ok()?;
-    data_versions::replace_pruned_versions(context.snapshot, &mut previous);
+    check_host_access(snapshot, &previous).ok()?;
+    data_versions::replace_pruned_versions(snapshot, &mut previous);
     let mut rolled_back = with_spec(service, previous);
     if service.spec.task.payloads().eq(rolled_back.spec.task.payloads()) {
         // Clear the previous spec only if both specs use the same secret and config data. Otherwise it is kept as a
         // record of the rolled-back data versions, so that they are not rolled out again.
         rolled_back.previous_spec = None;
     }
-    begin_rollback(
-        &mut rolled_back,
-        format!("update rolled back due to failure or early termination of task {failed}"),
-        context.now,
-    );
+    lifecycle::on_rollback(service, &mut rolled_back);
+    begin_rollback(&mut rolled_back, message, now);
     Some(rolled_back)
 }

@@ -32,7 +32,26 @@ pub(crate) struct ServiceContext<'a> {
 
 // === impl ServiceContext ===
 
-impl ServiceContext<'_> {
+impl<'a> ServiceContext<'a> {
+    /// Returns a context for another version of the same replicated service.
+    pub(crate) fn for_service<'s>(&self, service: &'s Service) -> ServiceContext<'s>
+    where
+        'a: 's,
+    {
+        ServiceContext {
+            snapshot: self.snapshot,
+            now: self.now,
+            service,
+            slot_budget: self.slot_budget,
+            wakes: Vec::new(),
+            runs: BTreeSet::new(),
+            bugs: self.bugs,
+            spec_cache: SpecMatchCache::default(),
+            blocked_reason: None,
+            inherited: OnceCell::new(),
+        }
+    }
+
     /// Returns the settings that a new task inherits in addition to its spec.
     pub(crate) fn inherited(&self) -> Option<Arc<Inherited>> {
         // Computed lazily, because most passes create no task.

@@ -2,6 +2,8 @@
 //! the changes to the transaction.
 
 use crate::allocator::endpoint::missing_ports;
+use crate::canary::lifecycle;
+use crate::orchestrator::canary;
 use crate::orchestrator::depends_on::{self, DependencyStatus};
 use crate::orchestrator::dirty::SpecMatchCache;
 use crate::planning::context::ServiceContext;
@@ -75,17 +77,23 @@ fn converge(
     dependencies: &DependencyStatus,
 ) -> (bool, Option<Service>) {
     let snapshot = planner.snapshot;
+    // The service's spec is not in effect while its canaries are being withdrawn or wait for dependencies.
+    let is_on_hold =
+        effective.progress.canary.as_ref().is_some_and(|c| c.is_withdrawn || effective.progress.waits.is_some());
     // New secret and config data is deferred along with the update.
-    let mut changed = if matches!(dependencies, DependencyStatus::Deferred(_)) {
+    let mut changed = if is_on_hold || matches!(dependencies, DependencyStatus::Deferred(_)) {
         None
     } else {
         data_versions::pin_versions(snapshot, effective, slots)
     };
+    if let Some(rotated) = changed.as_mut().filter(|changed| changed.spec_version != effective.spec_version) {
+        lifecycle::on_update(effective, rotated, planner.now);
+    }
     let due = cron::advance(snapshot, changed.as_ref().unwrap_or(effective), slots, planner.now);
     changed = due.service.or(changed);
     let service = changed.as_ref().unwrap_or(effective);
     let endpoint = planner.allocations.endpoint(snapshot, service);
-    if endpoint != service.endpoint {
+    if endpoint != service.endpoint && !is_on_hold {
         changed = Some(Service { endpoint, ..service.clone() });
     }
     let service = changed.as_ref().unwrap_or(effective);
@@ -117,6 +125,10 @@ fn run_loops(
     slots: &mut Slots,
     planner: &mut Planner<'_>,
 ) -> (bool, Option<Service>) {
+    let service = context.service;
+    if let Some(deployment) = &service.progress.canary {
+        return canary::reconcile(context, deployment, slots, planner);
+    }
     data_versions::update_in_place(context, slots);
     let more = match context.service.spec.mode {
         Mode::Replicated { .. } => replicated::scale(context, slots),
@@ -133,7 +145,7 @@ fn run_loops(
         .local_mounts(1)
         .any(|mount| operation_in_progress(context.snapshot, &mount.name).is_some_and(VolumeOperation::holds_tasks));
     let rolled = rolled.or_else(|| if is_held { None } else { rebalance::advance(context, slots, planner) });
-    placement::place_tasks(context, slots, planner);
+    placement::place_tasks(context, slots, &Slots::new(), planner);
     reaper::orphan(context, slots);
     reaper::reap_removed(context, slots);
     reaper::prune_history(context, slots);

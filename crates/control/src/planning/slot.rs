@@ -244,9 +244,11 @@ impl Slot {
     /// yields an ID that is already taken. In that case, another ID is derived from the taken one.
     fn next_id(&self, context: &ServiceContext<'_>) -> TaskId {
         let node = self.key.node().and_then(|id| context.snapshot.node(id));
+        // A slot's first canary and its first stable task both lack a predecessor, so their seeds must differ otherwise.
+        let (version, is_canary) = (context.service.meta.version, context.service.progress.canary.is_some());
         let seed = TaskIdSeed {
             service: &context.service.id,
-            service_version: context.service.meta.version,
+            service_version: if is_canary { !version } else { version },
             slot: &self.key,
             node_version: node.map_or(0, |n| n.meta.version),
             predecessor: self.predecessor().map(|i| &i.task.id),

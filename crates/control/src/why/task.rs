@@ -87,7 +87,7 @@ fn describe_active(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected
     if is_down(explainer.snapshot.node(node)) {
         return format!("node {name} was removed or is down; the task is about to be replaced");
     }
-    if let Some(handover) = slot.handover() {
+    if let Some(handover) = slot.handover().filter(|_| explainer.service.progress.canary.is_none()) {
         return match handover.standby.id == task.id {
             true => format!("{}{}", describe_starting(explainer, task, &name), error_suffix(task)),
             false => format!("is running on node {name} until its replacement has its image and is ready to start"),
@@ -203,6 +203,7 @@ fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
 /// In a start-first update, describes the old task that keeps running until this one runs.
 fn describe_old_task(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
     let old = slot.present().find(|i| i.is_wanted() && i.task.id != task.id);
+    let old = old.filter(|_| explainer.service.progress.canary.is_none());
     old.map_or_else(String::new, |i| format!("; {} keeps running until then", name_with_node(explainer, &i.task)))
 }
 

@@ -3,6 +3,7 @@
 use super::Explainer;
 use super::format::format_duration;
 use super::task::time_left;
+use crate::canary::{CanaryPhase, CanaryStatus};
 use crate::orchestrator::dirty::is_up_to_date;
 use crate::planning::slot::{Slot, SlotTask, Slots};
 use crate::plural::pluralize;
@@ -18,6 +19,9 @@ pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String 
         return format!("the update is {blocked}");
     }
     let Some(status) = service.current_update() else { return String::new() };
+    if let Some(canary) = CanaryStatus::of(explainer.snapshot, service) {
+        return describe_canary(explainer, &canary, &status.message);
+    }
     let rollback = matches!(status.state, UpdateState::RollbackStarted | UpdateState::RollbackPaused);
     let operation = if rollback { "rollback" } else { "update" };
     match status.state {
@@ -39,6 +43,21 @@ pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String 
     match waits {
         Some(waits) => format!("{progress}; {waits}"),
         None => progress,
+    }
+}
+
+fn describe_canary(explainer: &Explainer<'_>, canary: &CanaryStatus, message: &str) -> String {
+    let (spec, policy) = (&explainer.service.spec, &canary.policy);
+    let running = format!("{} of {} running", canary.running_canaries, pluralize(policy.count, "canary", "canaries"));
+    let share = if spec.has_routes() { format!(", {}% of requests", policy.traffic_percent) } else { String::new() };
+    let name = &spec.name;
+    match canary.phase {
+        CanaryPhase::Starting => format!("{message} ({running})"),
+        CanaryPhase::Analyzing => format!("{message} ({running}{share})"),
+        CanaryPhase::Waiting => {
+            format!("{message} ({running}{share}); run `service promote {name}` or `service rollback {name}`")
+        }
+        CanaryPhase::Paused => format!("{message}; only the old tasks run until you update or roll back the service"),
     }
 }
 

@@ -14,7 +14,7 @@ use store::Snapshot;
 
 /// All leader tasks.
 pub(crate) const LEADER_TASKS: &[LeaderTask] =
-    &[CA_ROTATION, ATTESTATIONS, GOSSIP_KEYS, TUNNEL_KEYS, AUTOPILOT, INGRESS, ATTACHMENTS, AUTHENTICATORS];
+    &[CA_ROTATION, ATTESTATIONS, GOSSIP_KEYS, TUNNEL_KEYS, AUTOPILOT, INGRESS, ATTACHMENTS, AUTHENTICATORS, CANARIES];
 
 /// How often to log the nodes that a CA rotation is waiting for.
 const CA_ROTATION_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,6 +31,21 @@ const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The poll interval for attachments of removed nodes. A removal wakes the task earlier.
 const ATTACHMENTS_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The interval between two analyses of canaries.
+const CANARY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Promotes or rolls back the canaries of services with automatic promotion.
+const CANARIES: LeaderTask = LeaderTask {
+    name: "canary analysis",
+    min_interval: CANARY_INTERVAL,
+    warns: false,
+    decide: |state, inputs, now| match inputs.load.read(|load| control::promotion::next_decision(state, load, now)) {
+        Some((change, result)) => TaskAction::Propose { change, done: "ended a canary analysis", step: Some(result) },
+        None if state.services().any(|service| service.active_canary().is_some()) => TaskAction::Idle(CANARY_INTERVAL),
+        None => TaskAction::Idle(IDLE_INTERVAL),
+    },
+};
 
 /// Attaches services to the ingress network when a `forwardauth` middleware refers to them.
 const AUTHENTICATORS: LeaderTask = LeaderTask {

@@ -6,6 +6,7 @@
 //! continues where this one stopped. [`crate::leader::leader_tasks`] lists the tasks.
 
 use control::RaftGroup;
+use control::load::SharedLoad;
 use futures::future::join_all;
 use model::{Cluster, Timestamp};
 use seams::{Backoff, Env, Rand};
@@ -39,6 +40,8 @@ pub(crate) struct TaskInputs<'a> {
     pub(crate) gossip: Arc<gossip::NodeMetadata>,
     /// The voting managers, and which of them are healthy.
     pub(crate) managers: RaftGroup,
+    /// The measured load of the swarm.
+    pub(crate) load: &'a SharedLoad,
     /// Randomness for new keys and tokens.
     pub(crate) rand: &'a dyn Rand,
 }
@@ -58,6 +61,7 @@ pub(crate) struct LeaderContext<'a> {
     /// Accepts proposals only in the leader's term.
     pub(crate) store: &'a dyn StoreClient,
     pub(crate) env: &'a Env,
+    pub(crate) load: SharedLoad,
     pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
     pub(crate) managers: &'a (dyn Fn() -> RaftGroup + Sync),
 }
@@ -106,7 +110,7 @@ impl<'a> TaskRunner<'a> {
             earliest = Instant::now() + self.task.min_interval;
             tokio::select! {
                 biased;
-                // Changes to service tasks are skipped, because no leader task reads them. A closed store needs no
+                // Changes to service tasks are skipped, because no leader task waits for them. A closed store needs no
                 // handling, because the manager then stops and drops this loop.
                 () = self.changes.next_non_task_change() => {}
                 Ok(()) = self.gossip.changed() => {}
@@ -119,9 +123,9 @@ impl<'a> TaskRunner<'a> {
     async fn run_pass(&mut self) -> Duration {
         // Changes that are already in the state need no further pass.
         while let Some(Event::Commit(_) | Event::Resync) = self.changes.try_next() {}
-        let (task, LeaderContext { store, env, managers, .. }) = (self.task, self.context);
+        let (task, LeaderContext { store, env, managers, load, .. }) = (self.task, self.context);
         let gossip = self.gossip.borrow_and_update().clone();
-        let inputs = TaskInputs { gossip, managers: managers(), rand: &*env.rand };
+        let inputs = TaskInputs { gossip, managers: managers(), load, rand: &*env.rand };
         let next = (task.decide)(&store.local(), &inputs, Timestamp::from_unix(env.clock.unix_now()));
         let last_logged = self.last_logged.take();
         match next {
@@ -221,7 +225,8 @@ mod tests {
     async fn leader_task_is_paced_and_retried_with_backoff() {
         let store = FlakyStore::default();
         let (_gossip, gossip) = watch::channel(Arc::default());
-        let context = LeaderContext { store: &store, env: &seams::real::env(), gossip, managers: &RaftGroup::default };
+        let (env, load) = (&seams::real::env(), Default::default());
+        let context = LeaderContext { store: &store, env, load, gossip, managers: &RaftGroup::default };
         // Returns the times of the proposals, in milliseconds since the count was requested.
         let attempts = async |count: u16| {
             let began = Instant::now();

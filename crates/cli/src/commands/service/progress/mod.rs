@@ -35,6 +35,14 @@ const MAX_WHY_CHARS: usize = 1000;
 /// Text that identifies the status message of an update that completed but kept some old tasks, because their
 /// replacements failed. It also matches the wording of earlier releases.
 const OLD_TASKS_KEPT_MARKER: &str = ", but for ";
+/// The prefix of the status message of an update whose canaries have not been promoted.
+const CANARY_PREFIX: &str = "canary: ";
+/// The rest of that message when only a user can continue the update.
+const CANARY_WAITING: &str = "waiting for promotion";
+/// The text before the reason in the status message of an automatic rollback of canaries.
+const CANARY_FAILED_MARKER: &str = "; canary failed: ";
+/// The prefix of the line of `service why` with the canaries' results.
+const CANARY_ANALYSIS_PREFIX: &str = "canary analysis: ";
 
 /// The watcher's conclusion from one poll.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,6 +74,8 @@ struct ProgressWatcher {
     lines: ProgressLines,
     tracker: modes::ProgressTracker,
     rolling_back: bool,
+    /// Whether the update was seen in its canary phase.
+    had_canaries: bool,
     converged_at: Option<Duration>,
     /// When the service reached a final state: a task failed permanently, or all tasks exited successfully.
     finished_at: Option<Duration>,
@@ -160,6 +170,9 @@ impl ProgressWatcher {
             self.lines.set("schedule", format!("scheduled for {schedule:?} ({zone}); not running now"), None);
             return Outcome::Converged;
         }
+        if let Some(outcome) = self.observe_canaries(service) {
+            return outcome;
+        }
         let finished = modes::finished_tasks(service, tasks, nodes);
         let is_completed = match self.update_status(service) {
             // Keep watching if an update continued past failures and left a failed task that will not be replaced, or
@@ -216,6 +229,31 @@ impl ProgressWatcher {
         Outcome::InProgress
     }
 
+    /// Follows a canary deployment. Returns `None` if the ordinary progress applies.
+    fn observe_canaries(&mut self, service: &Service) -> Option<Outcome> {
+        let (status, name) = (service.update_status.as_ref()?, &service.spec.name);
+        // `stack deploy` also watches services that it did not change, whose rollback may be an old one.
+        let is_own_update = self.had_canaries || !self.require_all_running;
+        if let Some((_, reason)) = status.message.split_once(CANARY_FAILED_MARKER).filter(|_| is_own_update) {
+            return Some(Outcome::Failed(format!("service {name} was rolled back: its canaries failed: {reason}")));
+        }
+        let Some(phase) = status.message.strip_prefix(CANARY_PREFIX) else {
+            if self.had_canaries && status.state == "updating" {
+                self.lines.set("canary", "ended; the update continues".to_owned(), None);
+            }
+            return None;
+        };
+        (self.had_canaries, self.converged_at) = (true, None);
+        self.lines.set("canary", phase.to_owned(), None);
+        if phase != CANARY_WAITING {
+            return Some(Outcome::InProgress);
+        }
+        self.explain(None);
+        let next = format!("Run `swarmlite service promote {name}` or `swarmlite service rollback {name}`.");
+        self.lines.set("", next, None);
+        Some(Outcome::Converged)
+    }
+
     fn verify(&mut self, up: bool, monitor: Duration) {
         if up {
             self.explain(None);
@@ -269,7 +307,9 @@ impl ProgressWatcher {
     /// converged.
     fn apply_explanation(&mut self, explanation: Option<&Diagnosis>) -> Outcome {
         let Some(excluded) = explanation.filter(|_| !self.tracker.started).and_then(why::permanent_exclusions) else {
-            self.explain(explanation.and_then(why::summary));
+            let mut lines = explanation.into_iter().flat_map(|diagnosis| &diagnosis.lines);
+            let analysis = lines.find_map(|line| line.strip_prefix(CANARY_ANALYSIS_PREFIX)).map(str::to_owned);
+            self.explain(analysis.or_else(|| explanation.and_then(why::summary)));
             return Outcome::InProgress;
         };
         self.explain(None);

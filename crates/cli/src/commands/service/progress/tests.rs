@@ -98,6 +98,22 @@ fn update_status_determines_outcome() {
 }
 
 #[test]
+fn canary_phase_determines_outcome() {
+    let poll = |state: &str, message: &str| {
+        (replicated(1, json!({"State": state, "Message": message})), vec![task(1, "running", "")])
+    };
+    let (text, outcome) = replay(&[poll("updating", "canary: waiting for promotion")]);
+    assert!(text.contains("swarmlite service promote"), "{text}");
+    assert_eq!(outcome, Outcome::Converged);
+
+    // In a blue-green deployment all new tasks run, but the update has not converged.
+    let mut polls = vec![poll("updating", "canary: comparing the new tasks with the old ones"); 10];
+    assert_eq!(replay(&polls).1, Outcome::InProgress);
+    polls.push(poll("rollback_completed", "rollback completed; canary failed: too slow"));
+    assert!(matches!(replay(&polls).1, Outcome::Failed(reason) if reason.ends_with("too slow")));
+}
+
+#[test]
 fn deploy_waits_for_tasks_after_update() {
     let completed = replicated(1, json!({"State": "completed", "Message": "update completed"}));
     for (state, want) in [("pending", Outcome::InProgress), ("running", Outcome::Converged)] {

@@ -1,0 +1,118 @@
+//! Compares the canaries' error rate and latency with those of the stable tasks.
+//!
+//! Both checks compare two proportions: of failed requests, and of slow requests. A regression is *significant* if the
+//! gap between their Wilson score intervals exceeds the tolerance, and *suspected* if only the observed difference does.
+//! A significant regression ends the deployment. A suspected one delays the promotion until more requests decide it.
+
+use super::policy::{AutoPromotion, TimeoutAction};
+use super::traffic::TrafficComparison;
+use model::{LatencyHistogram, RequestCounts};
+use std::time::Duration;
+
+/// The width of a confidence interval in standard deviations. It is wide because the test is repeated every second.
+const Z: f64 = 3.0;
+/// The number of canary requests below which no regression is significant.
+const SIGNIFICANT_REQUESTS_MIN: u64 = 20;
+/// The increase in latency that is always tolerated, because a task's node alone can cause it.
+const LATENCY_NOISE: Duration = Duration::from_millis(25);
+/// The tolerated increase in the proportion of slow requests.
+const SLOW_TOLERANCE: f64 = 0.05;
+
+/// The result of an analysis, with its reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AnalysisResult {
+    /// More time or more requests are needed.
+    Continue(String),
+    /// The canaries passed.
+    Promote(String),
+    /// The canaries failed.
+    RollBack(String),
+}
+
+/// A metric in which the canaries are worse than the tolerance allows.
+struct Regression {
+    is_significant: bool,
+    description: String,
+}
+
+/// Evaluates the requests that arrived during `elapsed`.
+pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Duration) -> AnalysisResult {
+    let (canary, stable) = (&traffic.canary, &traffic.stable);
+    let errors = regression(traffic, policy.error_increase / 100.0, "failed with a 5xx status", |c| c.errors);
+    // Latency is not evaluated early, because new tasks are often slow until their caches are warm.
+    let latency = policy.latency_increase.filter(|_| elapsed >= policy.after);
+    let latency = latency.and_then(|percent| latency_regression(traffic, percent));
+    let has_enough = canary.requests.min(stable.requests) >= policy.min_requests;
+    let has_timed_out = elapsed >= policy.timeout;
+    if let Some(worst) = errors.into_iter().chain(latency).min_by_key(|found| !found.is_significant) {
+        let must_decide = has_timed_out && (has_enough || policy.on_timeout != TimeoutAction::Wait);
+        return if worst.is_significant || must_decide {
+            AnalysisResult::RollBack(worst.description)
+        } else {
+            AnalysisResult::Continue(format!("{}; more requests are needed to rule out chance", worst.description))
+        };
+    }
+    if elapsed < policy.after {
+        let left = policy.after.saturating_sub(elapsed).as_secs().max(1);
+        return AnalysisResult::Continue(format!("{left}s left; {traffic}"));
+    }
+    if has_enough {
+        return AnalysisResult::Promote(traffic.to_string());
+    }
+    let too_few = format!(
+        "too few requests: the canaries served {} and the old tasks {}, but each must serve {}",
+        canary.requests, stable.requests, policy.min_requests
+    );
+    match policy.on_timeout {
+        TimeoutAction::Promote if has_timed_out => AnalysisResult::Promote(format!("timed out with {too_few}")),
+        TimeoutAction::Rollback if has_timed_out => AnalysisResult::RollBack(format!("timed out with {too_few}")),
+        _ => AnalysisResult::Continue(too_few),
+    }
+}
+
+/// Counts slow requests instead of comparing two percentiles, which would be unstable for a service where about 5% of
+/// the requests are much slower than the rest.
+fn latency_regression(traffic: &TrafficComparison, percent: u32) -> Option<Regression> {
+    let baseline = traffic.stable.latency.quantile(0.95)?;
+    let limit = baseline.saturating_add((baseline.saturating_mul(percent) / 100).max(LATENCY_NOISE));
+    let bucket = LatencyHistogram::bucket_of(limit);
+    let symptom = format!("took longer than {} ms", LatencyHistogram::BOUNDS_MS.get(bucket)?);
+    let slow = |counts: &RequestCounts| counts.latency.0.iter().skip(bucket + 1).copied().fold(0, u64::saturating_add);
+    regression(traffic, SLOW_TOLERANCE, &symptom, slow)
+}
+
+fn regression(
+    traffic: &TrafficComparison,
+    tolerance: f64,
+    symptom: &str,
+    affected: impl Fn(&RequestCounts) -> u64,
+) -> Option<Regression> {
+    let [canary, stable] = [&traffic.canary, &traffic.stable].map(|c| Proportion::of(affected(c), c.requests));
+    (canary.observed - stable.observed > tolerance).then(|| Regression {
+        is_significant: traffic.canary.requests >= SIGNIFICANT_REQUESTS_MIN && canary.low - stable.high > tolerance,
+        description: format!(
+            "{:.1}% of {} requests to the canaries {symptom}, compared with {:.1}% of {} to the old tasks",
+            canary.observed * 100.0,
+            traffic.canary.requests,
+            stable.observed * 100.0,
+            traffic.stable.requests
+        ),
+    })
+}
+
+/// An observed proportion and its Wilson score interval.
+struct Proportion {
+    low: f64,
+    observed: f64,
+    high: f64,
+}
+
+impl Proportion {
+    fn of(part: u64, total: u64) -> Proportion {
+        let (part, total) = (part.min(total) as f64, total as f64);
+        let observed = part / total.max(1.0);
+        let center = (part + Z * Z / 2.0) / (total + Z * Z);
+        let margin = Z * (part * (1.0 - observed) + Z * Z / 4.0).sqrt() / (total + Z * Z);
+        Proportion { low: center - margin, observed, high: center + margin }
+    }
+}

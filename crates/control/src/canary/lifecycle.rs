@@ -1,0 +1,161 @@
+//! How a change to a service's spec starts, continues or withdraws its canary deployment.
+
+use super::policy::{CanaryError, CanaryPolicy};
+use model::{
+    CanaryDeployment, PendingChange, PublishMode, Role, Service, ServiceRevision, ServiceSpec, TaskSpec, Timestamp,
+    UpdateState, UpdateStatus,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use store::Snapshot;
+
+/// The text that precedes the reason for an automatic rollback in the update status. The CLI searches for it.
+pub(crate) const FAILED: &str = "canary failed: ";
+
+// === Validation ===
+
+/// Validates the canary labels, and checks that two tasks of one slot can run at the same time.
+pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), CanaryError> {
+    if CanaryPolicy::parse(spec)?.is_none() {
+        return Ok(());
+    }
+    let unsupported = |reason: String| Err(CanaryError::Unsupported(spec.name.clone(), reason));
+    let (Some(container), Some(_)) = (spec.task.container(), spec.replicas()) else {
+        return unsupported("only container services in the mode replicated support them".into());
+    };
+    if let Some(mount) = container.mounts.iter().find(|mount| mount.is_local_volume() && !mount.read_only) {
+        return unsupported(format!("both versions would write to the local volume {}", mount.source));
+    }
+    let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    if let Some(port) = ports.find(|port| port.mode == PublishMode::Host && port.published_port != 0) {
+        return unsupported(format!("both versions would need the host port {}", port.published_port));
+    }
+    // A leader of an earlier release would treat the deployment as an ordinary update.
+    let managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
+    match managers.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
+        Some(old) => unsupported(format!("manager {} runs an earlier release and must be upgraded", old.hostname)),
+        None => Ok(()),
+    }
+}
+
+/// Checks that clients can reach both versions in the same way, because they share the service's VIPs and routes.
+pub(crate) fn check_reachable(service: &Service) -> Result<(), CanaryError> {
+    let Some(canary) = service.active_canary() else { return Ok(()) };
+    let (old, new) = (&canary.stable, &service.spec);
+    let networks = |spec: &ServiceSpec| spec.task.swarm_networks().cloned().collect::<BTreeSet<_>>();
+    let changed = if networks(old) != networks(new) {
+        "networks"
+    } else if old.endpoint.clone().unwrap_or_default() != new.endpoint.clone().unwrap_or_default() {
+        "published ports or endpoint mode"
+    } else if old.has_routes() != new.has_routes() || route_ports(old) != route_ports(new) {
+        "routed ports"
+    } else {
+        return Ok(());
+    };
+    let reason = format!("this update changes its {changed}, which the old tasks and the canaries must share");
+    Err(CanaryError::Unsupported(new.name.clone(), reason))
+}
+
+/// Returns the container ports that the service's routes name explicitly.
+fn route_ports(spec: &ServiceSpec) -> BTreeSet<u16> {
+    let is_port = |label: &str| label.starts_with("traefik.") && label.ends_with(".port");
+    let labels = spec.labels.iter().filter(|(label, _)| is_port(&label.to_ascii_lowercase()));
+    let native = spec.routes.iter().filter_map(|route| route.port);
+    labels.filter_map(|(_, port)| port.trim().parse::<u16>().ok()).chain(native).collect()
+}
+
+// === Transitions ===
+
+/// Applies an update from `old` to `new` to the canary deployment. However many updates follow each other, the spec from
+/// before the first one remains the stable spec and the rollback target.
+pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
+    let policy = CanaryPolicy::of(&new.spec);
+    let mut canary = match &old.progress.canary {
+        Some(canary) => canary.clone(),
+        None if policy.as_ref().is_some_and(|policy| policy.count > 0) && is_in_service(old) => {
+            Box::new(CanaryDeployment {
+                stable: old.effective_spec().clone(),
+                stable_version: old.revision_before_pending_change().map_or(old.spec_version, |r| r.spec_version),
+                tasks: BTreeSet::new(),
+                running_since: None,
+                is_withdrawn: false,
+            })
+        }
+        None => return,
+    };
+    new.spec.keep_data_versions(&canary.stable);
+    canary.is_withdrawn = policy.is_none() || is_same_release(&new.spec.task, &canary.stable.task);
+    if canary.is_withdrawn && old.progress.canary.is_none() {
+        return;
+    }
+    let continues = is_same_release(&new.spec.task, &old.spec.task);
+    canary.running_since = canary.running_since.filter(|_| continues);
+    new.spec_version = new.spec_version.max(canary.stable_version + 1);
+    new.previous_spec = Some(ServiceSpec { mode: new.spec.mode.clone(), ..canary.stable.clone() });
+    if let Some(PendingChange { before: Some(earlier) }) = &mut new.progress.waits {
+        let (spec, spec_version) = (canary.stable.clone(), canary.stable_version);
+        **earlier = ServiceRevision { spec, spec_version, previous_spec: None, update_status: None };
+    }
+    if let Some(policy) = policy.filter(|_| !canary.is_withdrawn) {
+        let started_at = old.current_update().filter(|_| continues).map_or(now, |update| update.started_at);
+        set_status(new, UpdateState::Updating, progress_message(&policy, &canary).into(), started_at);
+    }
+    new.progress.canary = Some(canary);
+}
+
+/// Withdraws the canaries of a service that was rolled back from `old`.
+pub(crate) fn on_rollback(old: &Service, new: &mut Service) {
+    let Some(canary) = &mut new.progress.canary else { return };
+    canary.is_withdrawn = true;
+    new.progress.waits = None;
+    // A second rollback must not deploy the rejected spec. Only its secret and config versions are recorded, so that
+    // they are not rolled out again.
+    let mut record = new.spec.clone();
+    Arc::make_mut(&mut record.task).copy_data_selections(&old.spec.task);
+    new.previous_spec = (record != new.spec).then_some(record);
+}
+
+/// Pauses the deployment, which stops the canaries until the next update.
+pub(crate) fn pause(service: &mut Service, reason: &str, now: Timestamp) {
+    if let Some(canary) = &mut service.progress.canary {
+        canary.running_since = None;
+    }
+    set_status(service, UpdateState::Paused, format!("{FAILED}{reason}"), now);
+}
+
+fn is_in_service(service: &Service) -> bool {
+    let has_started = service.progress.waits != Some(PendingChange { before: None });
+    // An autoscaled service without replicas is only asleep.
+    has_started && (service.spec.replicas() != Some(0) || service.spec.labels.contains_key(model::AUTOSCALE_LABEL))
+}
+
+/// Returns true if the specs differ at most in their registry credentials.
+fn is_same_release(a: &TaskSpec, b: &TaskSpec) -> bool {
+    let mut a = a.clone();
+    a.set_registry_auth(b.registry_auth().cloned());
+    a.is_equivalent_to(b)
+}
+
+// === The update status ===
+
+/// Returns the status message of a deployment in progress. The CLI recognizes the prefix and "waiting for promotion".
+pub(crate) fn progress_message(policy: &CanaryPolicy, canary: &CanaryDeployment) -> &'static str {
+    match (canary.running_since, &policy.auto_promotion) {
+        (None, _) => "canary: starting new tasks alongside the old ones",
+        (Some(_), None) => "canary: waiting for promotion",
+        (Some(_), Some(_)) => "canary: comparing the new tasks with the old ones",
+    }
+}
+
+/// Sets the update status. An update that has no status yet starts at `now`.
+pub(crate) fn set_status(service: &mut Service, state: UpdateState, message: String, now: Timestamp) {
+    let started_at = service.current_update().map_or(now, |update| update.started_at);
+    let spec_version = service.spec_version;
+    service.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
+}
+
+/// Returns why the service's canaries were rolled back automatically, unless it has been updated since.
+pub fn rollback_reason(service: &Service) -> Option<&str> {
+    let status = service.current_update().filter(|update| update.state != UpdateState::Paused)?;
+    Some(status.message.split_once(FAILED)?.1)
+}

@@ -1,0 +1,18 @@
+//! Canary deployments: an update first runs a few new tasks alongside the old ones, until it is promoted or rolled back.
+//!
+//! These modules start and evaluate a deployment. `orchestrator::canary` maintains its tasks, and
+//! [`crate::promotion`] ends it.
+
+mod analysis;
+pub(crate) mod lifecycle;
+mod policy;
+mod status;
+mod traffic;
+
+pub use analysis::{AnalysisResult, analyze};
+pub use lifecycle::rollback_reason;
+pub use policy::{
+    AUTO_PROMOTE_LABEL, AutoPromotion, COUNT_LABEL, CanaryError, CanaryPolicy, LABELS, TRAFFIC_LABEL, TimeoutAction,
+};
+pub use status::{CanaryPhase, CanaryStatus, traffic_percent};
+pub use traffic::{CanaryTraffic, TrafficComparison};

@@ -1,0 +1,163 @@
+//! Maintains the tasks of a service during a canary deployment, in place of the updater.
+//!
+//! A canary shares its slot with a stable task. Each pass splits the slots in two and runs the ordinary loops on each
+//! half: on the stable tasks with the stable spec, and on the canaries with the service's. After a promotion, such a
+//! slot is a start-first replacement whose new task is already running, so the updater needs no special case.
+
+use crate::canary::CanaryPolicy;
+use crate::canary::lifecycle::{self, FAILED};
+use crate::orchestrator::{data_versions, placement, reaper, rebalance, replicated, restart, update};
+use crate::planning::context::ServiceContext;
+use crate::planning::plan::Planner;
+use crate::planning::slot::{self, Slot, SlotTask, Slots, StopMode};
+use model::{CanaryDeployment, FailureAction, Service, ServiceSpec, SlotKey, TaskState, Timestamp, UpdateState};
+use std::collections::BTreeSet;
+use store::Snapshot;
+
+/// Runs one pass. Returns whether the work exceeded the budget, and the service if it changed.
+pub(crate) fn reconcile(
+    context: &mut ServiceContext<'_>,
+    canary: &CanaryDeployment,
+    slots: &mut Slots,
+    planner: &mut Planner<'_>,
+) -> (bool, Option<Service>) {
+    let (snapshot, service, now) = (context.snapshot, context.service, context.now);
+    let mut canaries = split_off_canaries(service, slots);
+    // The record outlives the stop requests by one pass, because they may not all fit in one transaction.
+    let is_over = canary.is_withdrawn && !canaries.values().any(Slot::is_wanted);
+
+    let stable = stable_view(snapshot, service, canary, now);
+    let mut stable_context = context.for_service(&stable);
+    let more = maintain_stable(&mut stable_context, slots);
+
+    let is_paused = service.current_update().is_some_and(|update| update.state == UpdateState::Paused);
+    let may_run = !canary.is_withdrawn && !is_paused && service.progress.waits.is_none();
+    let policy = CanaryPolicy::of(&service.spec).filter(|_| may_run);
+    let action = service.spec.update.as_ref().map(|config| config.failure_action).unwrap_or_default();
+    let failure = first_failure(context, &canaries).filter(|_| action != FailureAction::Continue);
+    let count = policy.as_ref().filter(|_| failure.is_none()).map_or(0, |policy| policy.count);
+    maintain_canaries(context, &mut canaries, slots, usize::try_from(count).unwrap_or(usize::MAX));
+
+    // Stable tasks are placed first, so that they get scarce capacity.
+    start_and_reap(&mut stable_context, slots, &canaries, planner);
+    let mut wakes = stable_context.wakes;
+    context.wakes.append(&mut wakes);
+    start_and_reap(context, &mut canaries, slots, planner);
+
+    let (mut changed, mut canary) = (service.clone(), canary.clone());
+    let wanted = || canaries.values().flat_map(Slot::present).filter(|i| i.is_wanted());
+    canary.tasks = wanted().map(|i| i.task.id.clone()).collect();
+    if canary.stable.task != stable.spec.task {
+        data_versions::check_still_exist(planner, &stable);
+        canary.stable.task = stable.spec.task.clone();
+        if !canary.is_withdrawn {
+            changed.previous_spec = Some(stable.spec.clone());
+        }
+    }
+    if let Some(policy) = &policy {
+        let running = wanted().filter(|i| i.task.status.state == TaskState::Running).count() as u64;
+        canary.running_since = canary.running_since.or((running >= policy.count).then_some(now));
+        let message = lifecycle::progress_message(policy, &canary);
+        lifecycle::set_status(&mut changed, UpdateState::Updating, message.into(), now);
+    }
+    changed.progress.canary = (!is_over).then(|| Box::new(canary));
+    if let (Some(policy), Some(reason)) = (policy, failure) {
+        if action == FailureAction::Rollback || policy.auto_promotion.is_some() {
+            changed = roll_back(snapshot, &changed, &reason, now);
+        } else {
+            lifecycle::pause(&mut changed, &reason, now);
+        }
+    }
+
+    for (key, mut slot) in canaries {
+        slot::get_or_insert(slots, key).items.append(&mut slot.items);
+    }
+    (more, (changed != *service).then_some(changed))
+}
+
+/// Returns the service rolled back to its stable spec, or paused if the cluster's policy no longer allows that spec.
+pub(crate) fn roll_back(snapshot: &Snapshot, service: &Service, reason: &str, now: Timestamp) -> Service {
+    update::roll_back(snapshot, service, format!("update rolled back; {FAILED}{reason}"), now).unwrap_or_else(|| {
+        let mut paused = service.clone();
+        lifecycle::pause(&mut paused, reason, now);
+        paused
+    })
+}
+
+fn split_off_canaries(service: &Service, slots: &mut Slots) -> Slots {
+    let mut canaries = Slots::new();
+    for (key, slot) in slots.iter_mut() {
+        for item in slot.items.extract_if(.., |i| service.is_canary(&i.task)) {
+            slot::get_or_insert(&mut canaries, key.clone()).items.push(item);
+        }
+    }
+    canaries
+}
+
+/// Returns the service as the stable tasks know it. Its update is paused, so that no loop replaces a running task, and
+/// only secret and config data that is delivered by a signal reaches them.
+fn stable_view(snapshot: &Snapshot, service: &Service, canary: &CanaryDeployment, now: Timestamp) -> Service {
+    let spec = ServiceSpec { mode: service.spec.mode.clone(), ..canary.stable.clone() };
+    let mut view = Service { spec, spec_version: canary.stable_version, ..service.clone() };
+    (view.progress.canary, view.progress.waits) = (None, None);
+    lifecycle::set_status(&mut view, UpdateState::Paused, String::new(), now);
+    if let Some(pinned) = data_versions::pin_versions(snapshot, &view, &Slots::new()) {
+        view.spec = pinned.spec;
+    }
+    view
+}
+
+/// Keeps one stable task in each slot. Returns true if the work exceeded the budget.
+fn maintain_stable(context: &mut ServiceContext<'_>, slots: &mut Slots) -> bool {
+    data_versions::update_in_place(context, slots);
+    let more = replicated::scale(context, slots);
+    restart::replace(context, slots);
+    // Finish or cancel the replacements that an earlier update or rebalance began, because a slot has at most two tasks.
+    update::finish_start_first(context, slots);
+    for slot in slots.values_mut().filter(|slot| slot.present().filter(|i| i.is_wanted()).count() > 1) {
+        let replacement = rebalance::task_to_keep(context.service, slot).map(|i| i.task.id.clone());
+        let unfinished = slot.present_mut().filter(|i| Some(&i.task.id) == replacement.as_ref());
+        unfinished.for_each(|i| i.stop(StopMode::Shutdown));
+        slot.sort();
+    }
+    more
+}
+
+/// Describes a canary of the current spec that has ended since the previous pass.
+fn first_failure(context: &ServiceContext<'_>, canaries: &Slots) -> Option<String> {
+    let mut items = canaries.values().flat_map(Slot::present);
+    let failed = items.find(|i| i.is_wanted() && i.ended_on_its_own() && !i.is_dirty(context))?;
+    Some(format!("failure or early termination of task {}", failed.task.id))
+}
+
+/// Keeps an up-to-date canary in `count` of the `stable` slots, and stops all others.
+fn maintain_canaries(context: &mut ServiceContext<'_>, canaries: &mut Slots, stable: &Slots, count: usize) {
+    data_versions::update_in_place(context, canaries);
+    let mut keys: Vec<&SlotKey> = stable.values().filter(|slot| slot.is_occupied()).map(|slot| &slot.key).collect();
+    keys.sort_by_key(|key| !canaries.get(*key).is_some_and(Slot::is_wanted));
+    let selected: BTreeSet<&SlotKey> = keys.into_iter().take(count).collect();
+    for (key, slot) in canaries.iter_mut() {
+        if !stable.get(key).is_some_and(Slot::is_occupied) {
+            slot.present_mut().for_each(|i| i.stop(StopMode::Remove));
+        }
+        restart::retire(context, slot);
+        let must_stop = |i: &&mut SlotTask| i.is_wanted() && (!selected.contains(key) || i.is_dirty(context));
+        slot.present_mut().filter(must_stop).for_each(|i| i.stop(StopMode::Shutdown));
+    }
+    for key in selected {
+        let slot = slot::get_or_insert(canaries, key.clone());
+        if !slot.is_wanted() {
+            let previous = slot.newest().filter(|i| i.task.spec_version == context.service.spec_version);
+            let state = previous.map(|i| restart::carryover(context, i)).unwrap_or_default();
+            slot.add(context, state);
+        }
+    }
+}
+
+fn start_and_reap(context: &mut ServiceContext<'_>, slots: &mut Slots, others: &Slots, planner: &mut Planner<'_>) {
+    restart::promote(context, slots);
+    placement::place_tasks(context, slots, others, planner);
+    reaper::orphan(context, slots);
+    reaper::reap_removed(context, slots);
+    reaper::prune_history(context, slots);
+}

@@ -1,0 +1,33 @@
+//! The stored progress of a canary deployment.
+
+use crate::{Service, ServiceSpec, Task, TaskId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// An update that has not been promoted yet. Only the canaries use the service's spec. Each of them shares its slot with
+/// a stable task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CanaryDeployment {
+    /// The spec of the stable tasks. Its replica count is ignored in favor of the service's.
+    pub stable: ServiceSpec,
+    /// The version of that spec. All tasks with a later version are canaries.
+    pub stable_version: u64,
+    /// The canaries that have not been told to stop.
+    pub tasks: BTreeSet<TaskId>,
+    /// When all canaries of the current spec were first running.
+    pub running_since: Option<Timestamp>,
+    /// Whether the deployment ended without a promotion. The record is removed once the canaries are told to stop.
+    pub is_withdrawn: bool,
+}
+
+impl Service {
+    /// Returns true if one of the service's tasks belongs to an update that has not been promoted.
+    pub fn is_canary(&self, task: &Task) -> bool {
+        self.progress.canary.as_ref().is_some_and(|canary| task.spec_version > canary.stable_version)
+    }
+
+    /// Returns the canary deployment, unless it was withdrawn.
+    pub fn active_canary(&self) -> Option<&CanaryDeployment> {
+        self.progress.canary.as_deref().filter(|canary| !canary.is_withdrawn)
+    }
+}
