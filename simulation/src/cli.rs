@@ -1,7 +1,7 @@
 //! The simulator's command line. Runs one seed in this process, or a range of seeds in child processes.
 
 use crate::fleet::{self, FleetArgs, FleetNodeArgs, ManagerArgs};
-use crate::layer3::{self, Bug, RunOptions, VolumeCoverage};
+use crate::layer3::{self, Bug, RunOptions, WorkloadCoverage};
 use crate::trace;
 use clap::{Parser, ValueEnum};
 use std::ops::Range;
@@ -178,7 +178,7 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
                 summary.leader_changes,
                 summary.faults
             );
-            eprintln!("{}", summary.volumes);
+            eprintln!("{}", summary.coverage);
             ExitCode::SUCCESS
         }
         Err(failure) => {
@@ -204,7 +204,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let next = AtomicU64::new(seeds.start);
     let failed: Mutex<Vec<u64>> = Mutex::default();
-    let coverage: Mutex<VolumeCoverage> = Mutex::default();
+    let coverage: Mutex<WorkloadCoverage> = Mutex::default();
     let stop = |failed: &[u64]| args.inject_bug.is_some() && !failed.is_empty();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {

@@ -7,6 +7,7 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 unsafe extern "C" {
@@ -226,7 +227,13 @@ fn version() -> String {
     std::env::var("VERSION").unwrap_or_else(|_| "?".into())
 }
 
+fn setting(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok()?.parse().ok()
+}
+
+/// Responds after `DELAY_MS` milliseconds. With `FAIL_EVERY=N`, every Nth response has the status 500.
 fn answer(mut stream: TcpStream) {
+    static REQUESTS: AtomicU64 = AtomicU64::new(1);
     let Ok(copy) = stream.try_clone() else { return };
     let mut head = BufReader::new(copy).lines().map_while(Result::ok);
     let request = head.next().unwrap_or_default();
@@ -237,5 +244,8 @@ fn answer(mut stream: TcpStream) {
         Ok(client) if request.contains(" /client ") => format!("{}\n", client.ip()),
         _ => format!("web {} in {}\n", version(), name.trim()),
     };
-    let _ = write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
+    std::thread::sleep(Duration::from_millis(setting("DELAY_MS").unwrap_or(0)));
+    let fails = setting("FAIL_EVERY").is_some_and(|n| REQUESTS.fetch_add(1, Ordering::Relaxed).is_multiple_of(n));
+    let status = if fails { "500 Internal Server Error" } else { "200 OK" };
+    let _ = write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
 }

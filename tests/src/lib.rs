@@ -15,6 +15,7 @@ pub mod cli;
 pub mod cluster;
 pub mod engine;
 pub mod external_client;
+pub mod hey;
 pub mod history;
 pub mod http;
 pub mod image;

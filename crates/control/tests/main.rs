@@ -1,9 +1,13 @@
 //! All integration tests of this crate in one binary, because linking one binary per file takes minutes.
 
+mod alerts;
 mod anonymous_volumes;
 mod authenticators;
 mod autopilot;
+mod autoscale;
 mod backup_settings;
+mod canary;
+mod canary_analysis;
 mod common;
 mod cron;
 mod disks;

@@ -10,7 +10,7 @@ use agent::NodeNetworks;
 use async_trait::async_trait;
 use engine::Engine as _;
 use engine::embedded::{EmbeddedEngine, EmbeddedOptions};
-use model::Resources;
+use model::{Resources, TrafficSample};
 use node::{InjectedBugs, Interfaces, Node, NodeConfig, NodeContext, RaftLogOpener};
 use parking_lot::Mutex;
 use seams::{Env, Net as _, Tasks};
@@ -66,12 +66,14 @@ struct DaemonState {
 }
 
 /// A signal from the simulator to a running daemon.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DaemonSignal {
     /// Shut down gracefully, as on SIGTERM.
     Stop,
     /// Simulate being descheduled for this long. All timers that expire in that time fire together.
     Stall(Duration),
+    /// Report traffic, as the node's proxy does.
+    Traffic(TrafficSample),
 }
 
 struct OneInterface(IpAddr);
@@ -155,6 +157,7 @@ impl SimHost {
         while let Some(signal) = signal_receiver.recv().await {
             match signal {
                 DaemonSignal::Stall(duration) => tokio::time::advance(duration).await,
+                DaemonSignal::Traffic(sample) => node.record_traffic(sample),
                 DaemonSignal::Stop => break,
             }
         }

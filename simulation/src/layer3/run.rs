@@ -9,10 +9,12 @@ use super::image_user::ImageUser;
 use super::intruder::Intruder;
 use super::network_user::NetworkUser;
 use super::operator::{Operator, OperatorPlan};
+use super::release_checker::ReleaseChecker;
+use super::release_user::ReleaseUser;
 use super::secret_user::SecretUser;
 use super::user::{Phase, RunState, User, bootstrap};
 use super::volume_checker::VolumeChecker;
-use super::volume_coverage::{VolumeCoverage, VolumeEvent};
+use super::workload_coverage::{WorkloadCoverage, WorkloadEvent};
 use super::volume_user::VolumeUser;
 use crate::event;
 use crate::rng::SeededRand;
@@ -42,6 +44,8 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
 const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which each database container writes, in milliseconds.
 const WRITE_INTERVAL_MS: u128 = 50;
+/// One seed in this many has autoscaling and canaries. Waiting for the scale-down makes such a run longer.
+const RELEASE_SEEDS: u64 = 4;
 
 /// The step counter, which the watchdog thread reads.
 static STEPS: AtomicU64 = AtomicU64::new(0);
@@ -112,8 +116,8 @@ pub struct Summary {
     pub leader_changes: u64,
     /// The number of faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// The events of the database's volumes and of pushed images.
-    pub volumes: VolumeCoverage,
+    /// The events of the workloads.
+    pub coverage: WorkloadCoverage,
 }
 
 /// The reason why a run failed.
@@ -298,6 +302,7 @@ struct SimRun {
     injector: FaultInjector,
     checker: Checker,
     volumes: VolumeChecker,
+    releases: ReleaseChecker,
     images: Arc<ImageUser>,
     phase_started: Duration,
     settled_since: Option<Duration>,
@@ -327,14 +332,15 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
     let mut run = SimRun::new(seed, options, &mut sim);
     let outcome = run.drive(&mut sim);
     let mut coverage = run.volumes.coverage().clone();
-    (0..run.images.checked_pushes()).for_each(|_| coverage.count(VolumeEvent::ImagePush, true));
+    (0..run.images.checked_pushes()).for_each(|_| coverage.count(WorkloadEvent::ImagePush, true));
+    run.releases.events.iter().for_each(|event| coverage.count(*event, true));
     let summary = Summary {
         fingerprint: trace::fingerprint(),
         elapsed: sim.elapsed(),
         operations: run.run_state.lock().history.len(),
         leader_changes: run.checker.leader_changes(),
         faults: run.injector.counts().iter().map(|(k, n)| (*k, *n)).collect(),
-        volumes: coverage,
+        coverage,
     };
     outcome.map(|()| summary)
 }
@@ -377,7 +383,14 @@ impl SimRun {
             run_state: run_state.clone(),
         });
         sim.client("dba", volume_user.clone().run());
-        sim.client("setup", set_up(ips.clone(), scenario.managers, volume_user, run_state.clone()));
+        let release_user = seed.is_multiple_of(RELEASE_SEEDS).then(|| {
+            let (rand, managers) = (SeededRand::new(seed, "releaser"), hosts[..scenario.managers].to_vec());
+            Arc::new(ReleaseUser { rand, managers, run_state: run_state.clone() })
+        });
+        if let Some(user) = &release_user {
+            sim.client("releaser", user.clone().run());
+        }
+        sim.client("setup", set_up(ips.clone(), scenario.managers, volume_user, release_user, run_state.clone()));
         let operator = Operator {
             rand: SeededRand::new(seed, "operator"),
             plan: scenario.plan,
@@ -432,6 +445,7 @@ impl SimRun {
         let checker = Checker::new(hosts.clone());
         SimRun {
             volumes: VolumeChecker::new(hosts.clone(), backups),
+            releases: ReleaseChecker::default(),
             images,
             hosts,
             scenario,
@@ -492,6 +506,7 @@ impl SimRun {
         let removed = self.run_state.lock().removed.clone();
         let mut unsettled = self.checker.unmet_conditions(&self.scenario.stay_down, &removed);
         unsettled.extend(self.volumes.unmet_conditions(&self.checker.state(), &self.scenario.stay_down));
+        unsettled.extend(self.releases.unmet_conditions());
         if !self.run_state.lock().operator_is_done {
             unsettled.push("L3: the operator is still waiting for responses".into());
         }
@@ -525,6 +540,7 @@ impl SimRun {
         let mut found = self.checker.check_step(&faults);
         found.append(&mut self.intruder_violations.lock());
         if now.as_millis().is_multiple_of(WRITE_INTERVAL_MS) {
+            self.releases.step(self.checker.state(), self.checker.leader_changes());
             found.extend(self.volumes.step(&self.checker.state(), self.checker.leader_changes()));
         }
         let is_full = now >= self.last_full_check + FULL_CHECK_INTERVAL;
@@ -544,11 +560,15 @@ async fn set_up(
     ips: Vec<IpAddr>,
     managers: usize,
     volume_user: Arc<VolumeUser>,
+    release_user: Option<Arc<ReleaseUser>>,
     run_state: Arc<Mutex<RunState>>,
 ) -> turmoil::Result {
     bootstrap(ips[0], &ips[1..managers], &ips[managers..]).await?;
     event!("setup", "the cluster is made");
     volume_user.set_up().await?;
+    if let Some(user) = release_user {
+        user.set_up().await?;
+    }
     run_state.lock().phase = Phase::Faults;
     while run_state.lock().phase < Phase::FinalChecks {
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -5,7 +5,7 @@
 //! swarm's own record of the copies is not consulted.
 
 use super::host::SimHost;
-use super::volume_coverage::{VolumeCoverage, VolumeEvent};
+use super::workload_coverage::{WorkloadCoverage, WorkloadEvent};
 use super::volume_user::{REPOSITORY, SERVICES, VOLUMES};
 use crate::event;
 use engine::embedded::BackupStorage;
@@ -47,7 +47,7 @@ pub(super) struct VolumeChecker {
     leader_changes: u64,
     steps: u64,
     writes: u64,
-    coverage: VolumeCoverage,
+    coverage: WorkloadCoverage,
 }
 
 /// Data that a move or a restore left behind.
@@ -66,7 +66,7 @@ impl VolumeChecker {
         VolumeChecker { hosts, backups, ..VolumeChecker::default() }
     }
 
-    pub(super) fn coverage(&self) -> &VolumeCoverage {
+    pub(super) fn coverage(&self) -> &WorkloadCoverage {
         &self.coverage
     }
 
@@ -115,7 +115,7 @@ impl VolumeChecker {
             if is_restore(operation) && operation.source.as_ref().is_some_and(is_lost) {
                 self.lost_source.insert(operation.id.clone());
             }
-            self.coverage.count(VolumeEvent::LeaderChangeDuringMove, is_move && has_new_leader);
+            self.coverage.count(WorkloadEvent::LeaderChangeDuringMove, is_move && has_new_leader);
         }
         if before.as_ref().is_some_and(|before| before.meta.version == operation.meta.version) {
             return false;
@@ -130,8 +130,8 @@ impl VolumeChecker {
             None => {}
             Some(OperationOutcome::Succeeded) => self.apply(operation, found),
             Some(_) => {
-                self.coverage.count(VolumeEvent::AbortedMove, is_move);
-                self.coverage.count(VolumeEvent::AbortedMoveAfterStop, is_move && operation.stopped_at.is_some());
+                self.coverage.count(WorkloadEvent::AbortedMove, is_move);
+                self.coverage.count(WorkloadEvent::AbortedMoveAfterStop, is_move && operation.stopped_at.is_some());
             }
         }
         true
@@ -141,18 +141,18 @@ impl VolumeChecker {
     // Promise: S42
     fn apply(&mut self, operation: &VolumeOperation, found: &mut Vec<Violation>) {
         let event = match &operation.kind {
-            OperationKind::Move => VolumeEvent::Move,
-            OperationKind::Restore { .. } if operation.source == operation.target => VolumeEvent::RestoreInPlace,
-            OperationKind::Restore { .. } => VolumeEvent::RestoreElsewhere,
+            OperationKind::Move => WorkloadEvent::Move,
+            OperationKind::Restore { .. } if operation.source == operation.target => WorkloadEvent::RestoreInPlace,
+            OperationKind::Restore { .. } => WorkloadEvent::RestoreElsewhere,
             // Every run begins with a backup, so backups are not counted.
             OperationKind::Backup(method) => return self.check_backup(operation, method, found),
             OperationKind::Remove { copies, .. } => {
-                return self.coverage.count(VolumeEvent::Removal, !copies.is_empty());
+                return self.coverage.count(WorkloadEvent::Removal, !copies.is_empty());
             }
             OperationKind::StateBackup => return,
         };
         self.coverage.count(event, true);
-        self.coverage.count(VolumeEvent::DrainMove, operation.trigger == OperationTrigger::Drain);
+        self.coverage.count(WorkloadEvent::DrainMove, operation.trigger == OperationTrigger::Drain);
         let Some(host) = self.current else { return };
         for (name, progress) in &operation.volumes {
             let volume = name.to_string();
@@ -246,7 +246,7 @@ impl VolumeChecker {
             let host = self.hosts[i].clone();
             let is_current = *self.current.get_or_insert(i) == i;
             let is_abandoned = !is_current && self.abandoned.contains(&container.labels[TASK_LABEL]);
-            self.coverage.count(VolumeEvent::WriteOnLostNode, is_abandoned);
+            self.coverage.count(WorkloadEvent::WriteOnLostNode, is_abandoned);
             let description = format!("{} on {}", container.name, host.name);
             if !is_abandoned {
                 if let Some(other) = writers.insert(container.labels[SERVICE_LABEL].clone(), description.clone()) {

@@ -11,8 +11,13 @@ use docker_api::{DiagnosedService, Diagnosis, Failure};
 pub(crate) async fn service(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
     let snapshot = api.read(request).await?;
     let service = lookup::service(&snapshot, target)?.clone();
+    let canary = super::canary::explanation(api, &service);
     let now = api.now();
-    let why = api.compute(move || why::explain_service(&snapshot, &service, now)).await?;
+    let load = api.deps().swarm.load().unwrap_or_default();
+    let load_lines = load.read(|load| control::autoscale::describe_load(&snapshot, &service, load, now));
+    let mut why = api.compute(move || why::explain_service(&snapshot, &service, now)).await?;
+    why.lines.extend(load_lines);
+    why.lines.extend(canary);
     Ok(json(&convert::diagnosis(why)))
 }
 

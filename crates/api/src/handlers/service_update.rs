@@ -25,6 +25,8 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     };
     let sent_auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;
+    let replicas = sent.mode.replicated.as_ref().and_then(|mode| mode.replicas);
+    let mut autoscaling_warning = None;
     let updated = api
         .change_from(local_state_with(api, id)?, |state, now| {
             let service = lookup::service(state, id)?;
@@ -36,10 +38,15 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             if let Some(requested) = &sent.task_template.container_spec {
                 image::keep_unchanged(&mut spec.task, &requested.image, &service.spec.task);
             }
-            Ok(service::update(state, service, ServiceUpdate { version, spec, rollback }, now)?)
+            let update = ServiceUpdate { version, spec, rollback };
+            autoscaling_warning = service::autoscaling_warning(service, &update, replicas);
+            Ok(service::update(state, service, update, now)?)
         })
         .await;
     api.explain_local_network(updated).await?;
+    if let Some(warning) = autoscaling_warning {
+        warnings.get_or_insert_default().push(warning);
+    }
     let state = api.store()?.local();
     if let Ok(service) = lookup::service(&state, id) {
         add_warnings(api, &service.id, &mut warnings)?;

@@ -46,6 +46,10 @@ fn to_docker_error(reason: Rejection) -> Failure {
         Rejection::NotFound { kind, names } => Failure::references_not_found(&kind.to_string(), &names),
         Rejection::HostAccess(denied) => Failure::denied(denied),
         Rejection::HostReserved(reserved) => Failure::denied(reserved),
+        Rejection::Autoscaling { service, reason } => {
+            Failure::invalid(format_args!("cannot autoscale service {service}: {reason}"))
+        }
+        Rejection::Canary(reason) => Failure::invalid(reason),
         Rejection::ModeChange => Failure::mode_change(),
         Rejection::Rename => Failure::rename(),
         Rejection::NoPreviousSpec(service) => Failure::no_previous_spec(service.as_str()),
@@ -102,7 +106,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
         Rejection::TooOldToManage(node) => Failure::rpc(
             Code::FailedPrecondition,
             format_args!(
-                "cannot promote node {node}: its release cannot read the swarm's volume records; upgrade it first"
+                "cannot promote node {node}: its release cannot read the swarm's volume records or settings; upgrade it first"
             ),
         ),
         Rejection::TooManyTokens => Failure::rpc(

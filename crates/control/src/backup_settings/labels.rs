@@ -269,7 +269,7 @@ fn parse_retention(text: &str) -> Option<BackupRetention> {
 }
 
 /// Parses a positive duration in Go's format, such as `90s`, `1.5h` or `1h30m`.
-fn parse_duration(text: &str) -> Option<Duration> {
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let (mut rest, mut total) = (text, Duration::ZERO);
     while !rest.is_empty() {

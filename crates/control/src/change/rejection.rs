@@ -31,6 +31,15 @@ pub enum Rejection {
     HostAccess(HostAccessDenied),
     /// A service has a route for a host name that is reserved for other services.
     HostReserved(ReservedHost),
+    /// A service's autoscaling settings are invalid, or do not suit the service.
+    Autoscaling {
+        /// The service's name.
+        service: ServiceName,
+        /// The problem and its remedy.
+        reason: String,
+    },
+    /// A service's canary settings are invalid, or do not suit the service or the update.
+    Canary(crate::canary::CanaryError),
     /// A service's mode cannot be changed.
     ModeChange,
     /// A service cannot be renamed.
@@ -206,12 +215,18 @@ pub struct InUse {
     pub is_certificate: bool,
     /// Whether the swarm's backup settings name it. `services` is then empty.
     pub is_backup_secret: bool,
+    /// The flag of `swarm update` that names it, if another setting of the swarm uses it. `services` is then empty.
+    pub swarm_flag: Option<&'static str>,
 }
 
 // === impl InUse ===
 
 impl std::fmt::Display for InUse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(flag) = self.swarm_flag {
+            let name = &self.name;
+            return write!(f, "secret '{name}' is in use by the swarm: first change `swarmlite swarm update {flag}`");
+        }
         if self.is_backup_secret {
             return write!(
                 f,

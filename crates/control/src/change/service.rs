@@ -1,6 +1,8 @@
 //! Creation, update, rollback, removal and rebalancing of services.
 
 use super::{PortTaken, Rejection, host_ip, names, network};
+use crate::autoscale;
+use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
 use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depends_on};
 use model::limits::GOSSIP_PORT;
@@ -86,6 +88,10 @@ pub(super) fn build(
         progress: ServiceProgress { job, ..ServiceProgress::default() },
         endpoint: Default::default(),
     };
+    // A service that can sleep starts awake, which shows whether it works.
+    let initial_count = service.spec.replicas().unwrap_or(0).max(1);
+    autoscale::set_bounded_count(&mut service.spec, initial_count);
+    check_autoscaling(state, &service)?;
     depends_on::defer_change(None, &mut service);
     Ok((tx, service))
 }
@@ -131,6 +137,11 @@ pub fn update(
     service.revision_before_pending_change().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
     spec.keep_data_versions(&service.spec);
     let mut new = with_spec(service, spec);
+    // Wake a sleeping service for a new release, so that the next request does not wait for the image to be pulled.
+    if new.spec.replicas() == Some(0) && !has_same_tasks(&new.spec, &service.spec) {
+        autoscale::set_bounded_count(&mut new.spec, 1);
+    }
+    check_autoscaling(state, &new)?;
     // If this request only resumes a paused update, keep the rollback target, which is the spec from before the paused
     // update.
     let is_paused = service.current_update().is_some_and(|u| u.state == UpdateState::Paused);
@@ -161,9 +172,12 @@ pub fn update(
     }
     if rollback {
         depends_on::roll_back(&mut new);
+        canary::on_rollback(service, &mut new);
         begin_rollback(&mut new, MANUAL_ROLLBACK.into(), now);
     } else {
         depends_on::defer_change(Some(service), &mut new);
+        canary::on_update(service, &mut new, now);
+        canary::check_reachable(&new).map_err(Rejection::Canary)?;
     }
     release_unused_ports(&mut new);
     let mut tx = Transaction::new(now);
@@ -212,13 +226,35 @@ pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
+/// Returns a warning if autoscaling gives an update an effect that the user may not expect. `requested` is the replica
+/// count, if the client sent one.
+pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested: Option<u64>) -> Option<String> {
+    let (name, label) = (&service.spec.name, autoscale::LABEL);
+    let requested = requested.filter(|_| !update.rollback)?;
+    let is_unchanged = service.spec.replicas() == Some(requested);
+    if !update.spec.labels.contains_key(label) {
+        return (requested == 0 && is_unchanged && autoscale::can_sleep(&service.spec))
+            .then(|| format!("service {name} has 0 replicas, and requests no longer wake it: scale it to start it"));
+    }
+    // A client that read the service before the last step only sends the earlier count back.
+    let is_outdated = update.version != service.meta.version
+        && service.progress.scaling.last().is_some_and(|step| step.from == requested);
+    (!is_unchanged && !is_outdated).then(|| {
+        format!(
+            "the replica count {requested} is ignored, because service {name} is autoscaled: change min= and max= in the label {label}, or remove the label"
+        )
+    })
+}
+
 /// Resets the failed certificate orders of a service's hosts so that they are retried immediately, for example after a
 /// DNS change. Returns `None` if there are none.
 fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
     let hosts: BTreeSet<String> =
         routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect();
+    let orders = hosts.iter().filter_map(|host| crate::tls::certificates::order_for(cluster, host));
+    let ordered: BTreeSet<&String> = orders.map(|(name, _)| name).collect();
     let should_reset =
-        |host: &String, order: &CertificateOrder| order.failures > 0 && !order.is_limited && hosts.contains(host);
+        |host: &String, order: &CertificateOrder| order.failures > 0 && !order.is_limited && ordered.contains(host);
     let mut new = cluster.clone();
     for (_, order) in new.acme.orders.iter_mut().filter(|(host, order)| should_reset(host, order)) {
         *order = CertificateOrder { open: order.open.take(), ..CertificateOrder::default() };
@@ -288,7 +324,11 @@ pub fn rebalance<'a>(services: impl IntoIterator<Item = &'a Arc<Service>>, now: 
 // === Shared with the updater, which rolls services back automatically ===
 
 /// Returns the service with a new spec and spec version. The old spec becomes the rollback target.
-pub(crate) fn with_spec(service: &Service, spec: ServiceSpec) -> Service {
+///
+/// An autoscaled spec takes over the current replica count. Clients always send a count, and the API cannot tell a
+/// deliberate one from an outdated one or from the default of a stack file.
+pub(crate) fn with_spec(service: &Service, mut spec: ServiceSpec) -> Service {
+    autoscale::set_bounded_count(&mut spec, service.spec.replicas().unwrap_or(0));
     Service {
         spec,
         spec_version: service.spec_version + 1,
@@ -300,6 +340,7 @@ pub(crate) fn with_spec(service: &Service, spec: ServiceSpec) -> Service {
 
 /// Records that a rollback has started, and why.
 pub(crate) fn begin_rollback(service: &mut Service, message: String, now: Timestamp) {
+    service.progress.rollback_reason = (message != MANUAL_ROLLBACK).then(|| message.clone());
     service.update_status = Some(UpdateStatus {
         state: UpdateState::RollbackStarted,
         started_at: now,
@@ -327,6 +368,7 @@ pub(crate) fn check_host_access<'a>(
 /// Validates a spec's references and permissions, and adds checks that they still hold at commit time.
 fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> Result<(), Rejection> {
     check_networks(state, spec)?;
+    canary::check_spec(state, spec).map_err(Rejection::Canary)?;
     let policy = state.cluster().map(|cluster| &cluster.spec.policy.routes);
     if let Some(reserved) = policy.and_then(|policy| routing::reserved_host(spec, policy)) {
         return Err(Rejection::HostReserved(reserved.clone()));
@@ -339,6 +381,11 @@ fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> 
         tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version });
     }
     Ok(())
+}
+
+fn check_autoscaling(state: &Snapshot, service: &Service) -> Result<(), Rejection> {
+    autoscale::validate(state, service)
+        .map_err(|reason| Rejection::Autoscaling { service: service.spec.name.clone(), reason })
 }
 
 /// Checks that the spec's networks exist and that all managers support networks.

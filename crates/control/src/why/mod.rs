@@ -3,13 +3,16 @@
 //! It uses the scheduler's own filters and the same timers as the control loops, so its explanations match their
 //! behavior.
 
+mod autoscale;
 pub mod connectivity;
 mod format;
 mod network_path;
 mod resolve;
 mod route_health;
+pub mod route_list;
 mod routes;
 mod task;
+pub mod traefik_check;
 mod update;
 mod volumes;
 
@@ -178,7 +181,8 @@ impl<'a> Explainer<'a> {
         }
         let done = task.job_iteration.is_some() && task.status.state == TaskState::Complete;
         let runs = task.desired >= TaskState::Running && task.status.state == TaskState::Running;
-        !(done || runs && is_up_to_date(self.snapshot, self.service, task))
+        let is_stable = self.service.active_canary().is_some() && !self.service.is_canary(task);
+        !(done || runs && (is_stable || is_up_to_date(self.snapshot, self.service, task)))
     }
 
     fn explain_one(&mut self, slot: &Slot, task: &Task) -> TaskExplanation {
@@ -235,6 +239,7 @@ impl<'a> Explainer<'a> {
         }
         lines.extend(volumes::lines(self.snapshot, self.service, slots, self.now));
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
+        lines.extend(autoscale::lines(self.snapshot, self.service, self.now));
         lines
     }
 
@@ -255,6 +260,9 @@ impl<'a> Explainer<'a> {
         };
         let (running, open) = (of(TaskState::Running), self.eligible_nodes());
         match self.service.spec.mode {
+            Mode::Replicated { replicas: 0 } if crate::autoscale::can_sleep(&self.service.spec) => {
+                "it is asleep until the next request".into()
+            }
             Mode::Replicated { replicas: 1 } if running == 1 => "its task runs".into(),
             Mode::Replicated { replicas } if running as u64 == replicas => format!("all {replicas} tasks run"),
             Mode::Replicated { replicas } => {

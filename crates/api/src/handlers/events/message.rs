@@ -102,6 +102,16 @@ fn service_attributes(delta: &Delta) -> BTreeMap<String, String> {
     ] {
         add_change_attributes(&mut all, name, old, new);
     }
+    // Each step of a canary deployment, including its promotion or rollback, changes the status message.
+    let has_canary = old.iter().chain(&new).any(|s| s.active_canary().is_some());
+    let [was, is] = [&old, &new].map(|s| s.as_ref().and_then(|s| s.current_update()).map(|u| &u.message));
+    if let Some(message) = is.filter(|_| has_canary && is != was) {
+        all.insert("canary.message".to_owned(), message.clone());
+    }
+    let [earlier, latest] = [&old, &new].map(|s| s.as_ref().and_then(|s| s.progress.scaling.last()));
+    if let Some(step) = latest.filter(|_| latest != earlier) {
+        all.insert("autoscale.reason".to_owned(), step.reason.clone());
+    }
     all
 }
 

@@ -16,6 +16,11 @@ const PRIVILEGED: &str = "swarmlite.privileged";
 /// Flags that require a schedule.
 const SCHEDULE_FLAGS: [&str; 4] = ["timezone", "missed-run-window", "concurrency-policy", "run-history"];
 
+/// Converts the value of `--autoscale` to that of its label, which the daemon validates. `off` removes the label.
+pub(super) fn autoscale_options(text: &str) -> Result<String, String> {
+    Ok(if text == "off" { String::new() } else { text.to_owned() })
+}
+
 /// Applies `--privileged`.
 pub(super) fn privileged(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     spec.labels.remove(PRIVILEGED);

@@ -75,6 +75,9 @@ pub(crate) fn update(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     }
     spec.task_template.force_update += u64::from(flags.switch("force"));
     apply_flags(flags, removals, spec)?;
+    if flags.given("replicas") {
+        check_not_autoscaled(spec)?;
+    }
     let task = &mut spec.task_template;
     let Some(plugin) = &task.plugin_spec else { return Ok(()) };
     // This is a plugin service. Drop the empty container spec that the `spec_fields` accessors may have created.
@@ -98,8 +101,20 @@ fn apply_flags(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -
     extensions::check(flags, is_job(&spec.mode), spec)
 }
 
+/// Rejects a replica count that the swarm would ignore.
+fn check_not_autoscaled(spec: &ServiceSpec) -> Result<(), CliError> {
+    if !spec.is_autoscaled() {
+        return Ok(());
+    }
+    Err(CliError::text(format!(
+        "cannot set the replicas of an autoscaled service: change min= and max= with --autoscale, or run `swarmlite service update --autoscale off --replicas N {}`",
+        spec.name
+    )))
+}
+
 /// Sets the number of tasks, for `service scale`.
 pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) -> Result<(), CliError> {
+    check_not_autoscaled(spec)?;
     match (&mut spec.mode.replicated, &mut spec.mode.replicated_job) {
         (Some(replicated), _) => replicated.replicas = Some(replicas),
         (_, Some(job)) => job.total_completions = Some(replicas),

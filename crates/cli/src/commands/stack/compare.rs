@@ -14,6 +14,9 @@ pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bo
             spec.labels.remove(DEPENDS_ON_LABEL);
         }
     }
+    if desired.is_autoscaled() && desired.mode.replicated.is_some() {
+        desired.mode.replicated.clone_from(&existing.mode.replicated);
+    }
     existing == desired
 }
 

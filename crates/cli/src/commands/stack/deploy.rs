@@ -150,7 +150,11 @@ type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 
 pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError> {
     let builds = if args.build { BuildMode::Always } else { BuildMode::Never };
-    let mut stack = files::read(ctx, &args.stack, &args.files, builds).await?;
+    deploy(ctx, args, files::read(ctx, &args.stack, &args.files, builds).await?).await
+}
+
+/// Deploys a stack whose files have been read.
+pub(super) async fn deploy(ctx: &Context, args: &DeployArgs, mut stack: Stack) -> Result<(), CliError> {
     for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
         let why = match find_network(ctx, name).await? {
             Some(network) if network.scope == "swarm" => continue,

@@ -1,4 +1,4 @@
-//! Counts what happened to the database's volumes and to pushed images, because a range of seeds proves nothing about
+//! Counts the events of volumes, images, autoscaling and canaries, because a range of seeds proves nothing about
 //! an event that never occurred (M4 in `docs/internals/specification.md`).
 
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::fmt;
 
 /// An event that the seeds should reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum VolumeEvent {
+pub enum WorkloadEvent {
     /// A move succeeded.
     Move,
     /// A move that a drain started succeeded.
@@ -27,33 +27,57 @@ pub enum VolumeEvent {
     Removal,
     /// An image push was acknowledged, and its copies were checked (S44).
     ImagePush,
+    /// The autoscaler added tasks.
+    ScaleUp,
+    /// The autoscaler removed some of the tasks.
+    ScaleDown,
+    /// An idle service was scaled to zero.
+    Sleep,
+    /// A request woke a service.
+    Wake,
+    /// A canary deployment was promoted.
+    CanaryPromoted,
+    /// A canary deployment was rolled back.
+    CanaryRolledBack,
+    /// The autoscaler added tasks during a canary deployment.
+    ScalingDuringCanary,
+    /// Another manager became the leader during a canary deployment.
+    LeaderChangeDuringCanary,
 }
 
 /// The events that must occur, each with a minimum number of seeds. A range with at least that many seeds fails if the
 /// event never occurs. The numbers are high enough that a range does not miss an event by chance.
-const REQUIRED: [(VolumeEvent, u64); 10] = [
-    (VolumeEvent::ImagePush, 12),
-    (VolumeEvent::Move, 12),
-    (VolumeEvent::AbortedMove, 12),
-    (VolumeEvent::DrainMove, 50),
-    (VolumeEvent::AbortedMoveAfterStop, 50),
-    (VolumeEvent::LeaderChangeDuringMove, 50),
-    (VolumeEvent::RestoreInPlace, 50),
-    (VolumeEvent::RestoreElsewhere, 50),
-    (VolumeEvent::Removal, 50),
-    (VolumeEvent::WriteOnLostNode, 200),
+const REQUIRED: [(WorkloadEvent, u64); 18] = [
+    (WorkloadEvent::ImagePush, 12),
+    (WorkloadEvent::Move, 12),
+    (WorkloadEvent::AbortedMove, 12),
+    (WorkloadEvent::DrainMove, 50),
+    (WorkloadEvent::AbortedMoveAfterStop, 50),
+    (WorkloadEvent::LeaderChangeDuringMove, 50),
+    (WorkloadEvent::RestoreInPlace, 50),
+    (WorkloadEvent::RestoreElsewhere, 50),
+    (WorkloadEvent::Removal, 50),
+    (WorkloadEvent::WriteOnLostNode, 200),
+    (WorkloadEvent::ScaleUp, 12),
+    (WorkloadEvent::ScaleDown, 50),
+    (WorkloadEvent::Sleep, 12),
+    (WorkloadEvent::Wake, 50),
+    (WorkloadEvent::CanaryPromoted, 50),
+    (WorkloadEvent::CanaryRolledBack, 50),
+    (WorkloadEvent::ScalingDuringCanary, 100),
+    (WorkloadEvent::LeaderChangeDuringCanary, 100),
 ];
 /// The start of the line with a run's counts.
-const PREFIX: &str = "volume events:";
+const PREFIX: &str = "workload events:";
 
 /// The number of times that each event occurred.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct VolumeCoverage(BTreeMap<VolumeEvent, u64>);
+pub struct WorkloadCoverage(BTreeMap<WorkloadEvent, u64>);
 
-// === impl VolumeCoverage ===
+// === impl WorkloadCoverage ===
 
-impl VolumeCoverage {
-    pub(super) fn count(&mut self, event: VolumeEvent, happened: bool) {
+impl WorkloadCoverage {
+    pub(super) fn count(&mut self, event: WorkloadEvent, happened: bool) {
         if happened {
             *self.0.entry(event).or_default() += 1;
         }
@@ -71,13 +95,13 @@ impl VolumeCoverage {
 
     /// Returns the events that should have occurred in this many seeds, but did not.
     // Promise: M4
-    pub fn missing(&self, seeds: u64) -> Vec<VolumeEvent> {
-        let is_missing = |(event, from): &(VolumeEvent, u64)| seeds >= *from && !self.0.contains_key(event);
+    pub fn missing(&self, seeds: u64) -> Vec<WorkloadEvent> {
+        let is_missing = |(event, from): &(WorkloadEvent, u64)| seeds >= *from && !self.0.contains_key(event);
         REQUIRED.into_iter().filter(is_missing).map(|(event, _)| event).collect()
     }
 }
 
-impl fmt::Display for VolumeCoverage {
+impl fmt::Display for WorkloadCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(PREFIX)?;
         self.0.iter().try_for_each(|(event, count)| write!(f, " {event:?}={count}"))
@@ -90,12 +114,12 @@ mod tests {
 
     #[test]
     fn printed_counts_add_up_and_missing_events_are_listed() {
-        let (mut run, mut total) = (VolumeCoverage::default(), VolumeCoverage::default());
-        run.count(VolumeEvent::Move, true);
-        run.count(VolumeEvent::AbortedMove, false);
+        let (mut run, mut total) = (WorkloadCoverage::default(), WorkloadCoverage::default());
+        run.count(WorkloadEvent::Move, true);
+        run.count(WorkloadEvent::AbortedMove, false);
         total.add_printed(&format!("seed 1: passed\n{run}\n{run}\n"));
-        assert_eq!(total.to_string(), "volume events: Move=2");
+        assert_eq!(total.to_string(), "workload events: Move=2");
         assert_eq!(total.missing(11), []);
-        assert_eq!(total.missing(12), [VolumeEvent::ImagePush, VolumeEvent::AbortedMove]);
+        assert_eq!(total.missing(12)[..2], [WorkloadEvent::ImagePush, WorkloadEvent::AbortedMove]);
     }
 }

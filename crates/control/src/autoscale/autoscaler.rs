@@ -1,0 +1,175 @@
+//! Turns recommendations into scaling steps: up immediately, down after a delay, and to zero when a service is idle.
+
+use super::policy::{AutoscalePolicy, set_bounded_count};
+use super::recommendation::{Observation, ProxyCoverage};
+use crate::load::Load;
+use model::{ScalingStep, Service, ServiceId, Timestamp, UpdateState};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use store::{Snapshot, Transaction};
+
+/// Within this period, the count at most doubles or grows by [`GROWTH_TASKS`], whichever is more.
+const GROWTH_PERIOD: Duration = Duration::from_secs(15);
+const GROWTH_TASKS: u64 = 4;
+/// The number of steps that a service stores. It exceeds the number of evaluations in [`GROWTH_PERIOD`].
+const STEPS_KEPT: usize = 10;
+/// After a longer gap between evaluations, such as a stall or a clock change, all delays start again.
+const GAP_MAX: Duration = Duration::from_secs(10);
+
+/// The autoscaler of one leadership term. Its results depend only on the arguments of its calls.
+#[derive(Debug, Default)]
+pub struct Autoscaler {
+    histories: BTreeMap<ServiceId, LoadHistory>,
+    evaluated_at: Timestamp,
+}
+
+/// The recent load of a service that is awake.
+#[derive(Debug)]
+struct LoadHistory {
+    /// The recommendations that no later one has reached, so the first is both the oldest and the highest.
+    peaks: Vec<(Timestamp, u64)>,
+    /// The last time that the service had, or may have had, a request.
+    active_at: Timestamp,
+}
+
+/// A limit that an unfinished update puts on scaling.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Restriction {
+    /// Removing tasks could remove canaries, or the failures by which the update is judged.
+    OnlyUp,
+    /// The update is paused, so additional tasks would use the spec that failed.
+    Suspended,
+}
+
+/// Returns the limit that the service's update puts on scaling.
+pub(crate) fn restriction(service: &Service) -> Option<Restriction> {
+    // Additional tasks use the stable spec, even after the canaries have failed.
+    if service.active_canary().is_some() {
+        return Some(Restriction::OnlyUp);
+    }
+    let earlier = service.revision_before_pending_change().and_then(|earlier| earlier.update_status.as_ref());
+    match service.current_update().or(earlier).map(|update| update.state) {
+        Some(UpdateState::Paused | UpdateState::RollbackPaused) => Some(Restriction::Suspended),
+        Some(UpdateState::Updating | UpdateState::RollbackStarted) => Some(Restriction::OnlyUp),
+        _ => service.progress.waits.is_some().then_some(Restriction::OnlyUp),
+    }
+}
+
+/// Returns the reason why a service with `min=0` must stay awake: it gets requests that could not wake it.
+pub(crate) fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<&'static str> {
+    if service.progress.is_authenticator {
+        return Some("a forwardauth middleware uses it");
+    }
+    (!coverage.covers(service)).then_some("the built-in proxy does not serve all of its routes")
+}
+
+/// Returns the highest count that the service may grow to at `now`.
+fn growth_limit(service: &Service, current: u64, now: Timestamp) -> u64 {
+    let recent = service.progress.scaling.iter().filter(|step| step.at <= now && now.since(step.at) < GROWTH_PERIOD);
+    let base = recent.map(|step| step.from).next().unwrap_or(current);
+    base.saturating_mul(2).max(base.saturating_add(GROWTH_TASKS)).max(current)
+}
+
+/// Returns the transaction for one step. It fails if the service has changed.
+fn scale(service: &Service, to: u64, reason: String, now: Timestamp) -> Transaction {
+    let mut scaled = service.clone();
+    set_bounded_count(&mut scaled.spec, to);
+    // The previous spec follows, so that it still differs only by what the last update changed.
+    scaled.previous_spec.iter_mut().for_each(|previous| set_bounded_count(previous, to));
+    let steps = &mut scaled.progress.scaling;
+    steps.push(ScalingStep { at: now, from: service.spec.replicas().unwrap_or(0), to, reason });
+    steps.drain(..steps.len().saturating_sub(STEPS_KEPT));
+    let mut transaction = Transaction::new(now);
+    transaction.update(scaled);
+    transaction
+}
+
+// === impl Autoscaler ===
+
+impl Autoscaler {
+    /// Returns a transaction for each sleeping service that a request is waiting for.
+    pub fn wake(snapshot: &Snapshot, load: &Load, now: Timestamp) -> Vec<Transaction> {
+        let mut transactions = Vec::new();
+        for service in snapshot.services().filter(|service| service.spec.replicas() == Some(0)) {
+            if AutoscalePolicy::of(&service.spec).is_some() && load.demand(&service.id, now).waiting > 0 {
+                transactions.push(scale(service, 1, "a request is waiting".into(), now));
+            }
+        }
+        transactions
+    }
+
+    /// Evaluates all autoscaled services, and returns a transaction for each whose count must change.
+    pub fn evaluate(&mut self, snapshot: &Snapshot, load: &Load, now: Timestamp) -> Vec<Transaction> {
+        let mut earlier = std::mem::take(&mut self.histories);
+        if now < self.evaluated_at || now.since(self.evaluated_at) > GAP_MAX {
+            earlier.clear();
+        }
+        self.evaluated_at = now;
+        let (mut transactions, mut observation) = (Autoscaler::wake(snapshot, load, now), None);
+        for service in snapshot.services() {
+            let Some((policy, current)) = AutoscalePolicy::of(&service.spec).zip(service.spec.replicas()) else {
+                continue;
+            };
+            let observation = &*observation.get_or_insert_with(|| Observation::new(snapshot, load, now));
+            if current == 0 {
+                let obstacle = sleep_obstacle(observation.coverage, service);
+                transactions.extend(obstacle.map(|reason| scale(service, 1, reason.into(), now)));
+                continue;
+            }
+            let mut history = earlier
+                .remove(&service.id)
+                .unwrap_or_else(|| LoadHistory { peaks: vec![(now, current)], active_at: now });
+            let (to, reason) = history.decide(observation, service, &policy, current);
+            if to != current {
+                transactions.push(scale(service, to, reason, now));
+            }
+            // A service that wakes before the next evaluation must not inherit its idle time.
+            if to > 0 {
+                self.histories.insert(service.id.clone(), history);
+            }
+        }
+        transactions
+    }
+}
+
+// === impl LoadHistory ===
+
+impl LoadHistory {
+    /// Records the current load, and returns the next replica count with its reason.
+    fn decide(
+        &mut self,
+        observation: &Observation<'_>,
+        service: &Service,
+        policy: &AutoscalePolicy,
+        current: u64,
+    ) -> (u64, String) {
+        let now = observation.now;
+        let highest = observation.recommend(service, policy).into_iter().max_by_key(|metric| metric.replicas);
+        let (needed, reason) = highest.map_or((current, String::new()), |metric| (metric.replicas, metric.reason));
+        let needed = needed.clamp(policy.min.max(1), policy.max);
+        let peak = self.record(needed, now, policy.down_after);
+
+        let demand = observation.load.demand(&service.id, now);
+        let is_active = demand.in_flight > 0.0 || demand.waiting > 0 || !observation.sees_all_requests(service);
+        let last_request = if is_active { now } else { demand.last_request.unwrap_or_default() };
+        self.active_at = self.active_at.max(last_request);
+        let should_sleep = policy.min == 0
+            && now.since(self.active_at) >= policy.idle
+            && sleep_obstacle(observation.coverage, service).is_none();
+
+        match restriction(service) {
+            Some(Restriction::Suspended) => (current, reason),
+            None if should_sleep => (0, format!("no request for {} s", policy.idle.as_secs())),
+            _ if needed > current => (needed.min(growth_limit(service, current, now)), reason),
+            Some(Restriction::OnlyUp) => (current, reason),
+            None => (peak.min(current), reason),
+        }
+    }
+
+    /// Records a recommendation, and returns the highest one within `window`.
+    fn record(&mut self, replicas: u64, now: Timestamp, window: Duration) -> u64 {
+        self.peaks.retain(|(at, peak)| *peak > replicas && now.since(*at) < window);
+        self.peaks.push((now, replicas));
+        self.peaks[0].1
+    }
+}

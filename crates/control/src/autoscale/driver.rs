@@ -1,0 +1,43 @@
+//! Runs the autoscaler on the leader.
+
+use super::autoscaler::Autoscaler;
+use crate::load::SharedLoad;
+use futures::future::join_all;
+use model::Timestamp;
+use seams::Clock;
+use std::sync::Arc;
+use std::time::Duration;
+use store::StoreClient;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The interval between evaluations, which matches the sampling interval of autoscaled services.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The minimum time between two passes, however many proxies report waiting requests.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+
+/// Scales services until the future is dropped. `store` must accept proposals only in the leader's current term.
+pub async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, load: SharedLoad) {
+    let (mut autoscaler, mut wakes, mut due) = (Autoscaler::default(), load.wakes(), Instant::now());
+    loop {
+        let transactions = {
+            let (snapshot, now) = (store.local(), Timestamp::from_unix(clock.unix_now()));
+            if Instant::now() >= due {
+                due = Instant::now() + INTERVAL;
+                load.read(|load| autoscaler.evaluate(&snapshot, load, now))
+            } else {
+                load.read(|load| Autoscaler::wake(&snapshot, load, now))
+            }
+        };
+        // The proposals are separate, so that a conflict on one service does not delay the others.
+        let proposals: Vec<_> = transactions.into_iter().map(|transaction| store.propose(transaction)).collect();
+        for error in join_all(proposals).await.into_iter().filter_map(Result::err) {
+            tracing::debug!(%error, "failed to scale a service; it will be evaluated again");
+        }
+        sleep(MIN_PAUSE).await;
+        tokio::select! {
+            biased;
+            () = sleep_until(due) => {}
+            Ok(()) = wakes.changed() => {}
+        }
+    }
+}

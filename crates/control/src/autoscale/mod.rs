@@ -1,0 +1,21 @@
+//! Horizontal autoscaling: adjusts the replica count of a service to its load.
+//!
+//! A scaling step changes the count in the stored spec, but not the spec's version. It is therefore not an update: it
+//! leaves the update status and the rollback target in place, and does not conflict with a user's change.
+//!
+//! The leader remembers recent recommendations only in memory. They can only delay a scale-down, and a new leader
+//! assumes that the current count was needed until it took over.
+
+mod autoscaler;
+pub mod driver;
+mod policy;
+mod recommendation;
+
+pub use autoscaler::Autoscaler;
+pub use model::AUTOSCALE_LABEL as LABEL;
+pub use policy::{AutoscalePolicy, can_sleep};
+pub use recommendation::describe_load;
+
+pub(crate) use autoscaler::{Restriction, restriction, sleep_obstacle};
+pub(crate) use policy::{set_bounded_count, validate};
+pub(crate) use recommendation::ProxyCoverage;

@@ -1,0 +1,197 @@
+//! The autoscaling settings of a service: parsing and validation of the label `swarmlite.autoscale`.
+
+use crate::backup_settings::parse_duration;
+use model::{AUTOSCALE_LABEL, Mode, Role, Service, ServiceSpec, limits};
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+use std::time::Duration;
+use store::Snapshot;
+
+/// The deviation from a target, in percent, that causes no scaling.
+pub(super) const TOLERANCE_PERCENT: u64 = 10;
+const DOWN_AFTER_DEFAULT: Duration = Duration::from_secs(5 * 60);
+const IDLE_DEFAULT: Duration = Duration::from_secs(15 * 60);
+/// The range of both delays. A shorter delay would cover too few samples.
+const DELAYS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(24 * 3600);
+/// A target can exceed 100%, because a task can use more than it reserves.
+const PERCENTAGES: RangeInclusive<u64> = 1..=10_000;
+const REQUESTS: RangeInclusive<u64> = 1..=1_000_000;
+const NANO_CPUS_PER_CORE: u64 = 1_000_000_000;
+
+/// The autoscaling settings of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AutoscalePolicy {
+    /// The lowest replica count. With 0, the service sleeps when it is idle.
+    pub min: u64,
+    /// The highest replica count.
+    pub max: u64,
+    /// The target CPU usage per task, as a percentage of the reservation, else of the limit, else of one core.
+    pub cpu: Option<u64>,
+    /// The target memory usage per task, as a percentage of the reservation, else of the limit.
+    pub memory: Option<u64>,
+    /// The target number of in-flight requests per task.
+    pub requests: Option<u64>,
+    /// How long the load must stay low before a scale-down.
+    pub down_after: Duration,
+    /// How long the service must receive no request before it sleeps.
+    pub idle: Duration,
+}
+
+/// The amount of a resource that counts as 100%.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Baseline {
+    pub(super) amount: u64,
+    /// The source of the amount, for messages.
+    pub(super) name: &'static str,
+}
+
+/// Returns true if the service is configured to scale to zero, so that proxies must hold its requests.
+pub fn can_sleep(spec: &ServiceSpec) -> bool {
+    AutoscalePolicy::of(spec).is_some_and(|policy| policy.min == 0)
+}
+
+/// Gives an autoscaled spec the replica count within its bounds that is closest to `count`. Other specs do not change.
+pub(crate) fn set_bounded_count(spec: &mut ServiceSpec, count: u64) {
+    if let Some(policy) = AutoscalePolicy::of(spec) {
+        spec.mode = Mode::Replicated { replicas: count.clamp(policy.min, policy.max) };
+    }
+}
+
+/// Checks that a new or updated service can be autoscaled as its label specifies. The error is the reason.
+pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String> {
+    let spec = &service.spec;
+    let Some(text) = spec.labels.get(AUTOSCALE_LABEL) else { return Ok(()) };
+    let policy: AutoscalePolicy = text.parse()?;
+    if spec.replicas().is_none() {
+        return Err(format!("its mode is {}; use the mode replicated", spec.mode.as_str()));
+    }
+    if policy.memory.is_some() && Baseline::memory(spec).is_none() {
+        return Err("memory= is a percentage of the memory reservation or limit; set one of them".into());
+    }
+    let limits = task_limits(spec);
+    check_reachable("cpu", policy.cpu.map(|percent| (percent, Baseline::cpu(spec))), limits.nano_cpus)?;
+    check_reachable("memory", policy.memory.zip(Baseline::memory(spec)), limits.memory_bytes)?;
+    if policy.requests.is_some() && !spec.has_routes() {
+        return Err("requests= counts the requests to HTTP routes; add a route, or use cpu=".into());
+    }
+    if policy.min == 0 && !spec.has_routes() {
+        return Err("with min=0, only a request to an HTTP route can wake it; add a route, or use min=1".into());
+    }
+    if policy.min == 0 && spec.endpoint.as_ref().is_some_and(|endpoint| !endpoint.ports.is_empty()) {
+        return Err("with min=0, a connection to a published port cannot wake it; remove the port, or use min=1".into());
+    }
+    // Such a volume is pinned only while the service has one replica.
+    if policy.min <= 1
+        && policy.max > 1
+        && let Some(mount) = service.local_mounts(1).find(|mount| !mount.per_slot && !mount.read_only)
+    {
+        return Err(format!(
+            "its volume {} exists on one node, and additional tasks would start with an empty one; use max=1, shared storage, or a volume for each task",
+            mount.name
+        ));
+    }
+    if state.service(&service.id).is_some_and(|old| old.spec.labels.contains_key(AUTOSCALE_LABEL)) {
+        return Ok(());
+    }
+    let managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
+    match managers.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
+        Some(old) => Err(format!("manager {} runs an older release; upgrade it first", old.hostname)),
+        None => Ok(()),
+    }
+}
+
+/// Rejects a target that the task's limit keeps it from exceeding, because the service would never scale up.
+fn check_reachable(key: &str, target: Option<(u64, Baseline)>, limit: i64) -> Result<(), String> {
+    let Some(((percent, baseline), limit)) = target.zip(positive(limit)) else { return Ok(()) };
+    let threshold = u128::from(baseline.amount) * u128::from(percent * (100 + TOLERANCE_PERCENT)) / 10_000;
+    if threshold < u128::from(limit) {
+        return Ok(());
+    }
+    Err(format!(
+        "its limit keeps a task from exceeding {key}={percent} by {TOLERANCE_PERCENT}%, so it would never scale up; lower the target"
+    ))
+}
+
+fn positive(amount: i64) -> Option<u64> {
+    u64::try_from(amount).ok().filter(|amount| *amount > 0)
+}
+
+// === impl AutoscalePolicy ===
+
+impl AutoscalePolicy {
+    /// Returns the settings of a service, or `None` if it is not autoscaled.
+    pub fn of(spec: &ServiceSpec) -> Option<AutoscalePolicy> {
+        spec.replicas().and(spec.labels.get(AUTOSCALE_LABEL))?.parse().ok()
+    }
+}
+
+impl FromStr for AutoscalePolicy {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<AutoscalePolicy, String> {
+        let (mut min, mut max, mut cpu, mut memory, mut requests) = (1, None, None, None, None);
+        let (mut down_after, mut idle, mut seen) = (DOWN_AFTER_DEFAULT, None, BTreeSet::new());
+        for option in text.split(',').map(str::trim).filter(|option| !option.is_empty()) {
+            let (key, value) = option.split_once('=').map_or((option, ""), |(key, value)| (key.trim(), value.trim()));
+            let invalid = |expected: &str| {
+                format!("invalid option {:?}; expected {expected}", option.chars().take(64).collect::<String>())
+            };
+            let number = |value: &str, range: RangeInclusive<u64>| {
+                let number = value.parse::<u64>().ok().filter(|number| range.contains(number));
+                number.ok_or_else(|| invalid(&format!("a whole number from {} to {}", range.start(), range.end())))
+            };
+            let percentage = || number(value.strip_suffix('%').unwrap_or(value), PERCENTAGES);
+            let delay = || {
+                let delay = parse_duration(value).filter(|delay| DELAYS.contains(delay));
+                delay.ok_or_else(|| invalid("a duration from 10s to 24h"))
+            };
+            match key {
+                "min" => min = number(value, 0..=limits::REPLICAS_MAX)?,
+                "max" => max = Some(number(value, 1..=limits::REPLICAS_MAX)?),
+                "cpu" => cpu = Some(percentage()?),
+                "memory" => memory = Some(percentage()?),
+                "requests" => requests = Some(number(value, REQUESTS)?),
+                "down-after" => down_after = delay()?,
+                "idle" => idle = Some(delay()?),
+                _ => return Err(invalid("min=, max=, cpu=, memory=, requests=, down-after= or idle=")),
+            }
+            if !seen.insert(key) {
+                return Err(format!("{key}= is specified twice; remove one"));
+            }
+        }
+        let max = max.ok_or("max= is missing; specify all options, such as min=2,max=10,cpu=70")?;
+        if min > max {
+            return Err(format!("min={min} is greater than max={max}; lower min or raise max"));
+        }
+        if max > min.max(1) && cpu.or(memory).or(requests).is_none() {
+            return Err("a target is missing; add cpu=, memory= or requests=".into());
+        }
+        if idle.is_some() && min > 0 {
+            return Err("idle= applies only with min=0; use down-after= to delay scaling down".into());
+        }
+        Ok(AutoscalePolicy { min, max, cpu, memory, requests, down_after, idle: idle.unwrap_or(IDLE_DEFAULT) })
+    }
+}
+
+// === impl Baseline ===
+
+impl Baseline {
+    pub(super) fn cpu(spec: &ServiceSpec) -> Baseline {
+        Baseline::configured(spec.task.reservations().nano_cpus, task_limits(spec).nano_cpus)
+            .unwrap_or(Baseline { amount: NANO_CPUS_PER_CORE, name: "one core" })
+    }
+
+    pub(super) fn memory(spec: &ServiceSpec) -> Option<Baseline> {
+        Baseline::configured(spec.task.reservations().memory_bytes, task_limits(spec).memory_bytes)
+    }
+
+    fn configured(reservation: i64, limit: i64) -> Option<Baseline> {
+        let sources = [(reservation, "the reservation"), (limit, "the limit")];
+        sources.into_iter().find_map(|(amount, name)| Some(Baseline { amount: positive(amount)?, name }))
+    }
+}
+
+fn task_limits(spec: &ServiceSpec) -> model::Limits {
+    spec.task.resources.as_ref().and_then(|resources| resources.limits).unwrap_or_default()
+}

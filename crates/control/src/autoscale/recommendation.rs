@@ -1,0 +1,180 @@
+//! The replica count that the current load requires. The rule is that of Kubernetes' Horizontal Pod Autoscaler.
+
+use super::policy::{AutoscalePolicy, Baseline, TOLERANCE_PERCENT};
+use crate::load::Load;
+use model::{Protocol, ResourceSample, Service, Task, TaskState, Timestamp};
+use std::time::Duration;
+use store::Snapshot;
+
+/// How long the usage of a new task is ignored. Otherwise the cost of starting would cause further scale-ups.
+const WARM_UP: Duration = Duration::from_secs(10);
+
+/// The replica count that one metric requires, before any bounds or delays.
+pub(super) struct Recommendation {
+    pub(super) replicas: u64,
+    /// The measurement and its target.
+    pub(super) reason: String,
+}
+
+/// Which routes the built-in proxy serves. The autoscaler does not see the requests of any others.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProxyCoverage {
+    native_routes: bool,
+    traefik_routes: bool,
+}
+
+/// The inputs of one evaluation, shared by all services.
+pub(super) struct Observation<'a> {
+    snapshot: &'a Snapshot,
+    pub(super) load: &'a Load,
+    pub(super) now: Timestamp,
+    pub(super) coverage: ProxyCoverage,
+    has_all_traffic: bool,
+}
+
+/// Describes each metric of an autoscaled service and its target, for `service why`.
+pub fn describe_load(snapshot: &Snapshot, service: &Service, load: &Load, now: Timestamp) -> Vec<String> {
+    let policy = AutoscalePolicy::of(&service.spec).filter(|_| service.spec.replicas() != Some(0));
+    let metrics = policy.into_iter().flat_map(|policy| Observation::new(snapshot, load, now).recommend(service, &policy));
+    metrics.map(|metric| format!("current load: {}", metric.reason)).collect()
+}
+
+/// Returns the count at which the tasks would be on target. `total` is the load of the `measured` tasks, in multiples
+/// of the target of one task, and `unmeasured` is the number of other running tasks.
+///
+/// Uncertainty always weighs against a change: a task without a sample counts as idle for a scale-up, and as on target
+/// for a scale-down.
+fn proportional(current: u64, total: f64, measured: u64, unmeasured: u64) -> u64 {
+    let (running, tolerance) = ((measured + unmeasured) as f64, TOLERANCE_PERCENT as f64 / 100.0);
+    // An update can run more tasks than there are replicas. Only their average counts.
+    let share = (current as f64 / running).min(1.0);
+    let at_most = total + unmeasured as f64;
+    if total * share > current as f64 * (1.0 + tolerance) {
+        (total * share).ceil() as u64
+    } else if at_most < running * (1.0 - tolerance) {
+        (at_most * share).ceil() as u64
+    } else {
+        current
+    }
+}
+
+// === impl ProxyCoverage ===
+
+impl ProxyCoverage {
+    pub(crate) fn new(snapshot: &Snapshot) -> ProxyCoverage {
+        let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|p| p.route_nodes.is_some());
+        // A service that publishes a web port is normally Traefik, which then serves the Traefik labels itself.
+        let has_other_proxy = snapshot
+            .services()
+            .flat_map(|service| service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports))
+            .any(|port| port.protocol == Protocol::Tcp && matches!(port.published_port, 80 | 443));
+        ProxyCoverage {
+            native_routes: policy.is_some(),
+            traefik_routes: policy.is_some_and(|policy| !policy.routes.ignores_traefik) && !has_other_proxy,
+        }
+    }
+
+    /// Returns true if the service has routes and the built-in proxy serves all of them.
+    pub(super) fn covers(self, service: &Service) -> bool {
+        let spec = service.effective_spec();
+        spec.has_routes() && if spec.has_traefik_routes { self.traefik_routes } else { self.native_routes }
+    }
+}
+
+// === impl Observation ===
+
+impl<'a> Observation<'a> {
+    pub(super) fn new(snapshot: &'a Snapshot, load: &'a Load, now: Timestamp) -> Observation<'a> {
+        let (coverage, has_all_traffic) = (ProxyCoverage::new(snapshot), load.has_all_traffic(snapshot, now));
+        Observation { snapshot, load, now, coverage, has_all_traffic }
+    }
+
+    /// Returns true if every request to the service's routes is counted.
+    pub(super) fn sees_all_requests(&self, service: &Service) -> bool {
+        self.has_all_traffic && self.coverage.covers(service)
+    }
+
+    /// Returns a recommendation for each target of a service that is awake. A metric without data recommends the
+    /// current count, and thereby prevents a scale-down.
+    pub(super) fn recommend(&self, service: &Service, policy: &AutoscalePolicy) -> Vec<Recommendation> {
+        let spec = &service.spec;
+        let cpu = policy.cpu.map(|target| self.by_usage(service, "CPU", target, Baseline::cpu(spec), |s| s.nano_cpus));
+        let memory = policy.memory.zip(Baseline::memory(spec));
+        let memory = memory.map(|(target, of)| self.by_usage(service, "memory", target, of, |s| s.memory_bytes));
+        let requests = policy.requests.map(|target| self.by_requests(service, target));
+        [cpu, memory, requests].into_iter().flatten().collect()
+    }
+
+    fn by_usage(
+        &self,
+        service: &Service,
+        resource: &str,
+        target: u64,
+        baseline: Baseline,
+        amount: fn(ResourceSample) -> u64,
+    ) -> Recommendation {
+        let current = service.spec.replicas().unwrap_or(0);
+        let (mut used, mut measured, mut unmeasured) = (0.0, 0_u64, 0_u64);
+        let tasks = self.snapshot.tasks_of_service(&service.id);
+        for task in tasks.filter(|task| task.should_run() && task.status.state == TaskState::Running) {
+            match self.usage(task) {
+                Some(sample) => (used, measured) = (used + amount(sample) as f64, measured + 1),
+                None => unmeasured += 1,
+            }
+        }
+        if measured == 0 {
+            return Recommendation { replicas: current, reason: format!("no task has a recent {resource} sample") };
+        }
+        let percent = used * 100.0 / baseline.amount as f64;
+        let (average, of) = (percent / measured as f64, baseline.name);
+        let mut reason = format!("{resource} usage is {average:.0}% of {of} (target {target}%)");
+        if unmeasured > 0 {
+            reason += &format!(", measured on {measured} of {} tasks", measured + unmeasured);
+        }
+        Recommendation { replicas: proportional(current, percent / target as f64, measured, unmeasured), reason }
+    }
+
+    fn usage(&self, task: &Task) -> Option<ResourceSample> {
+        let is_warm = self.now.since(task.status.running_at.unwrap_or(task.status.at)) >= WARM_UP;
+        self.load.task_usage(&task.id, self.now).filter(|_| is_warm)
+    }
+
+    fn by_requests(&self, service: &Service, target: u64) -> Recommendation {
+        let current = service.spec.replicas().unwrap_or(0);
+        let in_flight = self.load.demand(&service.id, self.now).in_flight;
+        let replicas = proportional(current, in_flight / target as f64, current, 0);
+        let reason = format!("{:.1} requests are in flight per task (target {target})", in_flight / current as f64);
+        if self.sees_all_requests(service) {
+            return Recommendation { replicas, reason };
+        }
+        let gap = match self.coverage.covers(service) {
+            true => "a proxy is not reporting",
+            false => "the built-in proxy does not serve all of its routes",
+        };
+        Recommendation { replicas: replicas.max(current), reason: format!("at least {reason}; {gap}") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::proportional;
+
+    #[test]
+    fn count_is_proportional_and_cautious() {
+        for (case, current, total, measured, unmeasured, expected) in [
+            ("twice the target", 3, 6.0, 3, 0, 6),
+            ("rounds up", 4, 1.2, 4, 0, 2),
+            ("slightly above", 20, 21.9, 20, 0, 20),
+            ("slightly below", 20, 18.1, 20, 0, 20),
+            ("missing samples dampen a scale-up", 4, 6.0, 2, 2, 6),
+            ("missing samples do not reverse it", 4, 3.0, 2, 2, 4),
+            ("missing samples dampen a scale-down", 4, 0.2, 2, 2, 3),
+            ("pending tasks will take the load", 8, 8.0, 2, 0, 8),
+            ("pending tasks are not needed", 8, 0.5, 2, 0, 1),
+            ("canaries add no load", 2, 4.0, 4, 0, 2),
+            ("an absurd sample saturates", 1, f64::INFINITY, 1, 0, u64::MAX),
+        ] {
+            assert_eq!(proportional(current, total, measured, unmeasured), expected, "{case}");
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Operations tests: usage metrics, autoscaling, canary deployments and alerts, on hosts with their own engines.
+
+#![allow(clippy::disallowed_methods)] // uses real processes and time
+
+#[path = "operations/alerts.rs"]
+mod alerts;
+#[path = "operations/autoscale.rs"]
+mod autoscale;
+#[path = "operations/canary.rs"]
+mod canary;
+#[path = "operations/support.rs"]
+mod support;
+#[path = "operations/usage.rs"]
+mod usage;
