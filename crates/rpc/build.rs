@@ -1,7 +1,7 @@
 //! Compiles the schemas in `proto/` with protox, so that no `protoc` has to be installed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image"]
+    let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image", "usage"]
         .map(|name| format!("../../proto/{name}.proto"));
     let descriptors = protox::compile(&schemas, ["../../proto"])?;
     // These messages carry keys and secret data, so src/redacted.rs implements their `Debug`.
@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // A manager forwards volume data without copying it out of its receive buffer.
         .bytes(".swarmlite.volume.v1.DataMessage")
         .bytes(".swarmlite.image.v1.Chunk")
+        .bytes(".swarmlite.usage.v1")
         // The generated constructor `connect` is unused, and its name would clash with the RPC `VolumeData.Connect`.
         .build_transport(false)
         .compile_fds(descriptors)?;

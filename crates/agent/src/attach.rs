@@ -47,8 +47,12 @@ pub struct NodeNetworks {
     pub routing: watch::Sender<Routing>,
     /// Counts of the routed HTTP requests served here, by status class. `None` if this node serves no routes.
     pub route_requests: watch::Sender<Option<[u64; 5]>>,
+    /// The proxy's traffic that the agent has yet to report.
+    pub traffic: crate::traffic::TrafficInbox,
     /// The reason why this node's HTTP proxy does not start.
     pub proxy_error: watch::Sender<Option<String>>,
+    /// The access log of this node's HTTP proxy. Unset if the node cannot run a proxy.
+    pub access_log: std::sync::OnceLock<proxy::process::AccessLogReader>,
     /// The node's secret and config payloads. `None` after each start, until a manager has sent them.
     pub payloads: watch::Sender<Option<Arc<BTreeMap<PayloadId, Data>>>>,
     /// The node's standalone containers.
@@ -102,6 +106,10 @@ pub struct RoutedService {
     pub name: String,
     /// Its routing labels.
     pub labels: BTreeMap<String, String>,
+    /// Its canaries.
+    pub canary_tasks: BTreeSet<model::TaskId>,
+    /// The percentage of its requests that the canaries receive.
+    pub canary_percent: u8,
 }
 
 /// The agent's state for managing engine networks.

@@ -39,6 +39,7 @@ pub(crate) async fn watch(context: Arc<AgentContext>) {
     loop {
         // While the engine does not respond, the last result stays in effect.
         if let Ok(disks) = context.engine.disk_space().await {
+            *context.fullest_disk.lock() = disks.iter().copied().min_by_key(|disk| disk.free_bytes);
             let was_full = *context.disk_full.borrow();
             let full = disks.into_iter().find(|disk| is_full(*disk, was_full));
             if full.is_some() != was_full {

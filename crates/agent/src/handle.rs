@@ -145,6 +145,14 @@ impl WorkerHandle {
         self.view.lock().iter().filter_map(|t| t.spec.container()).map(|c| model::image_key(&c.image)).collect()
     }
 
+    /// Returns the sorted IDs of the selected running tasks, and their containers in the same order.
+    pub(crate) fn running_containers(&self, select: impl Fn(&Task) -> bool) -> (Vec<TaskId>, Vec<engine::UsageTarget>) {
+        let view = self.view.lock();
+        let running = view.iter().filter(|t| t.status.state == model::TaskState::Running && select(t));
+        let containers = running.filter_map(|t| Some((t.id.clone(), t.status.container.as_ref()?)));
+        containers.map(|(id, c)| (id, engine::UsageTarget { id: c.id.clone(), pid: c.pid })).unzip()
+    }
+
     /// Returns one of this node's tasks, with its local status.
     pub(crate) fn task(&self, id: &TaskId) -> Option<Task> {
         let view = self.view.lock();

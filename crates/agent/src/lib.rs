@@ -19,6 +19,7 @@
 //! - `watcher` follows the engine's events.
 //! - `volumes` serves the managers' requests to move, back up, restore and remove volumes.
 //! - `images` removes unused images that the swarm pulled, and `disk` watches the free disk space.
+//! - `usage` reports the resource usage of the node and its tasks, and the proxy's `traffic`.
 //! - `session` communicates with the managers while the engine is available.
 
 #![forbid(unsafe_code)]
@@ -46,6 +47,8 @@ mod state_file;
 pub mod step;
 #[cfg(test)]
 mod testing;
+mod traffic;
+mod usage;
 mod validate;
 mod volumes;
 mod watcher;
@@ -57,6 +60,7 @@ pub use connector::{ManagerConnector, ManagerUnreachable, SessionInfo};
 pub use names::{NODE_LABEL, TASK_LABEL};
 pub use standalone::StandaloneContainers;
 pub use state_file::StateFileError;
+pub use traffic::TrafficInbox;
 
 use engine::{ContainerSummary, Engine, EngineError};
 use model::{BugSwitch, NodeDescription, NodeId, NodeTls, PayloadId, Task, persisted};
@@ -124,6 +128,8 @@ pub(crate) struct AgentContext {
     pub(crate) engine_losses: AtomicU64,
     /// Whether the engine's disk is nearly full.
     pub(crate) disk_full: watch::Sender<bool>,
+    /// The latest measurement of the engine's disk with the least free space.
+    pub(crate) fullest_disk: Mutex<Option<engine::DiskSpace>>,
     pub(crate) images: images::PulledImages,
     pub(crate) connector: Arc<dyn ManagerConnector>,
     pub(crate) exec_limiter: requests::RequestLimiter,
@@ -210,6 +216,7 @@ impl Agent {
             engine_unavailable,
             engine_losses,
             disk_full: watch::Sender::new(false),
+            fullest_disk: Mutex::default(),
             images,
             connector,
             exec_limiter,

@@ -6,7 +6,7 @@ use crate::handle::WorkerHandle;
 use crate::outbox::MAX_BATCH;
 use crate::requests::RequestContext;
 use crate::standalone::ManagerSession;
-use crate::{AgentContext, RoutedService, Routing, SessionInfo, exec, images, logs};
+use crate::{AgentContext, RoutedService, Routing, SessionInfo, exec, images, logs, usage};
 use model::{Availability, NodeDescription, NodeTls, RaftTicks, Role, SharedKey};
 use parking_lot::Mutex;
 use rpc::proto::dispatcher as proto;
@@ -206,6 +206,7 @@ impl Session {
             never = logs => match never {},
             never = calls => match never {},
             never = cleanup => match never {},
+            never = usage::report(&node) => match never {},
         };
         session_tasks.stop();
         if let SessionEnd::Stopping = ended {
@@ -463,5 +464,8 @@ fn describe_request(description: &NodeDescription) -> proto::SessionRequest {
 
 fn routed_service(service: proto::RoutedService) -> Option<RoutedService> {
     let labels = service.labels.into_iter().collect();
-    Some(RoutedService { id: service.service_id.parse().ok()?, name: service.name, labels })
+    let canary_tasks = service.canary_tasks.iter().filter_map(|id| id.parse().ok()).collect();
+    let canary_percent = u8::try_from(service.canary_percent).unwrap_or(100);
+    let id = service.service_id.parse().ok()?;
+    Some(RoutedService { id, name: service.name, labels, canary_tasks, canary_percent })
 }

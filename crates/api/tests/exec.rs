@@ -334,3 +334,25 @@ async fn client_disconnect_releases_the_tunnel() {
     // A leftover stream would keep the API's tasks from stopping promptly.
     assert!(world.tasks.shutdown(std::time::Duration::from_secs(5)).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn remote_stats_pair_samples_until_the_node_is_gone() {
+    let world = manager().await;
+    world.service("web", 1).await;
+    let (_, name) = container(&world, 1, 2).await;
+    let path = format!("/v1.47/containers/{name}/stats");
+    let cpu = |stats: &Value| stats["cpu_usage"]["total_usage"].as_u64().expect("CPU time");
+    let single = world.get(&format!("{path}?stream=0")).await.ok(200).json();
+    assert!(cpu(&single["cpu_stats"]) > cpu(&single["precpu_stats"]), "{single}");
+    world.get(&format!("{path}?one-shot=1")).await.is(400, "cannot have stream=true and one-shot=true");
+
+    let remove_node = async {
+        tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+        world.swarm.engines.lock().clear();
+    };
+    let (stream, ()) = tokio::join!(world.get(&path), remove_node);
+    let samples: Vec<Value> = serde_json::Deserializer::from_slice(&stream.body).into_iter().flatten().collect();
+    assert_eq!(samples.len(), 2);
+    assert_eq!(samples[1]["precpu_stats"], samples[0]["cpu_stats"]);
+    world.get(&path).await.ok(503);
+}

@@ -19,6 +19,7 @@ mod networks;
 mod plugins;
 pub mod staging;
 mod types;
+mod usage;
 mod volumes;
 
 pub use docker::{DockerEngine, DockerOptions, InvalidDockerHost};
@@ -33,6 +34,7 @@ pub use types::{
     ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, LogChunk, LogOptions, NetworkEndpoint,
     NewContainer,
 };
+pub use usage::{Usage, UsageCounters, UsageReading, UsageTarget};
 pub use volumes::{
     NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser, VolumeWork, Volumes,
     check_volume_name,
@@ -48,7 +50,7 @@ use std::time::Duration;
 
 /// The container engine operations that the agent uses.
 #[async_trait]
-pub trait Engine: Execs + Images + Networks + Plugins + Volumes + Send + Sync + 'static {
+pub trait Engine: Execs + Images + Networks + Plugins + Usage + Volumes + Send + Sync + 'static {
     /// Describes the engine and its host. Also serves as the reachability check.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;
     /// Returns whether the engine's built-in swarm mode is active, that is, whether it belongs to a Docker swarm.

@@ -25,6 +25,12 @@ pub struct ManagerMetrics {
     pub nodes_disk_full: u64,
     /// Tasks by state.
     pub tasks: Vec<(&'static str, u64)>,
+    /// Tasks that wait because no node has capacity for them.
+    pub missing_tasks: u64,
+    /// The CPUs that those tasks reserve.
+    pub missing_cpus: f64,
+    /// The memory that those tasks reserve.
+    pub missing_memory_bytes: i64,
     /// The current Raft term.
     pub term: u64,
     /// Whether this manager is the leader.
@@ -78,6 +84,12 @@ impl Metrics {
                 m.nodes_disk_full,
             );
             text.family("swarmlite_tasks", "gauge", "Tasks of the swarm.", labeled("state", &m.tasks));
+            let help = "Tasks that wait because no node has capacity for them.";
+            text.single("swarmlite_capacity_missing_tasks", "gauge", help, m.missing_tasks);
+            let help = "CPU reservations of the tasks that wait for capacity.";
+            text.single("swarmlite_capacity_missing_cpus", "gauge", help, m.missing_cpus);
+            let help = "Memory reservations of the tasks that wait for capacity.";
+            text.single("swarmlite_capacity_missing_memory_bytes", "gauge", help, m.missing_memory_bytes);
             text.single("swarmlite_raft_term", "gauge", "The current Raft term.", m.term);
             text.single("swarmlite_raft_leader", "gauge", "1 if this manager is the leader.", u64::from(m.is_leader));
             text.single(
@@ -181,6 +193,9 @@ mod tests {
             nodes: vec![("ready", 2), ("down", 1)],
             nodes_disk_full: 1,
             tasks: vec![("running", 7)],
+            missing_tasks: 3,
+            missing_cpus: 1.5,
+            missing_memory_bytes: 1024,
             term: 4,
             is_leader: true,
             lag: 3,
@@ -208,6 +223,9 @@ mod tests {
             "swarmlite_nodes{state=\"down\"} 1",
             "swarmlite_tasks{state=\"running\"} 7",
             "swarmlite_nodes_disk_full 1",
+            "swarmlite_capacity_missing_tasks 3",
+            "swarmlite_capacity_missing_cpus 1.5",
+            "swarmlite_capacity_missing_memory_bytes 1024",
             "swarmlite_raft_term 4",
             "swarmlite_raft_leader 1",
             "swarmlite_raft_lag_entries 3",

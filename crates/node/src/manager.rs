@@ -5,6 +5,7 @@ pub(crate) mod cluster_service;
 pub(crate) mod compaction;
 pub(crate) mod exec;
 pub(crate) mod threads;
+mod usage;
 
 use crate::image_rpc::{self, ImageService};
 use crate::leader::volume_executor::ManagerExecutor;
@@ -12,11 +13,13 @@ use crate::leader::{LeaderParts, run_while_leader};
 use crate::manager::accept_removed::AcceptRemovedNodes;
 use crate::manager::cluster_service::{ClusterService, report_locally};
 use crate::manager::threads::ManagerThreads;
+use crate::manager::usage::{UsageParts, UsageService};
 use crate::recovery::backup_file::BackupSource;
 use crate::storage::raft_store::{RaftStore, cluster_client, stay_connected};
 use crate::storage::state::Layout;
 use crate::storage::store_machine::{StoreBugs, StoreMachine};
 use async_trait::async_trait;
+use control::load::SharedLoad;
 use dispatcher::{
     Dispatcher, DispatcherParts, ExecCalls, LeaderClient, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,
 };
@@ -67,6 +70,7 @@ pub(crate) struct Manager {
     pub(crate) calls: Relay<ExecCalls>,
     pub(crate) backups: BackupSource,
     pub(crate) images: Arc<Repository>,
+    pub(crate) load: SharedLoad,
     pub(crate) env: Env,
     /// The number of leader elections that this manager has observed.
     pub(crate) elections: Arc<AtomicU64>,
@@ -201,7 +205,7 @@ impl Manager {
             parts.plain_disk,
             parts.layout.images(),
             client.clone(),
-            parts.node_id,
+            parts.node_id.clone(),
             Box::new(peers),
         ));
         let maintained = Arc::clone(&images);
@@ -215,11 +219,21 @@ impl Manager {
             calls,
             backups,
             images,
+            load: SharedLoad::default(),
             elections,
             env: parts.env.clone(),
             signers: CertificateSigner::new(parts.env.clone(), parts.identity.clone()),
             tasks: tasks.clone(),
         });
+        let usage = UsageParts {
+            load: manager.load.clone(),
+            store: manager.client.clone(),
+            clock: manager.env.clock.clone(),
+            views: manager.views.clone(),
+            channels: parts.channels.clone(),
+            runtime: parts.threads.control.clone(),
+        };
+        let usage = UsageService::start(usage, tasks);
         let admission: Arc<dyn Admission> = Arc::new(StoreAdmission(manager.client.clone()));
         let serve = ServeConfig {
             identity: parts.identity,
@@ -229,7 +243,7 @@ impl Manager {
             workers: parts.threads.workers,
             transfers: parts.threads.transfers,
         };
-        rpc::serve(listener, serve, manager.routes(dispatcher, volumes.data.clone()), tasks);
+        rpc::serve(listener, serve, manager.routes(dispatcher, volumes.data.clone(), usage), tasks);
         tasks.spawn("connections", stay_connected(parts.channels.clone(), manager.views.clone()));
         tasks.spawn("members", publish_gossip_members(manager.client.clone(), parts.members));
         tasks.spawn(
@@ -246,14 +260,19 @@ impl Manager {
             suspects: parts.suspects,
             gossip: parts.gossip_metadata,
             control: parts.threads.control,
+            load: manager.load.clone(),
             volumes,
             injected_bug: parts.control_bug,
         };
         tasks.spawn("leader", run_while_leader(leader));
+        let (store, env, own_id) = (manager.client.clone(), manager.env.clone(), parts.node_id);
+        tasks.spawn("quorum alert", async move {
+            alerts::watch_quorum(&*store, &*env.clock, &own_id, &alerts::HttpSender(env.clone())).await;
+        });
         Ok(manager)
     }
 
-    fn routes(&self, dispatcher: Dispatcher, data: DataRelay) -> tonic::service::Routes {
+    fn routes(&self, dispatcher: Dispatcher, data: DataRelay, usage: UsageService) -> tonic::service::Routes {
         let cluster = ClusterService {
             raft: self.raft.clone(),
             views: self.views.clone(),
@@ -272,6 +291,7 @@ impl Manager {
             .add_service(rpc::dispatcher_server(dispatcher))
             .add_service(rpc::logs_server(self.logs.clone()))
             .add_service(rpc::exec_server(self.calls.clone()))
+            .add_service(rpc::usage_server(usage))
             .add_service(rpc::volume_data_server(data))
             .add_service(rpc::image_data_server(ImageService(self.images.clone())))
     }

@@ -70,6 +70,8 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.image.v1.ImageData/GetChunk", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.image.v1.ImageData/Replicate", RequiredRole::Manager, RpcKind::Streaming),
     rule("/swarmlite.image.v1.ImageData/ListComplete", RequiredRole::Manager, RpcKind::Unary),
+    rule("/swarmlite.usage.v1.Usage/Report", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.usage.v1.Usage/Forward", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/StreamAppend", RequiredRole::RaftPeer, RpcKind::Streaming),
     rule("/swarmlite.raft.v1.Raft/Vote", RequiredRole::RaftPeer, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/PreVote", RequiredRole::RaftPeer, RpcKind::Unary),
@@ -211,7 +213,7 @@ mod tests {
 
     /// Returns the path of every RPC in the schemas, and whether it is streaming.
     fn all_rpcs() -> Vec<(String, bool)> {
-        let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image"]
+        let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image", "usage"]
             .map(|name| format!("../../proto/{name}.proto"));
         let set = protox::compile(&schemas, ["../../proto"]).unwrap();
         let mut rpcs = Vec::new();

@@ -27,7 +27,7 @@ pub use server::{ServeConfig, ServerLimits, serve};
 pub use services::{
     cluster_client, cluster_server, dispatcher_client, dispatcher_server, exec_client, exec_server, image_data_client,
     image_data_server, logs_client, logs_server, node_ca_client, node_ca_server, raft_client, raft_server,
-    volume_data_client, volume_data_server,
+    usage_client, usage_server, volume_data_client, volume_data_server,
 };
 pub use status::{RemoteAddr, caller, describe, internal, not_sent, remote_addr};
 
@@ -61,6 +61,10 @@ pub mod proto {
     /// `proto/image.proto`
     pub mod image {
         tonic::include_proto!("swarmlite.image.v1");
+    }
+    /// `proto/usage.proto`
+    pub mod usage {
+        tonic::include_proto!("swarmlite.usage.v1");
     }
     /// `proto/volume.proto`
     pub mod volume {

@@ -136,6 +136,7 @@ impl fmt::Debug for agent_message::Body {
             Body::Resized(_) => f.write_str("Resized"),
             Body::Output(bytes) => write!(f, "Output({} bytes)", bytes.len()),
             Body::End(_) => f.write_str("End"),
+            Body::AccessLogPage(page) => write!(f, "AccessLogPage({} bytes)", page.len()),
             Body::Probed(report) => write!(f, "Probed({} bytes)", report.len()),
             Body::VolumeProgress(progress) => write!(f, "VolumeProgress({} bytes)", progress.len()),
             Body::VolumeResult(result) => write!(f, "VolumeResult({} bytes)", result.len()),
@@ -156,10 +157,12 @@ impl fmt::Debug for call::What {
         use call::What;
         match self {
             What::Inspect(inspect) => inspect.fmt(f),
+            What::Stats(stats) => write!(f, "Stats({})", stats.container_id),
             What::Create(create) => create.fmt(f),
             What::Start(start) => start.fmt(f),
             What::Look(look) => look.fmt(f),
             What::Resize(resize) => resize.fmt(f),
+            What::AccessLog(query) => write!(f, "AccessLog({} bytes)", query.len()),
             What::Probe(request) => write!(f, "Probe({} bytes)", request.len()),
             What::Volume(request) => write!(f, "Volume({} bytes)", request.len()),
         }

@@ -14,6 +14,8 @@ use crate::proto::logs::logs_client::LogsClient;
 use crate::proto::logs::logs_server::{Logs, LogsServer};
 use crate::proto::raft::raft_client::RaftClient;
 use crate::proto::raft::raft_server::{Raft, RaftServer};
+use crate::proto::usage::usage_client::UsageClient;
+use crate::proto::usage::usage_server::{Usage, UsageServer};
 use crate::proto::volume::volume_data_client::VolumeDataClient;
 use crate::proto::volume::volume_data_server::{VolumeData, VolumeDataServer};
 use model::limits::{RPC_MESSAGE_BYTES_MAX, SESSION_MESSAGE_BYTES_MAX};
@@ -29,6 +31,8 @@ const EXEC_MESSAGE_BYTES_MAX: usize = 2 << 20;
 const DATA_MESSAGE_BYTES_MAX: usize = 512 << 10;
 /// The size limit for requests to the image data service, which contain at most one digest.
 const IMAGE_REQUEST_BYTES_MAX: usize = 1024;
+/// The size limit for requests to the usage service. The largest is a batch of reports.
+const USAGE_REQUEST_BYTES_MAX: usize = 2 << 20;
 
 macro_rules! clients {
     ($($name:ident, $client:ident, $service:literal;)*) => {$(
@@ -61,6 +65,7 @@ clients! {
     logs_client, LogsClient, "Logs";
     exec_client, ExecClient, "Exec";
     image_data_client, ImageDataClient, "ImageData";
+    usage_client, UsageClient, "Usage";
     volume_data_client, VolumeDataClient, "VolumeData";
 }
 
@@ -72,5 +77,6 @@ servers! {
     logs_server, Logs, LogsServer, RPC_MESSAGE_BYTES_MAX, "Logs";
     exec_server, Exec, ExecServer, EXEC_MESSAGE_BYTES_MAX, "Exec";
     image_data_server, ImageData, ImageDataServer, IMAGE_REQUEST_BYTES_MAX, "ImageData";
+    usage_server, Usage, UsageServer, USAGE_REQUEST_BYTES_MAX, "Usage";
     volume_data_server, VolumeData, VolumeDataServer, DATA_MESSAGE_BYTES_MAX, "VolumeData";
 }

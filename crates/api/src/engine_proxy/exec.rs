@@ -152,7 +152,7 @@ pub(crate) async fn resize(api: &Api, mut request: Request, id: &str) -> Result<
 // --- container lookup ---
 
 /// Returns the node and ID of a task container. Returns `None` if there is no match or this node is not a manager.
-async fn find_remote_container(api: &Api, target: &str) -> Result<Option<(NodeId, String)>, Failure> {
+pub(super) async fn find_remote_container(api: &Api, target: &str) -> Result<Option<(NodeId, String)>, Failure> {
     let Ok(store) = api.store() else { return Ok(None) };
     // The local state almost always suffices, and puts no load on the leader.
     if let Some(found) = find(&store.local(), target)? {
@@ -252,7 +252,7 @@ fn with_swarm_exec_id(mut e: ExecError, id: &ExecId) -> ExecError {
     e
 }
 
-fn unexpected_response() -> Failure {
+pub(super) fn unexpected_response() -> Failure {
     Failure::new(500, "unexpected response from the node: check whether it runs a different Swarmlite release")
 }
 

@@ -5,3 +5,4 @@ pub(crate) mod containers;
 pub(crate) mod engine_info;
 pub(crate) mod exec;
 pub(crate) mod proxy;
+pub(crate) mod stats;

@@ -73,6 +73,7 @@ impl Listener for Socket {
 
 /// A scriptable implementation of `Swarm` that records its calls.
 pub struct FakeSwarm {
+    pub load: control::load::SharedLoad,
     pub view: Mutex<LocalView>,
     pub hostname: Mutex<Option<String>>,
     pub store: Mutex<Result<Arc<dyn StoreClient>, NotManager>>,
@@ -192,6 +193,9 @@ impl Swarm for FakeSwarm {
     fn networks(&self) -> Vec<NetworkView> {
         self.networks.lock().clone()
     }
+    fn load(&self) -> Option<control::load::SharedLoad> {
+        Some(self.load.clone())
+    }
     async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError> {
         self.log_requests.lock().push(request.clone());
         let lines = self.logs.lock().get(&request.task).cloned().unwrap_or(Ok(Vec::new()))?;
@@ -217,6 +221,9 @@ impl Swarm for FakeSwarm {
             ExecCall::Inspect { container } => {
                 let found = engine.describe_container(&container, 1 << 20).await.map_err(exec_error)?;
                 ExecResponse::Container(self.inspect_override.lock().clone().or(found).ok_or_else(none)?)
+            }
+            ExecCall::Stats { container } => {
+                ExecResponse::Container(engine::Usage::container_stats(&engine, &container).await.map_err(exec_error)?)
             }
             ExecCall::Create { container, exec } => {
                 ExecResponse::Created(engine.exec_create(&container, &exec).await.map_err(exec_error)?)
@@ -339,6 +346,7 @@ impl World {
             store: Mutex::new(Ok(store.clone() as Arc<dyn StoreClient>)),
             raft: Mutex::new(Some(RaftView::default())),
             outcome: Mutex::new(Ok(())),
+            load: Default::default(),
             inits: Mutex::default(),
             joins: Mutex::default(),
             leaves: Mutex::default(),

@@ -13,6 +13,7 @@ use super::LsArgs;
 use super::inspect::{self, InspectFlags};
 use super::plan::{self, PlanFlag};
 use super::rebalance;
+use super::stats;
 use super::swarm::Info;
 use super::tasks::{self, PsFlags};
 use crate::client::{decode, escape};
@@ -49,6 +50,8 @@ pub(crate) enum NodeCommand {
     /// Remove one or more nodes from the swarm
     #[command(visible_alias = "remove")]
     Rm(RmArgs),
+    /// Display the resource usage of nodes
+    Stats(stats::NodeStatsArgs),
     /// Update a node
     Update(UpdateArgs),
     /// Upgrade Swarmlite on all nodes over SSH, one node at a time
@@ -155,6 +158,14 @@ pub(crate) async fn run(ctx: &Context, command: NodeCommand) -> Result<(), CliEr
         NodeCommand::Update(args) => update(ctx, &args).await,
         NodeCommand::Ps(args) => ps(ctx, args).await,
         NodeCommand::Rebalance(args) => rebalance::run(ctx, args).await,
+        NodeCommand::Stats(args) => {
+            let mut ids = Vec::new();
+            for name in &args.nodes {
+                let path = format!("/nodes/{}", escape(&resolve(ctx, name).await?));
+                ids.push(ctx.client.get::<Node>(&path, &[]).await?.id);
+            }
+            stats::nodes(ctx, &args, &ids).await
+        }
         NodeCommand::Rm(args) => {
             let query = if args.force { vec![("force", "1".to_owned())] } else { vec![] };
             each!(ctx, &args.nodes, async |name: &String| {

@@ -4,6 +4,7 @@ mod create;
 mod describe;
 mod exec;
 mod images;
+mod kernel_counters;
 mod log_rotation;
 mod logs;
 mod networks;
@@ -14,6 +15,7 @@ mod raw;
 mod remount;
 mod sockets;
 mod tmpfs;
+mod usage;
 mod volumes;
 
 use crate::{

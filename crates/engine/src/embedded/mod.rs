@@ -15,6 +15,7 @@ mod files;
 mod images;
 mod networks;
 mod plugins;
+mod usage;
 mod volumes;
 
 pub use backups::{BackupStorage, RepositoryFault, StoredBackup};
@@ -98,6 +99,7 @@ pub(crate) struct State {
     sockets: Option<crate::Sockets>,
     listeners: Option<model::Listeners>,
     plugins: plugins::PluginTable,
+    usage: usage::UsageTable,
     volumes: volumes::VolumeTable,
 }
 

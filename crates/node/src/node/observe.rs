@@ -1,4 +1,4 @@
-//! Read-only access to a node's internal state.
+//! Access to a node's internal state.
 
 use crate::node::Node;
 use raft::{RaftConfig, RaftView};
@@ -25,6 +25,11 @@ impl Node {
         let manager = self.member()?.manager()?;
         let config = manager.raft.config().clone();
         Some(ManagerWatch { store: manager.client.clone(), raft: manager.views.clone(), config })
+    }
+
+    /// Adds traffic as if this node's proxy had served it, for tests and the simulation.
+    pub fn record_traffic(&self, sample: model::TrafficSample) {
+        self.context().networks.traffic.record(sample);
     }
 
     /// Watches the node's session, if it is in a swarm.

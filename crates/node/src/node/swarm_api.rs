@@ -58,6 +58,10 @@ impl Swarm for Node {
         Ok(manager.client.clone())
     }
 
+    async fn send_test_alert(&self, webhook: &control::alerts::Webhook) -> Result<(), String> {
+        alerts::send_test(&self.context().env, webhook).await.map_err(|error| error.reason)
+    }
+
     fn raft(&self) -> Option<RaftView> {
         let member = self.member()?;
         let manager = member.manager()?;
@@ -177,9 +181,18 @@ impl Swarm for Node {
         crate::manager::exec::call_agent(&manager, request).await
     }
 
+    async fn access_log(&self, node: NodeId, query: proxy::AccessLogQuery) -> Result<proxy::AccessLogPage, ExecError> {
+        let manager = self.relay_manager()?;
+        crate::manager::exec::access_log(&manager, &node, &query).await
+    }
+
     async fn probe(&self, node: NodeId, request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         let manager = self.relay_manager()?;
         crate::manager::exec::probe(&manager, &node, &request).await
+    }
+
+    fn load(&self) -> Option<control::load::SharedLoad> {
+        Some(self.member()?.manager()?.load.clone())
     }
 
     fn images(&self) -> Option<Arc<images::Repository>> {

@@ -9,7 +9,7 @@ const TASKS: usize = 100;
 /// The time allowed for activity to end after the tasks have started.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Clock ticks of `/proc/PID/stat` per second, the same on all Linux platforms.
-const TICKS_PER_SECOND: f64 = 100.0;
+pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The highest resource usage among the managers.
 pub(crate) struct IdleUsage {
@@ -48,7 +48,7 @@ pub(crate) fn memory(pid: u32, field: &str) -> Outcome<u64> {
 }
 
 /// Returns the CPU time used so far, in ticks.
-fn cpu_ticks(pid: u32) -> Outcome<f64> {
+pub(crate) fn cpu_ticks(pid: u32) -> Outcome<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|error| error.to_string())?;
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     let field = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or_default();

@@ -1,0 +1,96 @@
+//! Counters of requests and restarts that also provide their recent increase.
+
+use model::{RequestCounts, Timestamp};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const HOURS_PER_DAY: u64 = 24;
+
+/// Counts the requests of a route, a service or the swarm.
+#[derive(Debug, Clone)]
+pub struct RequestMeter {
+    /// The requests since this manager started.
+    pub total: RequestCounts,
+    pub(super) updated_at: Timestamp,
+    /// The totals at the start of the previous and the current history interval.
+    marks: [(Timestamp, RequestCounts); 2],
+}
+
+/// The traffic during some period.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub struct TrafficRates {
+    /// Requests per second.
+    pub requests: f32,
+    /// Responses with a 5xx status per second.
+    pub errors: f32,
+    /// The 50th, 95th and 99th percentiles of the latency in milliseconds, or `None` without requests.
+    pub latency_ms: Option<[f32; 3]>,
+}
+
+/// Counts the tasks that ended although they should run.
+#[derive(Debug, Clone, Default)]
+pub struct RestartCounter {
+    /// All that this manager has observed.
+    pub total: u64,
+    by_hour: BTreeMap<u64, u64>,
+}
+
+// === impl RequestMeter ===
+
+impl RequestMeter {
+    /// Creates a meter whose first sample covers the `interval` before `now`.
+    pub(super) fn new(now: Timestamp, interval: Duration) -> RequestMeter {
+        let mark = (Timestamp(now.0.saturating_sub(Timestamp::from_unix(interval).0)), RequestCounts::default());
+        RequestMeter { total: RequestCounts::default(), updated_at: now, marks: [mark.clone(), mark] }
+    }
+
+    pub(super) fn record(&mut self, counts: &RequestCounts, now: Timestamp) {
+        self.total.merge(counts);
+        self.updated_at = now;
+    }
+
+    /// Ends the current history interval and returns its requests.
+    pub(super) fn advance(&mut self, now: Timestamp) -> RequestCounts {
+        self.marks[0] = std::mem::replace(&mut self.marks[1], (now, self.total.clone()));
+        self.total.since(&self.marks[0].1)
+    }
+
+    /// Returns the traffic since the start of the previous history interval.
+    pub fn rates(&self, now: Timestamp) -> TrafficRates {
+        let (start, counts) = &self.marks[0];
+        TrafficRates::of(&self.total.since(counts), now.since(*start))
+    }
+}
+
+// === impl TrafficRates ===
+
+impl TrafficRates {
+    pub(super) fn of(counts: &RequestCounts, period: Duration) -> TrafficRates {
+        let seconds = period.as_secs_f32().max(1.0);
+        let millis = |q| counts.latency.quantile(q).unwrap_or_default().as_micros() as f32 / 1000.0;
+        TrafficRates {
+            requests: counts.requests as f32 / seconds,
+            errors: counts.errors as f32 / seconds,
+            latency_ms: (counts.requests > 0).then(|| [0.5, 0.95, 0.99].map(millis)),
+        }
+    }
+}
+
+// === impl RestartCounter ===
+
+impl RestartCounter {
+    pub(super) fn record(&mut self, at: Timestamp) {
+        self.total += 1;
+        *self.by_hour.entry(hour_of(at)).or_default() += 1;
+        self.by_hour.retain(|hour, _| hour.abs_diff(hour_of(at)) <= HOURS_PER_DAY);
+    }
+
+    /// Returns the count for the current hour and the 24 hours before it.
+    pub fn last_day(&self, now: Timestamp) -> u64 {
+        self.by_hour.range(hour_of(now).saturating_sub(HOURS_PER_DAY)..).map(|(_, count)| count).sum()
+    }
+}
+
+fn hour_of(at: Timestamp) -> u64 {
+    at.since(Timestamp(0)).as_secs() / 3600
+}

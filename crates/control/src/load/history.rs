@@ -1,0 +1,181 @@
+//! Time series of the last hour, and of the last 24 hours at a lower resolution.
+
+use super::counters::TrafficRates;
+use model::{NodeId, RequestCounts, ResourceSample, Resources, ServiceId, Timestamp};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The number of points of a series at each resolution. Together they take at most 32 KiB.
+pub(super) const HOUR_POINTS: usize = 120;
+pub(super) const DAY_POINTS: usize = 144;
+/// The time between the points of the last 24 hours.
+pub(super) const DAY_STEP: Duration = Duration::from_secs(600);
+/// The maximum number of series for each kind of [`Subject`]. Further subjects have no history.
+pub(super) const MAX_SERIES: usize = 500;
+
+/// What a series describes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// All nodes and routes together.
+    Swarm,
+    /// A node.
+    Node(NodeId),
+    /// A service.
+    Service(ServiceId),
+    /// A route of a service.
+    Route(ServiceId, String),
+}
+
+/// The period of a series.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HistoryRange {
+    /// The last hour.
+    Hour,
+    /// The last 24 hours.
+    Day,
+}
+
+/// The resources of a node, a service or the swarm at one time.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub struct Gauges {
+    /// The measured usage, or `None` without a recent sample.
+    pub usage: Option<ResourceSample>,
+    /// The reservations.
+    pub reserved: Resources,
+    /// The number of running tasks.
+    pub tasks: u64,
+    /// The used disk space of hosts.
+    pub disk_used_bytes: u64,
+}
+
+/// One point of a series.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct HistoryPoint {
+    /// The end of the period that it covers.
+    pub at: Timestamp,
+    /// The resources. In a downsampled point, the usage is an average and the other values are the latest.
+    pub gauges: Gauges,
+    /// The traffic, or `None` before the first request.
+    pub traffic: Option<TrafficRates>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct History {
+    by_kind: [BTreeMap<Subject, Series>; 4],
+}
+
+#[derive(Debug, Clone, Default)]
+struct Series {
+    hour: Vec<HistoryPoint>,
+    day: Vec<HistoryPoint>,
+    /// The requests and the period that the last point of `day` covers so far. Percentiles cannot be averaged, so that
+    /// point is computed from the merged histogram.
+    open: (RequestCounts, Duration),
+}
+
+// === impl Subject ===
+
+impl Subject {
+    fn kind(&self) -> usize {
+        match self {
+            Subject::Swarm => 0,
+            Subject::Node(_) => 1,
+            Subject::Service(_) => 2,
+            Subject::Route(..) => 3,
+        }
+    }
+}
+
+// === impl HistoryRange ===
+
+impl HistoryRange {
+    /// Returns the length of the period.
+    pub fn duration(self) -> Duration {
+        Duration::from_secs(if self == HistoryRange::Hour { 3600 } else { 24 * 3600 })
+    }
+}
+
+// === impl History ===
+
+impl History {
+    /// Adds a point that covers the `period` before `at`.
+    pub(super) fn push(
+        &mut self,
+        subject: Subject,
+        gauges: Gauges,
+        requests: Option<RequestCounts>,
+        period: Duration,
+        at: Timestamp,
+    ) {
+        let all = &mut self.by_kind[subject.kind()];
+        if all.len() >= MAX_SERIES && !all.contains_key(&subject) {
+            return;
+        }
+        let series = all.entry(subject).or_default();
+        let traffic = requests.as_ref().map(|counts| TrafficRates::of(counts, period));
+        append(&mut series.hour, HistoryPoint { at, gauges, traffic }, HOUR_POINTS);
+
+        let step = Timestamp::from_unix(DAY_STEP).0;
+        let is_in_step = |point: &HistoryPoint| point.at.0 / step == at.0 / step;
+        if series.day.pop_if(|point| is_in_step(point)).is_none() {
+            series.open = Default::default();
+        }
+        series.open.1 += period;
+        let traffic = requests.map(|counts| {
+            series.open.0.merge(&counts);
+            TrafficRates::of(&series.open.0, series.open.1)
+        });
+        let usage = average(series.hour.iter().filter(|point| is_in_step(point)).filter_map(|p| p.gauges.usage));
+        append(&mut series.day, HistoryPoint { at, gauges: Gauges { usage, ..gauges }, traffic }, DAY_POINTS);
+    }
+
+    pub(super) fn retain(&mut self, keep: impl Fn(&Subject) -> bool) {
+        self.by_kind.iter_mut().for_each(|all| all.retain(|subject, _| keep(subject)));
+    }
+
+    pub(super) fn points(&self, subject: &Subject, range: HistoryRange) -> &[HistoryPoint] {
+        let Some(series) = self.by_kind[subject.kind()].get(subject) else { return &[] };
+        if range == HistoryRange::Hour { &series.hour } else { &series.day }
+    }
+}
+
+fn append(points: &mut Vec<HistoryPoint>, point: HistoryPoint, limit: usize) {
+    // Keep the series in order if the clock was set back.
+    points.retain(|earlier| earlier.at < point.at);
+    if points.len() >= limit {
+        points.remove(0);
+    }
+    points.reserve_exact(1);
+    points.push(point);
+}
+
+fn average(samples: impl Iterator<Item = ResourceSample>) -> Option<ResourceSample> {
+    let (mut sum, mut count) = (ResourceSample::default(), 0);
+    for sample in samples {
+        sum.merge(&sample);
+        count += 1;
+    }
+    (count > 0).then(|| ResourceSample {
+        nano_cpus: sum.nano_cpus / count,
+        memory_bytes: sum.memory_bytes / count,
+        receive_rate: sum.receive_rate / count,
+        transmit_rate: sum.transmit_rate / count,
+        read_rate: sum.read_rate / count,
+        write_rate: sum.write_rate / count,
+    })
+}
+
+// === impl Gauges ===
+
+impl Gauges {
+    /// Adds the values of `other`.
+    pub fn merge(&mut self, other: &Gauges) {
+        if let Some(usage) = &other.usage {
+            self.usage.get_or_insert_default().merge(usage);
+        }
+        self.reserved.nano_cpus = self.reserved.nano_cpus.saturating_add(other.reserved.nano_cpus);
+        self.reserved.memory_bytes = self.reserved.memory_bytes.saturating_add(other.reserved.memory_bytes);
+        self.tasks += other.tasks;
+        self.disk_used_bytes = self.disk_used_bytes.saturating_add(other.disk_used_bytes);
+    }
+}

@@ -1,0 +1,199 @@
+//! Receives usage reports, adds them to this manager's [`SharedLoad`], and passes them on to the other managers.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use control::load::{Intervals, SharedLoad};
+use model::{AUTOSCALE_LABEL, NodeId, Timestamp, TrafficSample, UsageReport, persisted};
+use raft::RaftView;
+use rpc::Channels;
+use rpc::proto::usage as pb;
+use seams::{Clock, DedicatedRuntime, Tasks};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Changes, Event, Snapshot, StoreClient};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::{Request, Response, Status};
+
+/// The size limit for one report.
+const MAX_REPORT_BYTES: usize = 1 << 20;
+/// A batch of this size is sent immediately, and accepts no more reports.
+const FULL_BATCH_BYTES: usize = 512 << 10;
+/// The size of a node ID and the framing of one report in a batch.
+const ENTRY_OVERHEAD_BYTES: usize = 40;
+/// The number of reports that can wait for the recorder. Further calls wait.
+const QUEUE_CAPACITY: usize = 64;
+/// How long reports are collected before they are forwarded, unless a request waits for a task.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
+/// The minimum time between two batches. With the timeout, it bounds the batches in flight.
+const MIN_BATCH_GAP: Duration = Duration::from_millis(20);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The components of the usage service.
+pub(crate) struct UsageParts {
+    pub(crate) load: SharedLoad,
+    pub(crate) store: Arc<dyn StoreClient>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) views: watch::Receiver<RaftView>,
+    pub(crate) channels: Channels,
+    /// Runs all updates of the load, so that Raft waits neither for a pass over all tasks nor for the lock.
+    pub(crate) runtime: DedicatedRuntime,
+}
+
+/// The gRPC handler.
+pub(crate) struct UsageService {
+    store: Arc<dyn StoreClient>,
+    queue: mpsc::Sender<Received>,
+}
+
+struct Received {
+    node: NodeId,
+    report: Bytes,
+    is_from_agent: bool,
+}
+
+/// The only writer of the load.
+struct Recorder {
+    load: SharedLoad,
+    store: Arc<dyn StoreClient>,
+    clock: Arc<dyn Clock>,
+    batch: watch::Sender<Batch>,
+}
+
+/// The reports that the other managers have not received yet.
+#[derive(Default)]
+struct Batch {
+    reports: Vec<pb::NodeReport>,
+    bytes: usize,
+    is_urgent: bool,
+}
+
+// === impl UsageService ===
+
+impl UsageService {
+    /// Starts recording and forwarding in `tasks`.
+    pub(crate) fn start(parts: UsageParts, tasks: &Tasks) -> UsageService {
+        let UsageParts { load, store, clock, views, channels, runtime } = parts;
+        let (queue, received) = mpsc::channel(QUEUE_CAPACITY);
+        let recorder = Recorder { load, store: store.clone(), clock, batch: watch::Sender::default() };
+        tasks.spawn("usage forwarding", forward(recorder.batch.clone(), views, channels, tasks.clone()));
+        let recording = recorder.run(received, store.changes());
+        tasks.spawn("usage", async move { runtime.run(recording).await });
+        UsageService { store, queue }
+    }
+
+    async fn enqueue(&self, received: Received) -> Result<(), Status> {
+        if received.report.len() > MAX_REPORT_BYTES {
+            return Err(Status::out_of_range(format!("the usage report is larger than {MAX_REPORT_BYTES} bytes")));
+        }
+        self.queue.send(received).await.map_err(|_| Status::unavailable("the manager is stopping"))
+    }
+}
+
+#[async_trait]
+impl pb::usage_server::Usage for UsageService {
+    async fn report(&self, request: Request<pb::ReportRequest>) -> Result<Response<pb::Schedule>, Status> {
+        let node = rpc::caller(&request)?.node_id;
+        self.enqueue(Received { node: node.clone(), report: request.into_inner().report, is_from_agent: true }).await?;
+        Ok(Response::new(schedule(&self.store.local(), &node)))
+    }
+
+    async fn forward(&self, request: Request<pb::ForwardRequest>) -> Result<Response<pb::ForwardResponse>, Status> {
+        for pb::NodeReport { node_id, report } in request.into_inner().reports {
+            let node = node_id.parse::<NodeId>().map_err(|error| Status::invalid_argument(error.to_string()))?;
+            self.enqueue(Received { node, report, is_from_agent: false }).await?;
+        }
+        Ok(Response::new(pb::ForwardResponse {}))
+    }
+}
+
+fn schedule(snapshot: &Snapshot, node: &NodeId) -> pb::Schedule {
+    let intervals = Intervals::of(snapshot);
+    let ids: BTreeSet<_> = snapshot.tasks_on_node(node).map(|task| &task.service_id).collect();
+    let services = ids.into_iter().filter_map(|id| snapshot.service(id));
+    let autoscaled = services.filter(|service| service.spec.labels.contains_key(AUTOSCALE_LABEL));
+    pb::Schedule {
+        normal_interval_ms: intervals.normal.as_millis() as u64,
+        fast_interval_ms: intervals.fast.as_millis() as u64,
+        fast_service_ids: autoscaled.map(|service| service.id.to_string()).collect(),
+    }
+}
+
+// === impl Recorder ===
+
+impl Recorder {
+    async fn run(self, mut queue: mpsc::Receiver<Received>, mut changes: Changes) {
+        let mut next_point = Instant::now() + Intervals::default().normal;
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(next_point) => {
+                    let snapshot = self.store.local();
+                    self.load.update(|load| load.advance(&snapshot, self.now()));
+                    next_point = Instant::now() + Intervals::of(&snapshot).history;
+                }
+                event = changes.next() => match event {
+                    Event::Commit(commit) => self.load.update(|load| {
+                        commit.deltas.iter().for_each(|d| load.observe(d.before.as_ref(), d.after.as_ref()));
+                    }),
+                    Event::Resync => {}
+                    Event::Closed => return,
+                },
+                Some(received) = queue.recv() => self.record(received),
+            }
+            // The control loops share this thread.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::from_unix(self.clock.unix_now())
+    }
+
+    fn record(&self, received: Received) {
+        let snapshot = self.store.local();
+        let Some(node) = snapshot.node(&received.node) else { return };
+        let mut report: UsageReport = match persisted::decode(&received.report) {
+            Ok(report) => report,
+            Err(error) => return tracing::debug!(node = %node.id, "ignoring an invalid usage report: {error}"),
+        };
+        // Traffic can scale or roll back any service, so only the nodes that serve routes may report it.
+        if !snapshot.cluster().is_some_and(|cluster| cluster.spec.policy.is_route_node(node)) {
+            report.traffic = TrafficSample::default();
+        }
+        self.load.update(|load| load.record(&snapshot, &node.id, &report, self.now()));
+        let is_waiting = report.traffic.services.values().any(|service| service.waiting > 0);
+        if is_waiting {
+            self.load.wake();
+        }
+        if received.is_from_agent && self.batch.borrow().bytes < FULL_BATCH_BYTES {
+            self.batch.send_modify(|batch| {
+                batch.bytes += received.report.len() + ENTRY_OVERHEAD_BYTES;
+                batch.is_urgent |= is_waiting || batch.bytes >= FULL_BATCH_BYTES;
+                batch.reports.push(pb::NodeReport { node_id: node.id.to_string(), report: received.report });
+            });
+        }
+    }
+}
+
+/// Sends each batch to every other manager once. An unreachable manager delays no other, and gets a gap in its history.
+async fn forward(batch: watch::Sender<Batch>, views: watch::Receiver<RaftView>, channels: Channels, tasks: Tasks) {
+    let mut pending = batch.subscribe();
+    while pending.wait_for(|batch| !batch.reports.is_empty()).await.is_ok() {
+        let _ = timeout(BATCH_DELAY, pending.wait_for(|batch| batch.is_urgent)).await;
+        let request = pb::ForwardRequest { reports: batch.send_replace(Batch::default()).reports };
+        let view = views.borrow().clone();
+        for (_, member) in view.nodes.iter().filter(|(id, _)| **id != view.raft_id) {
+            let Ok(node) = member.node_id.parse::<NodeId>() else { continue };
+            let Ok(channel) = channels.manager_node(&member.addr, &node) else { continue };
+            let request = request.clone();
+            tasks.spawn("usage batch", async move {
+                if let Ok(Err(status)) = timeout(FORWARD_TIMEOUT, rpc::usage_client(channel).forward(request)).await {
+                    tracing::debug!(%node, "failed to forward usage reports: {status}");
+                }
+            });
+        }
+        sleep(MIN_BATCH_GAP).await;
+    }
+}
