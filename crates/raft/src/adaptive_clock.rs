@@ -147,6 +147,11 @@ impl AdaptiveClock {
         (self.has_leader, self.last_leader_contact) = (true, self.now.running);
     }
 
+    /// Skips ahead by one lease, so that a follower may campaign and vote immediately.
+    pub(crate) fn expire_lease(&mut self) {
+        self.now.adaptive += self.lease;
+    }
+
     /// Records a response to a request that was sent at `since` with the timeout `limit`.
     pub(crate) fn on_response(&mut self, clock: Duration, since: AdaptiveInstant, limit: Duration) {
         let waited = self.advance(clock) - since;

@@ -33,8 +33,8 @@ pub struct RaftConfig {
 // === impl RaftConfig ===
 
 impl Default for RaftConfig {
-    /// Tuned for two shared cores. A leader whose heartbeat is 0.25 s late keeps its lease. A killed leader is replaced
-    /// after 0.41 to 0.8 s: the 0.4 s lease counts from the last heartbeat, up to 0.15 s before the kill, and a random
+    /// Tuned for two shared cores. A leader whose heartbeat is 0.25 s late keeps its lease. A silent leader is replaced
+    /// after 0.41 to 0.8 s: the 0.4 s lease counts from the last heartbeat, up to 0.15 s earlier, and a random
     /// delay of 0.16 to 0.4 s follows. Shorter timeouts cause needless elections on a busy host. Heartbeats and
     /// openraft's ticks (five per heartbeat) are most of an idle manager's work, and a 0.1 s interval would cost over
     /// 0.5% of a core.

@@ -45,6 +45,8 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     check_quorum: Arc<CheckQuorum>,
     /// Lets background tasks detect that the last handle was dropped.
     pub(crate) handles: Arc<()>,
+    /// Signals that a leader's replication stream to this member has ended.
+    pub(crate) stream_ends: tokio::sync::watch::Sender<()>,
 }
 
 /// The components of a member.
@@ -78,7 +80,8 @@ impl<RT: AsyncRuntime> Clone for Raft<RT> {
     fn clone(&self) -> Self {
         let (config, stalls) = (self.config.clone(), self.stalls.clone());
         let (clock, check_quorum) = (self.clock.clone(), self.check_quorum.clone());
-        Raft { inner: self.inner.clone(), config, stalls, clock, check_quorum, handles: self.handles.clone() }
+        let (handles, stream_ends) = (self.handles.clone(), self.stream_ends.clone());
+        Raft { inner: self.inner.clone(), config, stalls, clock, check_quorum, handles, stream_ends }
     }
 }
 
@@ -134,7 +137,15 @@ impl<RT: AsyncRuntime> Raft<RT> {
             check_quorum.clone(),
             Arc::downgrade(&handles),
         )));
-        Ok(Raft { inner, config, stalls: Arc::default(), clock, check_quorum, handles })
+        Ok(Raft {
+            inner,
+            config,
+            stalls: Arc::default(),
+            clock,
+            check_quorum,
+            handles,
+            stream_ends: Default::default(),
+        })
     }
 
     /// Returns this member's Raft ID.

@@ -68,6 +68,11 @@ impl ClockHandle {
         self.clock.lock().on_leader_message((self.elapsed)(), term);
     }
 
+    /// See [`AdaptiveClock::expire_lease`].
+    pub(crate) fn expire_lease(&self) {
+        self.clock.lock().expire_lease();
+    }
+
     /// See [`AdaptiveClock::update`].
     pub(crate) fn update(&self, look: MemberStatus) -> bool {
         self.clock.lock().update((self.elapsed)(), look)

@@ -44,6 +44,19 @@ async fn killed_leader_is_replaced_and_restarts() {
     assert!(pauses.iter().all(|p| *p < Duration::from_secs(5)), "{pauses:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_leader_is_replaced_without_an_election_timeout() {
+    let hour = Duration::from_secs(3600);
+    let config = RaftConfig { election_min: hour, election_max: 2 * hour, ..RaftConfig::default() };
+    // A long heartbeat interval also gives each candidate a long turn, which rules out a split vote.
+    let mut cluster = Cluster::new(3, RaftConfig { heartbeat: Duration::from_secs(4), ..config }).await;
+    let before = cluster.write("before").await;
+    cluster.wait_all_applied(before.index).await;
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    assert!(cluster.write("after").await.index > before.index);
+}
+
 // Promise: raft-ticks
 #[tokio::test(flavor = "multi_thread")]
 async fn members_with_different_timeouts_interoperate() {

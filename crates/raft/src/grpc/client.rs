@@ -66,6 +66,21 @@ pub(crate) struct GrpcPeer {
     snapshot_timeout: Duration,
 }
 
+/// The result of connecting to a member.
+pub(super) enum ConnectOutcome {
+    Connected,
+    /// Nothing listens at the member's address.
+    Refused,
+    TimedOut,
+    Failed,
+}
+
+fn is_connection_refused(status: &Status) -> bool {
+    std::iter::successors(std::error::Error::source(status), |error| error.source())
+        .filter_map(|error| error.downcast_ref::<std::io::Error>())
+        .any(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+}
+
 // === impl GrpcNetwork ===
 
 impl GrpcNetwork {
@@ -94,17 +109,20 @@ impl GrpcNetwork {
     }
 
     /// Connects to a member, unless the connections already exist.
-    pub(super) async fn connect(&self, target: u64, member: &Member) {
+    pub(super) async fn connect(&self, target: u64, member: &Member) -> ConnectOutcome {
         for lane in [Lane::Bulk, Lane::Heartbeat] {
             let peer = self.peer(target, member, lane);
-            let Ok(mut client) = peer.client() else { return };
+            let Ok(mut client) = peer.client() else { return ConnectOutcome::Failed };
             // An empty append stream has no effect on the peer.
             let empty = peer.request(stream::empty::<proto::AppendRequest>());
-            let responded = tokio::time::timeout(self.append_timeout, client.stream_append(empty)).await;
-            if !matches!(responded, Ok(Ok(_))) {
-                return;
+            match tokio::time::timeout(self.append_timeout, client.stream_append(empty)).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(status)) if is_connection_refused(&status) => return ConnectOutcome::Refused,
+                Ok(Err(_)) => return ConnectOutcome::Failed,
+                Err(_) => return ConnectOutcome::TimedOut,
             }
         }
+        ConnectOutcome::Connected
     }
 }
 

@@ -3,6 +3,7 @@
 mod append_stream;
 mod client;
 mod error;
+mod fast_failover;
 mod preconnect;
 mod receipts;
 mod send_window;
@@ -18,6 +19,7 @@ use crate::error::StartError;
 use crate::handle::{Raft, RaftParts};
 use crate::peer::PeerAddresses;
 use crate::types::Member;
+use fast_failover::FastFailover;
 use futures::future::BoxFuture;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt_tokio::TokioRuntime;
@@ -64,6 +66,9 @@ impl Raft<TokioRuntime> {
             let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
             let network = GrpcNetwork::new(&parts.config, dial, addresses.clone(), check_quorum.clone());
             let raft = Raft::start_with_network(parts, network.clone(), addresses, check_quorum).await?;
+            let (clock, config) = (raft.clock.clone(), raft.config.clone());
+            let failover = FastFailover { network: network.clone(), raft: raft.inner.clone(), clock, config };
+            drop(TokioRuntime::spawn(failover.run(raft.stream_ends.subscribe())));
             drop(TokioRuntime::spawn(maintain_connections(network, raft.inner.clone(), Arc::downgrade(&raft.handles))));
             Ok(raft)
         })

@@ -1,6 +1,7 @@
 //! The server side of the Raft transport: passes the gRPC requests of peers to the local member.
 
 use super::TARGET_HEADER;
+use super::fast_failover::StreamEndSignal;
 use super::receipts::{ReceiveProgress, respond, wants_receipts};
 use crate::handle::Raft;
 use crate::peer::{PeerCall, PeerError};
@@ -126,7 +127,10 @@ impl RaftRpc for RaftService {
         let raft = self.raft.clone();
         let appends = stream::unfold((request.into_inner(), progress), next_append);
         let appends = appends.inspect(move |append| raft.on_leader_message(append));
-        let responses = self.raft.inner.stream_append(appends).map(|response| {
+        // Only replication streams request receipts. Each heartbeat has its own stream, whose end means nothing.
+        let end_signal = with_receipts.then(|| StreamEndSignal(self.raft.stream_ends.clone()));
+        let responses = self.raft.inner.stream_append(appends).map(move |response| {
+            let _owned_by_stream = &end_signal;
             let result = response.map_err(|e| Status::unavailable(format!("Raft has stopped: {e}")))?;
             encode(&result).map_err(|e| Status::internal(e.to_string()))
         });

@@ -1,0 +1,108 @@
+//! Starts an election without waiting for a timeout when the leader's process has died.
+//!
+//! The kernel closes the connections of a dead process, and refuses new ones. It does neither for a process that is
+//! merely slow, so a busy host causes no extra election. The election starts with a pre-vote, which fails as long as a
+//! majority still hears the leader.
+
+use super::client::{ConnectOutcome, GrpcNetwork};
+use super::error::C;
+use crate::config::RaftConfig;
+use crate::runtime::ClockHandle;
+use crate::state_machine::StateMachineAdapter;
+use crate::types::Member;
+use openraft_rt::WatchReceiver as _;
+use openraft_rt_tokio::TokioRuntime;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// How many times to connect to the leader. The first attempts may use a connection that has not been closed yet.
+const PROBES: u32 = 5;
+/// The delay between those attempts.
+const PROBE_INTERVAL: Duration = Duration::from_millis(5);
+/// How many times each follower campaigns before it leaves the election to the usual timeouts.
+const CAMPAIGNS: u32 = 2;
+
+/// Signals when it is dropped together with a leader's replication stream.
+pub(super) struct StreamEndSignal(pub(super) watch::Sender<()>);
+
+/// The background task that checks on the leader whenever its replication stream ends.
+pub(super) struct FastFailover {
+    pub(super) network: GrpcNetwork,
+    pub(super) raft: openraft::Raft<C, StateMachineAdapter<TokioRuntime>>,
+    pub(super) clock: Arc<ClockHandle>,
+    pub(super) config: Arc<RaftConfig>,
+}
+
+/// The state of a voter that follows a leader.
+#[derive(PartialEq, Eq)]
+struct FollowerState {
+    term: u64,
+    leader_id: u64,
+    leader: Member,
+    /// This member's position among the voting followers, which campaign in turn to avoid a split vote.
+    rank: u32,
+    followers: u32,
+}
+
+impl Drop for StreamEndSignal {
+    fn drop(&mut self) {
+        self.0.send_replace(());
+    }
+}
+
+impl FastFailover {
+    /// Runs until the member's last handle is dropped.
+    pub(super) async fn run(self, mut stream_ends: watch::Receiver<()>) {
+        while stream_ends.changed().await.is_ok() {
+            if let Some(state) = self.state()
+                && self.is_leader_dead(&state).await
+                && self.state().as_ref() == Some(&state)
+            {
+                tracing::info!(addr = state.leader.addr, "the leader refuses connections; starting an election");
+                self.clock.expire_lease();
+                self.campaign(&state).await;
+            }
+        }
+    }
+
+    fn state(&self) -> Option<FollowerState> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let (leader_id, membership) = (metrics.current_leader?, metrics.membership_config.membership());
+        let followers = || membership.voter_ids().filter(|id| *id != leader_id);
+        Some(FollowerState {
+            term: metrics.current_term,
+            leader_id,
+            leader: membership.get_node(&leader_id)?.clone(),
+            rank: followers().position(|id| id == metrics.id)?.try_into().ok()?,
+            followers: followers().count().try_into().ok()?,
+        })
+    }
+
+    async fn is_leader_dead(&self, state: &FollowerState) -> bool {
+        for _ in 0..PROBES {
+            match self.network.connect(state.leader_id, &state.leader).await {
+                ConnectOutcome::Refused => return true,
+                ConnectOutcome::Connected | ConnectOutcome::TimedOut => return false,
+                ConnectOutcome::Failed => sleep(PROBE_INTERVAL).await,
+            }
+        }
+        false
+    }
+
+    async fn campaign(&self, state: &FollowerState) {
+        let turn = self.config.heartbeat / 2;
+        // Even the first candidate waits, so that the other followers can notice the failure too.
+        let mut delay = turn / 4 + turn * state.rank;
+        for _ in 0..CAMPAIGNS {
+            sleep(delay).await;
+            let with_pre_vote = true;
+            if self.state().as_ref() != Some(state) || self.raft.trigger().elect(with_pre_vote).await.is_err() {
+                return;
+            }
+            delay = turn * state.followers;
+        }
+    }
+}
