@@ -1,7 +1,7 @@
 //! The leader's side of the dispatcher: it accepts the managers' reports, commits task statuses, and runs failure
 //! detection.
 
-use crate::liveness::{LivenessInputs, MassFailureGuard, SessionRecords, evaluate_liveness};
+use crate::liveness::{LivenessInputs, MassFailureGuard, SessionRecords, evaluate_liveness, heartbeat_period};
 use crate::pace;
 use crate::status::{self, ReportedStatus};
 use crate::{DispatcherBugs, GRACE_PERIODS, MAX_DESCRIPTION_BYTES, ReportError};
@@ -262,7 +262,7 @@ impl LeaderReports {
             evaluate_liveness(&snapshot, inputs)
         };
         // Unresponsive nodes are normal until a new leader has had time to hear from all nodes, so do not warn yet.
-        let period = snapshot.cluster().map_or(Duration::ZERO, |c| c.spec.heartbeat_period);
+        let period = heartbeat_period(&snapshot);
         let is_new_leader = now.saturating_duration_since(*leader_since) < period * GRACE_PERIODS;
         if self.publish_guard(decision.mass_failure_guard, is_new_leader) && decision.mass_failure_guard.is_none() {
             // The guard was just released. Nodes return one after another, so restart the timeout of the nodes that are

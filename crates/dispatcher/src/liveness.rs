@@ -12,8 +12,10 @@ use tokio::time::Instant;
 
 /// Maximum number of node changes per decision. The rest follow immediately in the next one.
 const MAX_CHANGES: usize = 500;
-/// The heartbeat period to use if there is no cluster object yet.
+/// The default heartbeat period.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
+/// The default period is multiplied by the number of complete groups of this many nodes, which limits the managers' load.
+const NODES_PER_PERIOD: usize = 1000;
 
 /// This many address changes in quick succession mean that two hosts use the node's identity. A node that moves changes
 /// its address once, or a few times if reports of its old session arrive late.
@@ -227,9 +229,18 @@ pub fn gossips(snapshot: &Snapshot, node: &NodeId) -> bool {
 
 // === Failure detection ===
 
+/// Returns the interval between a node's heartbeats.
+pub(crate) fn heartbeat_period(snapshot: &Snapshot) -> Duration {
+    match snapshot.cluster().map_or(DEFAULT_PERIOD, |c| c.spec.heartbeat_period) {
+        DEFAULT_PERIOD => DEFAULT_PERIOD * (snapshot.nodes().len() / NODES_PER_PERIOD).max(1) as u32,
+        // A zero period would make every loop spin. The API rejects it, but an old store may contain it.
+        configured => configured.max(Duration::from_millis(10)),
+    }
+}
+
 /// Evaluates the liveness of every node.
 pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> LivenessDecision {
-    let period = snapshot.cluster().map_or(DEFAULT_PERIOD, |c| c.spec.heartbeat_period);
+    let period = heartbeat_period(snapshot);
     let guard = mass_failure_guard(snapshot, inputs, period);
     let mut decision =
         LivenessDecision { transaction: Transaction::new(inputs.wall), wake_at: None, mass_failure_guard: guard };

@@ -3,10 +3,11 @@
 use crate::assign::Assignments;
 use crate::attachments::AttachmentHandler;
 use crate::encoder::Encoder;
+use crate::liveness::heartbeat_period;
 use crate::notifier::ChangeNotifier;
 use crate::peer::Caller;
 use crate::report::{StatusQueue, send_sessions};
-use crate::session_update::{self, heartbeat_period};
+use crate::session_update;
 use crate::sessions::{OpenSessionError, Sessions};
 use crate::status::{InvalidStatus, ReportedStatus};
 use crate::{
@@ -321,9 +322,11 @@ impl Shared {
     ) -> Result<(), Status> {
         let mut wake = self.notifier.session(node);
         let mut last_sent = None;
-        let mut is_woken = true;
+        let (mut is_woken, mut period) = (true, Duration::ZERO);
         loop {
             let snapshot = self.store.local();
+            // The period depends on the number of nodes, which changes without waking this session.
+            is_woken |= std::mem::replace(&mut period, heartbeat_period(&snapshot)) != period;
             // A heartbeat alone does not change the session message.
             if std::mem::take(&mut is_woken) || snapshot.node(node).is_none() {
                 let message = match session_update::for_member(&snapshot, node, id) {
@@ -339,7 +342,7 @@ impl Shared {
                 }
             }
             let last = self.sessions.lock().last_heartbeat(node, id).ok_or_else(session_invalid)?;
-            let grace = heartbeat_period(&snapshot) * GRACE_PERIODS;
+            let grace = period * GRACE_PERIODS;
             tokio::select! {
                 biased;
                 () = ended.cancelled() => return Err(Status::aborted("the node opened another session, or this manager cannot reach the leader")),

@@ -97,7 +97,12 @@ fn affects_routes(delta: &Delta) -> bool {
             // The service's network aliases determine how the address of a `forwardauth` middleware resolves.
             let networks = service.effective_spec().task.networks.clone();
             let canaries = service.progress.canary.as_ref().map(|c| (c.tasks.clone(), traffic_percent(service)));
-            Some((routing::labels(service, &RoutePolicy::default()), networks, canaries, service.progress.is_authenticator))
+            Some((
+                routing::labels(service, &RoutePolicy::default()),
+                networks,
+                canaries,
+                service.progress.is_authenticator,
+            ))
         }
         _ => None,
     };

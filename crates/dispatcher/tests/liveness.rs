@@ -370,3 +370,14 @@ fn large_swarm_gossips_with_managers_and_a_subset() {
     assert!(ids[..7].iter().all(|manager| some.contains(manager)));
     assert!(some.symmetric_difference(&of_one_less).count() < 10, "a newcomer changes little");
 }
+
+#[test]
+fn default_timeout_grows_with_the_number_of_nodes() {
+    let case = |silent_ms| Case { state: NodeState::Ready, silent_ms: Some(silent_ms), closed: false, suspect: false };
+    for (nodes, silent_ms, is_down) in [(1999, 6000, true), (3000, 17_000, false), (3000, 18_000, true)] {
+        let mut cases = vec![case(0); nodes];
+        cases[0] = case(silent_ms);
+        let (changes, ..) = evaluate(&cases, Duration::from_secs(600), DispatcherBugs::default());
+        assert_eq!(changes.contains(&(1, NodeState::Down)), is_down, "{nodes} nodes, {silent_ms} ms");
+    }
+}
