@@ -9,9 +9,12 @@ use control::certificates::{
 };
 use instant_acme::{
     Account, AuthorizationHandle, AuthorizationStatus, CertificateIdentifier, ChallengeHandle, ChallengeStatus,
-    ChallengeType, ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderState, OrderStatus, Problem, RetryPolicy,
+    ChallengeType, ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderState, OrderStatus, Problem,
+    RetryPolicy,
 };
-use model::{AcmeAccount, AcmePolicy, CertificateOrder, ChallengeRecord, Cluster, Data, OpenOrder, SecretId, Timestamp};
+use model::{
+    AcmeAccount, AcmePolicy, CertificateOrder, ChallengeRecord, Cluster, Data, OpenOrder, SecretId, Timestamp,
+};
 use seams::{Env, RandExt as _};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -279,7 +282,8 @@ impl OrderDriver<'_> {
     pub(crate) async fn dns_solver(&self) -> Result<DnsSolver, OrderError> {
         let state = self.store.local();
         let settings = AcmeSettings::of(&state);
-        let none = "a DNS-01 challenge is required, but there is no DNS provider: set `swarm update --acme-dns-provider`";
+        let none =
+            "a DNS-01 challenge is required, but there is no DNS provider: set `swarm update --acme-dns-provider`";
         let credentials = settings.dns_credentials(&state).and_then(|found| found.ok_or_else(|| none.to_owned()));
         let credentials = credentials.map_err(OrderError::Dns)?;
         Ok(DnsSolver::new(self.seams, credentials, settings.resolvers).await)
@@ -432,7 +436,10 @@ impl OrderDriver<'_> {
         OrderError::Invalidated
     }
 
-    pub(crate) async fn update_cluster(&self, change: impl Fn(&Cluster, Timestamp) -> Cluster) -> Result<(), OrderError> {
+    pub(crate) async fn update_cluster(
+        &self,
+        change: impl Fn(&Cluster, Timestamp) -> Cluster,
+    ) -> Result<(), OrderError> {
         let updated = |state: &Snapshot, now| {
             let mut tx = Transaction::new(now);
             tx.update(change(state.cluster().ok_or("there is no cluster")?, now));

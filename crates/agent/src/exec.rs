@@ -209,7 +209,8 @@ async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallErr
 async fn read_access_log(node: &RequestContext, query: &[u8]) -> Result<Vec<u8>, CallError> {
     let query = persisted::decode(query)
         .map_err(|error| call_error(400, &format!("this node failed to decode the access log query: {error}")))?;
-    let reader = node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "this node has no proxy"))?;
+    let reader =
+        node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "this node has no proxy"))?;
     let page = reader.read(query).await.map_err(|e| call_error(503, &format!("its proxy does not respond: {e}")))?;
     rmp_serde::to_vec_named(&page).map_err(|error| call_error(500, &error.to_string()))
 }

@@ -24,7 +24,10 @@ impl TrafficInbox {
             for (id, traffic) in sample.services {
                 let total = pending.services.entry(id).or_default();
                 total.waiting = traffic.waiting;
-                traffic.routes.into_iter().for_each(|(name, counts)| total.routes.entry(name).or_default().merge(&counts));
+                traffic
+                    .routes
+                    .into_iter()
+                    .for_each(|(name, counts)| total.routes.entry(name).or_default().merge(&counts));
                 traffic.tasks.into_iter().for_each(|(id, counts)| total.tasks.entry(id).or_default().merge(&counts));
             }
         });

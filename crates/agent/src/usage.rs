@@ -97,7 +97,9 @@ impl Reporter<'_> {
         }
         let readings = self.node.context.engine.container_usage(&targets).await;
         let readings = ids.into_iter().zip(readings);
-        readings.filter_map(|(id, reading)| Some((id.clone(), meters.entry(id).or_default().update(reading)?))).collect()
+        readings
+            .filter_map(|(id, reading)| Some((id.clone(), meters.entry(id).or_default().update(reading)?)))
+            .collect()
     }
 
     async fn sample_host(&self, meter: &mut RateMeter) -> Option<HostSample> {

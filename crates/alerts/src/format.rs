@@ -23,7 +23,8 @@ pub(crate) fn render(format: WebhookFormat, swarm: &str, group: &str, alerts: &[
     let mut changed: Vec<&Alert> = alerts.iter().filter(|alert| !alert.is_delivered).collect();
     changed.sort_by_key(|alert| (alert.resolved_at.is_some(), AlertKind::parse(&alert.key.kind), !alert.is_critical));
     let fired = changed.iter().filter(|alert| alert.resolved_at.is_none()).count();
-    let counts = [(fired, "firing"), (changed.len() - fired, "resolved"), (alerts.len() - changed.len(), "still firing")];
+    let counts =
+        [(fired, "firing"), (changed.len() - fired, "resolved"), (alerts.len() - changed.len(), "still firing")];
     let counts: Vec<_> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, state)| format!("{n} {state}")).collect();
     let title = format!("Alerts of {swarm}: {}", counts.join(", "));
     let body = match format {
@@ -72,7 +73,11 @@ fn lines(alerts: &[&Alert], escape: fn(&str) -> String, bytes_max: usize) -> Str
 /// Keeps text from ending the code block, and from forming a mention or a link. Slack's entities are not used for angle
 /// brackets, because Mattermost shows them literally in a code block.
 fn escape_chat(text: &str) -> String {
-    text.replace('`', "'").replace('<', "\u{2039}").replace('>', "\u{203a}").replace('&', "&amp;").replace('@', "@\u{200b}")
+    text.replace('`', "'")
+        .replace('<', "\u{2039}")
+        .replace('>', "\u{203a}")
+        .replace('&', "&amp;")
+        .replace('@', "@\u{200b}")
 }
 
 /// Renders version 4 of Alertmanager's webhook payload, which always lists the whole group.
@@ -151,7 +156,8 @@ mod tests {
     #[test]
     fn alertmanager_group_resolves_with_its_last_alert() {
         let ended = |subject| Alert { resolved_at: Some(Timestamp(2_000_000_000)), ..alert(subject, "down") };
-        let partly = body(WebhookFormat::Alertmanager, &[Alert { is_delivered: true, ..alert("a", "down") }, ended("b")]);
+        let partly =
+            body(WebhookFormat::Alertmanager, &[Alert { is_delivered: true, ..alert("a", "down") }, ended("b")]);
         let fully = body(WebhookFormat::Alertmanager, &[ended("a")]);
         assert_eq!([&partly["status"], &fully["status"]], ["firing", "resolved"]);
         assert_eq!([&partly["alerts"][0]["endsAt"], &fully["alerts"][0]["endsAt"]], [NO_TIME, "1970-01-01T00:00:02Z"]);

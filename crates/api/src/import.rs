@@ -109,6 +109,7 @@ impl Rehearsal {
             tunnel_keys: Default::default(),
             acme: Default::default(),
             state_backup: Default::default(),
+            alerts: Default::default(),
             removed_nodes: Default::default(),
             security: Default::default(),
         });

@@ -5,17 +5,20 @@
 //! and the last argument is the value of the first path parameter: an object's ID or name, as the client sent it.
 
 use crate::extensions::pushed_images;
+use crate::extensions::stats;
 use crate::extensions::volumes::{operations, records};
+use crate::extensions::{access_log, route_list};
+use crate::extensions::{alerts, stack_deploy};
 use crate::handlers::logs::LogTarget;
 use crate::handlers::networks::endpoints;
 use crate::transport::caller::AccessLevel::{self, Admin, Viewer};
 use crate::transport::request::{Path, ReadFn, WriteFn};
 use crate::{
-    engine_proxy::attachable, engine_proxy::containers, engine_proxy::exec, extensions::backup, extensions::diagnosis,
-    extensions::logins, extensions::network_check, extensions::rebalance, extensions::simulate, extensions::tokens,
-    extensions::watch, handlers::cluster, handlers::events, handlers::info, handlers::lock, handlers::logs,
-    handlers::networks, handlers::nodes, handlers::secrets, handlers::service_update, handlers::services,
-    handlers::system, handlers::tasks,
+    engine_proxy::attachable, engine_proxy::containers, engine_proxy::exec, extensions::backup, extensions::canary,
+    extensions::diagnosis, extensions::logins, extensions::network_check, extensions::rebalance, extensions::simulate,
+    extensions::tokens, extensions::watch, handlers::cluster, handlers::events, handlers::info, handlers::lock,
+    handlers::logs, handlers::networks, handlers::nodes, handlers::secrets, handlers::service_update,
+    handlers::services, handlers::system, handlers::tasks,
 };
 use http::Method;
 use model::DependencyKind::{Config, Secret};
@@ -140,20 +143,31 @@ pub static TABLE: &[ApiRoute] = &[
     write("POST", "/swarmlite/logins", Admin, |api, r, _| Box::pin(logins::create(api, r))),
     write("DELETE", "/swarmlite/logins/{id}", Admin, |api, _, id| Box::pin(logins::revoke(api, id))),
     streaming(read("GET", "/swarmlite/watch", Viewer, |api, r, _| Box::pin(watch::watch(api, r)))),
+    read("GET", "/swarmlite/stats", Viewer, |api, r, _| Box::pin(stats::stats(api, r))),
+    read("GET", "/swarmlite/stats/history", Viewer, |api, r, _| Box::pin(stats::history(api, r))),
+    read("GET", "/swarmlite/metrics", Viewer, |api, _, _| Box::pin(stats::metrics(api))),
     read("GET", "/swarmlite/gossip", Viewer, |api, _, _| Box::pin(async move { backup::gossip(api) })),
     write("POST", "/swarmlite/gossip/rotate", Admin, |api, _, _| Box::pin(backup::rotate(api))),
     write("POST", "/swarmlite/backup", Admin, |api, r, _| Box::pin(backup::create(api, r))),
     read("GET", "/swarmlite/services/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::service(api, r, id))),
     read("GET", "/swarmlite/services/{id}/way", Viewer, |api, r, id| Box::pin(diagnosis::network_path(api, r, id))),
+    read("GET", "/swarmlite/services/{id}/canary", Viewer, |api, r, id| Box::pin(canary::report(api, r, id))),
+    plannable("POST", "/swarmlite/services/{id}/promote", Admin, |api, r, id| Box::pin(canary::promote(api, r, id))),
     read("GET", "/swarmlite/tasks/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::task(api, r, id))),
     // Makes nodes send probes, but only to each other.
     write("POST", "/swarmlite/networks/check", Admin, |api, r, _| Box::pin(network_check::check(api, r))),
     // Requires an administrator although it changes nothing, because it is as expensive as a change.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
     write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
+    write("POST", "/swarmlite/stacks/{id}/deploy", Admin, |api, r, id| Box::pin(stack_deploy::deploy(api, r, id))),
+    read("GET", "/swarmlite/alerts", Viewer, |api, r, _| Box::pin(alerts::list(api, r))),
+    write("POST", "/swarmlite/alerts/test", Admin, |api, r, _| Box::pin(alerts::test(api, r))),
     write("POST", "/swarmlite/import", Admin, |api, r, _| Box::pin(crate::import::import(api, r))),
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
     write("POST", "/swarmlite/backup/upload", Admin, |api, _, _| Box::pin(operations::start_state_backup(api))),
+    read("GET", "/swarmlite/routes", Viewer, |api, r, _| Box::pin(route_list::list(api, r))),
+    write("POST", "/swarmlite/routes/check", Admin, |api, r, _| Box::pin(route_list::check(api, r))),
+    streaming(read("GET", "/swarmlite/routes/logs", Admin, |api, r, _| Box::pin(access_log::stream(api, r)))),
     read("GET", "/swarmlite/volumes", Viewer, |api, r, _| Box::pin(records::list(api, r))),
     read("GET", "/swarmlite/volumes/{id}", Viewer, |api, r, id| Box::pin(records::inspect(api, r, id))),
     // Makes a node contact the backup repository with the swarm's credentials.
@@ -185,7 +199,9 @@ pub static TABLE: &[ApiRoute] = &[
     // Runs `ps` with the caller's flags, which can reveal environment variables.
     engine("GET", "/containers/{name..}/top", Admin),
     engine("GET", "/containers/{name..}/changes", Viewer),
-    streaming(engine("GET", "/containers/{name..}/stats", Viewer)),
+    streaming(both("GET", "/containers/{name..}/stats", Viewer, |api, r, name| {
+        Box::pin(crate::engine_proxy::stats::stats(api, r, name))
+    })),
     streaming(engine("GET", "/containers/{name..}/logs", Admin)),
     engine("GET", "/containers/{name..}/export", Admin),
     engine("GET", "/containers/{name..}/archive", Admin),

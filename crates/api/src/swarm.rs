@@ -71,8 +71,16 @@ pub trait Swarm: Send + Sync + 'static {
     async fn backup(&self, _key: seal::Key) -> Result<Bytes, SwarmError> {
         Err(SwarmError::NotInSwarm)
     }
+    /// Sends a test alert from this node. The error never contains the webhook's URL.
+    async fn send_test_alert(&self, _webhook: &control::alerts::Webhook) -> Result<(), String> {
+        Err("this node cannot send alerts".to_owned())
+    }
     /// Returns this manager's copy of the pushed images, or `None` if the node is not a manager.
     fn images(&self) -> Option<Arc<images::Repository>> {
+        None
+    }
+    /// Returns the measured load of the swarm, or `None` if the node is not a manager.
+    fn load(&self) -> Option<control::load::SharedLoad> {
         None
     }
     /// Returns this node's gossip status, or `None` outside a swarm.
@@ -88,6 +96,10 @@ pub trait Swarm: Send + Sync + 'static {
     async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError>;
     /// Asks a node to probe its network paths to other nodes and report the results. This takes several seconds.
     async fn probe(&self, node: NodeId, _request: ProbeRequest) -> Result<ProbeReport, ExecError> {
+        Err(ExecError { status: 503, message: format!("node {node} is not available") })
+    }
+    /// Reads one page of the access log of a node's proxy.
+    async fn access_log(&self, node: NodeId, _query: proxy::AccessLogQuery) -> Result<proxy::AccessLogPage, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
     /// Performs an exec or inspect call on a task container on any node. That node's agent serves it, but only for its

@@ -31,6 +31,7 @@ mod plugins;
 mod route_health;
 mod secrets;
 mod services;
+mod stats;
 mod streams;
 mod strict_fields;
 mod support;

@@ -49,7 +49,8 @@ async fn stats_distinguish_missing_samples_from_zero() {
 #[tokio::test]
 async fn history_serves_each_subject_and_rejects_invalid_queries() {
     let world = measured().await;
-    for (query, step) in [("", 30), ("node=host1", 30), ("service=web&range=24h", 600), ("service=web&route=a%22b", 30)] {
+    for (query, step) in [("", 30), ("node=host1", 30), ("service=web&range=24h", 600), ("service=web&route=a%22b", 30)]
+    {
         let history = world.get(&format!("/swarmlite/stats/history?{query}")).await.ok(200).json();
         let found = json!([history["Step"], history["Points"][0]["Time"], history["Deployments"][0]["Service"]]);
         assert_eq!(found, json!([step, 1_700_000_000, "web"]), "{query}");

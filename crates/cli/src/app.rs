@@ -2,8 +2,8 @@
 
 use crate::client::{Client, Host};
 use crate::commands::{
-    backup, completion, config, dashboard, events, image, info, migrate, network, node, secret, service, simulate,
-    stack, swarm, system, version, volume, why,
+    alert, backup, completion, config, dashboard, events, image, info, migrate, network, node, route, secret, service,
+    simulate, stack, swarm, system, version, volume, why,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -86,6 +86,12 @@ enum Command {
     /// List, move, back up and restore the volumes of services
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
+    /// Inspect the routes of the built-in reverse proxy, and switch to it from Traefik
+    #[command(subcommand)]
+    Route(route::RouteCommand),
+    /// List the swarm's problems, and test the webhook that receives them
+    #[command(subcommand)]
+    Alert(alert::AlertCommand),
     /// Manage services
     #[command(subcommand)]
     Service(service::ServiceCommand),
@@ -224,7 +230,8 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         _ => None,
     };
     let client = Client::new(host, tls, env.net, tasks.clone()).with_fallbacks(endpoint.fallbacks, endpoint.swarm_id);
-    let ctx = Context { client, clock: env.clock, disk: env.disk, registry_timeouts: Default::default() };
+    let ctx =
+        Context { client, clock: env.clock, disk: env.disk, captured: None, registry_timeouts: Default::default() };
     let result = client_command(&ctx, command).await;
     tasks.stop();
     result.map(|()| ExitCode::SUCCESS)
@@ -256,6 +263,8 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Config(command) => config::run(ctx, command).await,
         Command::Network(command) => network::run(ctx, command).await,
         Command::Image(command) => image::run(ctx, command).await,
+        Command::Route(command) => route::run(ctx, command).await,
+        Command::Alert(command) => alert::run(ctx, command).await,
         Command::Volume(command) => volume::run(ctx, command).await,
         Command::Service(command) => service::run(ctx, command).await,
         Command::Stack(command) => stack::run(ctx, command).await,

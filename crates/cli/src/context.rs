@@ -24,6 +24,8 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     /// Access to the files given in flags.
     pub(crate) disk: Arc<dyn Disk>,
+    /// Receives the output instead of the terminal, when the daemon runs `stack deploy` for an API client.
+    pub(crate) captured: Option<parking_lot::Mutex<docker_api::StackDeployResponse>>,
     /// Consecutive timeouts of each registry during this command.
     pub(crate) registry_timeouts: parking_lot::Mutex<std::collections::BTreeMap<String, u32>>,
 }
@@ -35,7 +37,13 @@ impl Context {
     pub(crate) fn over_ssh(&self, destination: &crate::ssh::Destination, tasks: &seams::Tasks) -> Context {
         let host = crate::client::Host::Ssh(Box::new(destination.clone()));
         let client = Client::new(host, None, seams::real::env().net, tasks.clone());
-        Context { client, clock: self.clock.clone(), disk: self.disk.clone(), registry_timeouts: Default::default() }
+        Context {
+            client,
+            clock: self.clock.clone(),
+            disk: self.disk.clone(),
+            captured: None,
+            registry_timeouts: Default::default(),
+        }
     }
 
     /// Writes text to standard output, without adding a newline.
@@ -45,6 +53,10 @@ impl Context {
 
     /// Writes bytes to standard output.
     pub(crate) fn out_bytes(&self, bytes: &[u8]) -> Result<(), CliError> {
+        if let Some(captured) = &self.captured {
+            captured.lock().output.push_str(&String::from_utf8_lossy(bytes));
+            return Ok(());
+        }
         let mut out = std::io::stdout().lock();
         map_write_error(out.write_all(bytes).and_then(|()| out.flush()))
     }
@@ -61,6 +73,9 @@ impl Context {
 
     /// Writes a line to standard error.
     pub(crate) fn note(&self, text: impl std::fmt::Display) {
+        if let Some(captured) = &self.captured {
+            return captured.lock().notes.push(text.to_string());
+        }
         // If stderr is closed, there is nowhere to report that.
         let _ = writeln!(std::io::stderr().lock(), "{text}");
     }

@@ -10,9 +10,9 @@ use examples::EXAMPLES;
 /// The heading and the top-level commands of each topic, in display order.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["dev", "init", "join", "migrate"]),
-    ("Applications", &["stack", "service", "task", "image", "network", "volume", "secret", "config"]),
+    ("Applications", &["stack", "service", "task", "image", "network", "route", "volume", "secret", "config"]),
     ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),
-    ("Monitoring and planning", &["dashboard", "info", "events", "system", "simulate"]),
+    ("Monitoring and planning", &["dashboard", "alert", "info", "events", "system", "simulate"]),
     ("Daemon and tools", &["daemon", "version", "completion"]),
 ];
 

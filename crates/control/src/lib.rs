@@ -19,14 +19,18 @@
 
 #![forbid(unsafe_code)]
 
+pub mod alerts;
 mod allocator;
+pub mod autoscale;
 pub mod backup_health;
 pub mod backup_settings;
+pub mod canary;
 pub mod change;
 pub mod driver;
 pub mod dry_run;
 mod http_routes;
 mod keys;
+pub mod load;
 mod managers;
 mod orchestrator;
 mod planning;
@@ -43,6 +47,7 @@ mod plural;
 
 pub use change::quota::check_state_quota;
 pub use http_routes::authenticators;
+pub use http_routes::route_settings;
 pub use http_routes::routing;
 pub use images::needed_images;
 pub use injected_bugs::InjectedBugs;
@@ -55,9 +60,12 @@ pub use managers::quorum::RaftGroup;
 pub use orchestrator::data_versions;
 pub use orchestrator::depends_on::unmet_dependency;
 pub use orchestrator::dirty::is_up_to_date;
+pub use orchestrator::promotion;
 pub use planning::affected::{ReconcileKey, affected, expand};
 pub use planning::plan::{Batch, Budget, Plan};
 pub use planning::task_id::{TaskIdSeed, next_task_id};
+pub use tls::acme_credentials;
+pub use tls::acme_settings;
 pub use tls::certificate_health;
 pub use tls::certificate_use;
 pub use tls::certificates;

@@ -54,7 +54,10 @@ impl Fixture {
             for task in &tasks {
                 load.task_mut(&task.id).usage = cores.map(|cores| {
                     let nano_cpus = (cores * 1e9) as u64 / tasks.len() as u64;
-                    Sampled { at: now, value: ResourceSample { nano_cpus, memory_bytes: 90 << 20, ..Default::default() } }
+                    Sampled {
+                        at: now,
+                        value: ResourceSample { nano_cpus, memory_bytes: 90 << 20, ..Default::default() },
+                    }
                 });
             }
             if let Some(requests) = requests {

@@ -421,7 +421,8 @@ fn plan_and_why_describe_the_canary_phase() {
     let mut web = Fixture::new(1, |_| {});
     let update = [web.request(false, |spec| container(spec).image = "v2".into()).unwrap()];
     let plan = simulate(&web.world.snapshot(), &update, web.world.now, &DryRunOptions::default()).unwrap();
-    let actions: Vec<_> = plan.steps.iter().map(|step| step.action).filter(|a| *a != StepAction::UpdateStatus).collect();
+    let actions: Vec<_> =
+        plan.steps.iter().map(|step| step.action).filter(|a| *a != StepAction::UpdateStatus).collect();
     assert_eq!(actions, [StepAction::Create, StepAction::Start]);
     assert!(plan.notes.iter().any(|note| note.contains("after the promotion")), "{:?}", plan.notes);
 

@@ -20,6 +20,9 @@ pub mod filters;
 pub mod stdcopy;
 
 mod address;
+mod alert;
+mod autoscale;
+mod canary;
 mod container;
 mod exec;
 mod extensions;
@@ -31,9 +34,12 @@ mod login;
 mod network;
 mod node;
 mod pushed_image;
+mod route;
 mod secret;
 mod service;
 mod size;
+mod stack_deploy;
+mod stats;
 mod swarm;
 mod system;
 mod task;
@@ -45,6 +51,9 @@ mod volume;
 mod watch;
 
 pub use address::is_ip_address;
+pub use alert::{AlertList, AlertSummary, WebhookStatus};
+pub use autoscale::AUTOSCALE_LABEL;
+pub use canary::{CanaryReport, ReleaseStats};
 pub use container::{
     AppArmorOptions, BindOptions, ClusterOptions, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig,
     FileTarget, HealthConfig, ImageOptions, Mount, MountDriver, Privileges, SeLinuxContext, SeccompOptions,
@@ -74,12 +83,20 @@ pub use node::{
     EngineDescription, ManagerStatus, Node, NodeDescription, NodeSpec, NodeStatus, Platform, PluginDescription,
 };
 pub use pushed_image::{DigestList, ImageCommitRequest, PushedImage};
+pub use route::{
+    AccessLogMessage, AccessLogRecord, RouteCertificate, RouteCheck, RouteCheckRequest, RouteFinding, RouteSummary,
+};
 pub use secret::{Data, IdResponse, SecretOrConfig, SecretOrConfigSpec};
 pub use service::{
     GlobalService, JobStatus, ReplicatedJob, ReplicatedService, Service, ServiceCreateResponse, ServiceMode,
     ServiceSpec, ServiceStatus, ServiceUpdateResponse, UpdateConfig, UpdateStatus,
 };
 pub use size::{InvalidSize, ram_in_bytes};
+pub use stack_deploy::{StackDeployRequest, StackDeployResponse};
+pub use stats::{
+    NodeStats, ResourceTotals, RouteStats, ServiceStats, Stats, StatsDeployment, StatsHistory, StatsPoint, SwarmStats,
+    TaskStats, TrafficStats, UsageStats,
+};
 pub use swarm::{
     CaConfig, ClusterInfo, DispatcherConfig, EncryptionConfig, ExternalCa, InitRequest, JoinRequest, JoinTokens,
     OrchestrationConfig, RaftConfig, Swarm, SwarmSpec, SwarmUpdate, TaskDefaults, UnlockKey,

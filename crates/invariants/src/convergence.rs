@@ -138,7 +138,8 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
     let message = match (slot_count_mismatch(snapshot, service, &filled), update) {
         (Some(missing), _) => missing,
         (None, Some(UpdateState::Updating)) if service.active_canary().is_some() => {
-            let mut canaries = snapshot.tasks_of_service(&service.id).filter(|t| service.is_canary(t) && t.should_run());
+            let mut canaries =
+                snapshot.tasks_of_service(&service.id).filter(|t| service.is_canary(t) && t.should_run());
             let explained = canaries.all(|t| t.status.state == TaskState::Running || is_explained(snapshot, t));
             let message = "its canaries have not been promoted".into();
             return out.push(Divergence { service: service.id.clone(), slot: None, message, explained });

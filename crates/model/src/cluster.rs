@@ -42,6 +42,9 @@ pub struct Cluster {
     /// The results of the backups of the swarm's state to the backup repository.
     #[serde(default, skip_serializing_if = "crate::BackupStatus::is_empty")]
     pub state_backup: crate::BackupStatus,
+    /// The alerts that have fired, and their delivery to the webhook.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub alerts: crate::AlertState,
     /// Removed nodes, each with the time its last certificate expires. Their certificates are rejected until then.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
     /// Security state other than the root CA and the two join tokens.

@@ -15,9 +15,11 @@ pub mod persisted;
 pub mod testing;
 
 mod acme;
+mod alert;
 mod attachment;
 mod backup;
 mod bug_switch;
+mod canary;
 mod cluster;
 mod constraint;
 mod container;
@@ -43,6 +45,8 @@ mod probe;
 mod raft_settings;
 mod reference;
 mod runtime;
+mod sample;
+mod scaling;
 mod secret;
 mod service;
 mod task;
@@ -54,10 +58,12 @@ mod volume;
 mod volume_operation;
 mod volume_request;
 
-pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, OpenOrder};
+pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, ChallengeRecord, OpenOrder};
+pub use alert::{Alert, AlertKey, AlertState, DeliveryFailure};
 pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
 pub use backup::{BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus};
 pub use bug_switch::BugSwitch;
+pub use canary::CanaryDeployment;
 pub use cluster::{
     AttestationKey, CertificateHistory, Cluster, ClusterSecurity, ClusterSpec, CustomJoinToken, ExternalCa, JoinTokens,
     Login, RootCa, RootRotation, SharedKey, TunnelKeys, UnlockKey,
@@ -102,6 +108,10 @@ pub use reference::{
     InvalidTarget, SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
 };
 pub use runtime::{PluginPrivilege, PluginSpec, Runtime};
+pub use sample::{
+    HostSample, LatencyHistogram, RequestCounts, ResourceSample, ServiceTraffic, TrafficSample, UsageReport,
+};
+pub use scaling::{AUTOSCALE_LABEL, ScalingStep};
 pub use secret::{
     Config, Data, Dependency, DependencyId, DependencyKind, DependencyName, DependencySpec, InvalidData,
     InvalidDependencyName, InvalidSignal, InvalidUpdateBy, Payload, PayloadId, Secret, Signal, Templating, UpdateBy,

@@ -62,6 +62,15 @@ pub struct ServiceProgress {
     /// The latest change, if it is waiting for the service's dependencies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<PendingChange>,
+    /// The cause of the latest rollback, unless a user requested it. The update status loses it on completion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_reason: Option<String>,
+    /// The canary deployment, until it is promoted or its canaries are stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Box<crate::CanaryDeployment>>,
+    /// The autoscaler's most recent steps, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scaling: Vec<crate::ScalingStep>,
 }
 
 /// A run of a job. Every update of the service starts another.

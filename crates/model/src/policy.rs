@@ -45,6 +45,9 @@ pub struct RoutePolicy {
     pub trusted_proxies: Vec<IpNet>,
     /// Hosts that only services with a certain label may route.
     pub reserved: Vec<ReservedHost>,
+    /// The settings that replace Traefik's own configuration.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub traefik: routes::RouteSettings,
 }
 
 /// A host that only services with a certain label may route.

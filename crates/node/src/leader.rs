@@ -42,6 +42,8 @@ pub(crate) struct LeaderParts {
     pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
     /// The runtime of the control loops. A pass over 100,000 tasks takes as long as Raft's heartbeat interval.
     pub(crate) control: DedicatedRuntime,
+    /// The measured load of the swarm.
+    pub(crate) load: control::load::SharedLoad,
     /// Performs the I/O of volume operations.
     pub(crate) volumes: Arc<dyn VolumeExecutor>,
     /// Injected bugs, for the simulation only.
@@ -77,6 +79,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
     let store = Arc::new(LeaderStore::new(leader.client.clone(), term));
     let settings = control::driver::DriverSettings { bugs: leader.injected_bug, ..Default::default() };
     let context = task_runner::LeaderContext {
+        load: leader.load.clone(),
         store: &*store,
         env: &leader.env,
         gossip: leader.gossip.clone(),
@@ -90,11 +93,22 @@ async fn lead(leader: &LeaderParts, term: u64) {
     tokio::join!(
         leader.control.run(loops),
         leader.control.run(operations),
+        leader.control.run(send_alerts(store.clone(), leader.raft.clone(), leader.env.clone())),
+        leader.control.run(control::autoscale::driver::run(
+            store.clone(),
+            leader.env.clock.clone(),
+            leader.load.clone()
+        )),
         leader.reports.lead(store.clone(), leader.suspects.clone()),
         reconcile_group(leader, &store, term),
         task_runner::run_all(LEADER_TASKS, context),
         acme::run(&*store, &leader.env),
     );
+}
+
+async fn send_alerts(store: Arc<LeaderStore>, raft: Raft<TokioRuntime>, env: Env) {
+    let group = || managers(&raft.view(), raft.config().unreachable_after);
+    alerts::run(&*store, &*env.clock, group, &alerts::HttpSender(env.clone())).await;
 }
 
 async fn catch_up(leader: &LeaderParts) -> Result<(), String> {

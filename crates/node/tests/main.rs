@@ -12,4 +12,5 @@ mod health;
 mod recovery;
 mod settings;
 mod support;
+mod usage;
 mod volumes;

@@ -31,9 +31,11 @@ async fn every_manager_receives_usage_and_only_the_traffic_of_route_nodes() {
         until("samples of all tasks, and a waiting request", async || {
             report_waiting(2, 100);
             report_waiting(1, 1);
-            let (demand, gauges) = shared.read(|load| (load.demand(&web, now()), load.service_gauges(&snapshot, &web, now())));
+            let (demand, gauges) =
+                shared.read(|load| (load.demand(&web, now()), load.service_gauges(&snapshot, &web, now())));
             assert!(demand.waiting <= 1, "the worker's traffic was accepted");
-            (demand.waiting == 1 && wakes.has_changed().unwrap() && gauges.usage?.memory_bytes == 48 << 20).then_some(())
+            (demand.waiting == 1 && wakes.has_changed().unwrap() && gauges.usage?.memory_bytes == 48 << 20)
+                .then_some(())
         })
         .await;
     }

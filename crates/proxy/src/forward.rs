@@ -6,7 +6,9 @@ use crate::backend::{Backend, BackendBody, SendError};
 use crate::basic_auth::BasicAuthenticator;
 use crate::client_body::ClientBody;
 use crate::connector::BackendConnector;
-use crate::headers::{Client, MatchedHeaders, cookie as cookie_of, set_forwarding_headers, set_upgrade, strip_hop_by_hop};
+use crate::headers::{
+    Client, MatchedHeaders, cookie as cookie_of, set_forwarding_headers, set_upgrade, strip_hop_by_hop,
+};
 use crate::metrics::Metrics;
 use crate::middleware::{PassedSteps, add_cors_headers};
 use crate::pool::{BackendPool, BackendWait};
@@ -145,7 +147,8 @@ impl Forwarder {
         let server_name = server_name.filter(|_| !client.is_behind_proxy);
         if server_name.is_some_and(|named| !self.shares_certificate(named, target.host())) {
             // 421 makes the client open a new connection for that host (RFC 9110, 15.5.20).
-            return text_response(StatusCode::MISDIRECTED_REQUEST, "the host does not match the TLS server name").map(Into::into);
+            return text_response(StatusCode::MISDIRECTED_REQUEST, "the host does not match the TLS server name")
+                .map(Into::into);
         }
         if let Some(response) = self.acme_http_response(&target).await {
             return text_response(StatusCode::OK, &response).map(Into::into);
@@ -329,8 +332,9 @@ impl Forwarder {
         loop {
             let current = Arc::clone(&snapshot.borrow_and_update());
             let pool = backends_in(&current, &request).ok_or(ForwardError::RouteChanged)?;
-            let preferred = pinned_task(&request, pool.members.iter().map(|task| task.backend.id))
-                .or_else(|| sticky_id.and_then(|id| pool.members.iter().position(|task| task.backend.sticky_id() == id)));
+            let preferred = pinned_task(&request, pool.members.iter().map(|task| task.backend.id)).or_else(|| {
+                sticky_id.and_then(|id| pool.members.iter().position(|task| task.backend.sticky_id() == id))
+            });
             for task in pool.candidates(preferred) {
                 if replaces_host {
                     replace_host(&mut request, task.backend.address);

@@ -95,7 +95,8 @@ fn page_request(pages: &ErrorPages, original: &RequestHead, status: StatusCode) 
     for name in [CONTENT_LENGTH, RANGE, IF_MATCH, IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE] {
         headers.remove(name);
     }
-    let (mut request, mut uri) = (Request::new(Upload::default()), pages.path_and_query(status.as_u16(), &original.url));
+    let (mut request, mut uri) =
+        (Request::new(Upload::default()), pages.path_and_query(status.as_u16(), &original.url));
     if pages.backend.protocol == Protocol::H2c {
         uri = format!("http://{}{uri}", headers.remove(HOST)?.to_str().ok()?);
         *request.version_mut() = Version::HTTP_2;

@@ -30,8 +30,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use model::TrafficSample;
 use routes::{TcpRoute, TlsOptions};
-use rustls::{ProtocolVersion, ServerConfig};
 use rustls::server::ClientHello;
+use rustls::{ProtocolVersion, ServerConfig};
 use seams::{BoxStream, Clock, Listener, Net, Rand, Stream, Tasks, ThreadPerCore};
 use sources::{ConnectionLimiter, ConnectionSlot};
 use std::collections::BTreeSet;
@@ -241,7 +241,8 @@ impl Proxy {
             };
             self.threads.spawn_graceful(&self.connections.clients, "client", async move {
                 // Box the large future, so that it is not copied on every move.
-                let served = async { Box::pin(connections.serve(open()?, client, remote.port(), Arc::new(slot))).await };
+                let served =
+                    async { Box::pin(connections.serve(open()?, client, remote.port(), Arc::new(slot))).await };
                 if let Err(error) = served.await {
                     tracing::debug!(%remote, %error, "client connection failed");
                 }
@@ -454,7 +455,8 @@ impl RequestTracker {
 
 impl RequestHandler {
     async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response<ClientBody>, Infallible> {
-        let RequestHandler { forwarder, client, server_name, tls_options, slot, requests, counts, pinned, stream } = &*self;
+        let RequestHandler { forwarder, client, server_name, tls_options, slot, requests, counts, pinned, stream } =
+            &*self;
         let in_flight = InFlightRequest::begin(requests);
         let wants_head = request.method() == Method::HEAD;
         let (is_logged, client) = {

@@ -44,7 +44,8 @@ impl Forwarder {
         record.count_response(connected.is_none());
         record.set_status(if connected.is_some() { 0 } else { StatusCode::SERVICE_UNAVAILABLE.as_u16() });
         let (mut task, _busy) = connected.ok_or_else(|| io::Error::other("no task accepts connections"))?;
-        let header = route.proxy_protocol.map(|version| proxy_protocol::header(version, client.address, self.https_port));
+        let header =
+            route.proxy_protocol.map(|version| proxy_protocol::header(version, client.address, self.https_port));
         let (header, replay) = (header.transpose()?.unwrap_or_default(), std::mem::take(&mut client.replay));
         timeout(PREAMBLE_TIMEOUT, send_preamble(&mut task, header, client.is_postgres, replay)).await??;
         tokio::io::copy_bidirectional(&mut client.stream, &mut task).await.map(drop)

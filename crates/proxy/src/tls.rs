@@ -114,7 +114,8 @@ impl TlsConfigs {
 
 /// Returns true if the list is empty or names the suite. Go also knows the ChaCha20 suites without their hash.
 fn is_listed(suite: CipherSuite, names: &[String]) -> bool {
-    let is_named = |name: &String| matches!(suite.as_str().and_then(|all| all.strip_prefix(name.as_str())), Some("" | "_SHA256"));
+    let is_named =
+        |name: &String| matches!(suite.as_str().and_then(|all| all.strip_prefix(name.as_str())), Some("" | "_SHA256"));
     names.is_empty() || names.iter().any(is_named)
 }
 

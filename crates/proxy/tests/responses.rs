@@ -98,7 +98,8 @@ async fn error_page_replaces_the_body_if_available() {
     let get = async |status: &str| {
         world.get(&format!("DELETE / HTTP/1.1\nHost: a.org\nRange: bytes=0-1\nStatus: {status}\n\n")).await
     };
-    for (sent, status, body) in [("404", "404", "own"), ("500", "500", "GET /500.html"), ("x", "502", "GET /502.html")] {
+    for (sent, status, body) in [("404", "404", "own"), ("500", "500", "GET /500.html"), ("x", "502", "GET /502.html")]
+    {
         let response = get(sent).await;
         assert_eq!(response.status(), status);
         assert!(response.body.starts_with(body) && !response.body.contains("range"), "{}", response.body);

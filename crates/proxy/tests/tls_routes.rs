@@ -32,7 +32,11 @@ fn client(version: &'static SupportedProtocolVersion, pem: Option<&str>) -> Arc<
     })
 }
 
-async fn connect(world: &TestProxy, client: &Arc<ClientConfig>, name: &'static str) -> io::Result<TlsStream<TcpStream>> {
+async fn connect(
+    world: &TestProxy,
+    client: &Arc<ClientConfig>,
+    name: &'static str,
+) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(world.https_address).await?;
     TlsConnector::from(Arc::clone(client)).connect(name.try_into().unwrap(), stream).await
 }

@@ -48,7 +48,8 @@ fn flatten(key: &str, node: &Node, flat: &mut Labels, budget: &mut usize) -> Res
             return entries.iter().try_for_each(|(name, node)| flatten(&format!("{key}.{name}"), node, flat, budget));
         }
         Node::List(items) => {
-            let scalars = items.iter().map(|item| if let Node::Scalar(text) = item { Some(text.as_str()) } else { None });
+            let scalars =
+                items.iter().map(|item| if let Node::Scalar(text) = item { Some(text.as_str()) } else { None });
             let Some(scalars) = scalars.collect::<Option<Vec<_>>>() else {
                 let mut items = items.iter().enumerate();
                 return items.try_for_each(|(at, node)| flatten(&format!("{key}[{at}]"), node, flat, budget));

@@ -7,7 +7,10 @@ use crate::values::split_list;
 /// Parses a dynamic configuration in YAML or TOML, and returns its middlewares and TLS options in the form of labels.
 pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
     if let Some(at) = text.lines().position(|line| line.contains("{{") && !line.trim_start().starts_with('#')) {
-        return Err(format!("line {} contains a Go template, which is not supported: replace it with its value", at + 1));
+        return Err(format!(
+            "line {} contains a Go template, which is not supported: replace it with its value",
+            at + 1
+        ));
     }
     let (flat, mut labels) = (flatten_config(text)?, Labels::new());
     for (key, value) in &flat {

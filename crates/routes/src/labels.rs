@@ -4,10 +4,15 @@ use crate::key::local_name;
 use crate::middleware::{MiddlewareScope, Middlewares, SharedMiddlewares};
 use crate::native::{NativeRoute, ROUTE_LABEL};
 use crate::parsed::{Labels, ParsedLabels};
-use crate::settings::{ENABLE, MIDDLEWARES_LABEL, RouteSettings, SharedSettings, enable_label, under_prefix, with_prefix};
+use crate::settings::{
+    ENABLE, MIDDLEWARES_LABEL, RouteSettings, SharedSettings, enable_label, under_prefix, with_prefix,
+};
 use crate::traefik_tcp::{self, TcpMiddlewares};
 use crate::values::{LabelProblem, split_list};
-use crate::{EntryPoints, ErrorBackend, Limits, MiddlewareChain, MiddlewareStep, Protocol, Redirect, Route, RouteTls, traefik, traefik1};
+use crate::{
+    EntryPoints, ErrorBackend, Limits, MiddlewareChain, MiddlewareStep, Protocol, Redirect, Route, RouteTls, traefik,
+    traefik1,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The internal label that holds the container port for routes that specify none.
@@ -98,7 +103,9 @@ pub fn backend_labels(labels: &Labels) -> Labels {
 pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
     let is_needed = |label: &str| {
         let label = label.to_ascii_lowercase();
-        let is_for_others = label == ENABLE || label.starts_with("traefik.http.middlewares.") || label.starts_with("traefik.tcp.middlewares.");
+        let is_for_others = label == ENABLE
+            || label.starts_with("traefik.http.middlewares.")
+            || label.starts_with("traefik.tcp.middlewares.");
         is_for_others || all && label.starts_with("traefik.")
     };
     labels.iter().filter(|(label, _)| is_needed(label)).map(|(label, value)| (label.clone(), value.clone())).collect()

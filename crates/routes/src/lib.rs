@@ -51,7 +51,9 @@ pub use dynamic_config::parse_dynamic_config;
 pub use error_pages::{ErrorBackend, ErrorPages};
 pub use forward_auth::{AUTHENTICATOR_PREFIX, AuthService, ForwardAuth, Resolution};
 pub use host::{Host, HostError};
-pub use labels::{PORT_LABEL, authenticator_hosts, backend_labels, error_page_services, inactive_labels, read, traefik_labels};
+pub use labels::{
+    PORT_LABEL, authenticator_hosts, backend_labels, error_page_services, inactive_labels, read, traefik_labels,
+};
 pub use limits::{BODY_LABEL, Limits, Rate, TIMEOUT_LABEL, is_allowed};
 pub use native::{NativeRoute, NativeRouteError, ROUTE_LABEL};
 pub use parsed::{LabelError, Labels, ParsedLabels};
@@ -192,7 +194,8 @@ impl Route {
     pub fn is_stricter_than(&self, other: &Route) -> bool {
         let is_missing = |check: &MiddlewareStep| !other.middlewares.steps.contains(check);
         let admits_some = !other.is_blocked() && !other.is_noop;
-        let checks_more = self.middlewares.access_checks().any(is_missing) || !self.tls.options.is_met_by(&other.tls.options);
+        let checks_more =
+            self.middlewares.access_checks().any(is_missing) || !self.tls.options.is_met_by(&other.tls.options);
         admits_some && (self.is_blocked() || self.is_noop || checks_more)
     }
 
@@ -226,7 +229,9 @@ impl Route {
         match self.rule.unsupported_matcher() {
             Some(condition) => Err(format!("`{condition}` is not supported")),
             None if allows_any_host || self.rule.names_hosts() || self.is_https_redirect() => Ok(()),
-            None => Err(format!("the rule would match requests for all hosts: add {example}, or run `swarm update --route-any-host on`")),
+            None => Err(format!(
+                "the rule would match requests for all hosts: add {example}, or run `swarm update --route-any-host on`"
+            )),
         }
     }
 }

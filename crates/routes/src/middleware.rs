@@ -5,7 +5,8 @@ use crate::limits::parse_networks;
 use crate::parsed::Labels;
 use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list};
 use crate::{
-    Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange, Rate, Redirect, Rewrite, normal_path,
+    Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange,
+    Rate, Redirect, Rewrite, normal_path,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -201,7 +202,8 @@ impl<'a> MiddlewareScope<'a> {
             let Some(depth) = depth.checked_sub(1) else {
                 return fail(format!("chain `{name}` is recursive or nested too deeply"));
             };
-            let label = format!("traefik.http.middlewares.{}.chain.middlewares", local_name(name).as_deref().unwrap_or(name));
+            let label =
+                format!("traefik.http.middlewares.{}.chain.middlewares", local_name(name).as_deref().unwrap_or(name));
             return middleware.chain.iter().try_for_each(|name| self.apply_within(name, &label, to, depth, remaining));
         }
         if middleware.kind == "basicauth" && middleware.step.is_none() {
@@ -347,7 +349,9 @@ impl Middleware {
             // The swarm's trusted proxies determine the client's address.
             ("ratelimit", "sourcecriterion.ipstrategy.depth" | "sourcecriterion.ipstrategy.excludedips") => {}
             ("ipallowlist" | "ipwhitelist", "ipstrategy.depth" | "ipstrategy.excludedips") => {
-                return Err("remove this label, and name the proxies with `swarm update --route-trusted-proxies`".to_owned());
+                return Err(
+                    "remove this label, and name the proxies with `swarm update --route-trusted-proxies`".to_owned()
+                );
             }
             // `ipwhitelist` is the name in Traefik 2.
             ("ipallowlist" | "ipwhitelist", "sourcerange") => {

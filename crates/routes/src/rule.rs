@@ -14,14 +14,8 @@ const MAX_RULE_BYTES: usize = 16 << 10;
 const MAX_DEPTH: usize = 32;
 
 /// The matchers of Traefik 1 that are not supported.
-const UNSUPPORTED_MATCHERS: [&str; 6] = [
-    "AddPrefix",
-    "ReplacePath",
-    "ReplacePathRegex",
-    "PathPrefixRegex",
-    "PathPrefixStripRegex",
-    "PathStripRegex",
-];
+const UNSUPPORTED_MATCHERS: [&str; 6] =
+    ["AddPrefix", "ReplacePath", "ReplacePathRegex", "PathPrefixRegex", "PathPrefixStripRegex", "PathStripRegex"];
 /// Common patterns for "any host", mostly used to redirect to HTTPS. Traefik 1 and 2 write them as `{name:…}`.
 const ANY_HOST: [&str; 8] = [".+", ".*", "(.+)", "(.*)", "[a-z-.]+", "[a-z0-9-.]+", "[a-zA-Z0-9.-]+", "[a-z0-9.-]+"];
 /// Common character classes in a pattern for one DNS label.
@@ -125,7 +119,12 @@ impl Rule {
             Rule::Unsupported(condition) => Some(condition),
             Rule::Not(rule) => rule.unsupported_matcher(),
             Rule::All(rules) | Rule::Any(rules) => rules.iter().find_map(Rule::unsupported_matcher),
-            Rule::Host(_) | Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::ClientIp(_) | Rule::Pattern(_) => None,
+            Rule::Host(_)
+            | Rule::Path(_)
+            | Rule::PathPrefix(_)
+            | Rule::Method(_)
+            | Rule::ClientIp(_)
+            | Rule::Pattern(_) => None,
         }
     }
 
@@ -136,9 +135,12 @@ impl Rule {
             Rule::All(rules) | Rule::Any(rules) => rules.iter().flat_map(Rule::hosts).collect(),
             // Negated hosts are not served.
             Rule::Not(_) => Vec::new(),
-            Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::ClientIp(_) | Rule::Pattern(_) | Rule::Unsupported(_) => {
-                Vec::new()
-            }
+            Rule::Path(_)
+            | Rule::PathPrefix(_)
+            | Rule::Method(_)
+            | Rule::ClientIp(_)
+            | Rule::Pattern(_)
+            | Rule::Unsupported(_) => Vec::new(),
         }
     }
 
@@ -153,7 +155,8 @@ impl Rule {
             | Rule::Path(_)
             | Rule::PathPrefix(_)
             | Rule::Method(_)
-            | Rule::ClientIp(_) | Rule::Pattern(_)
+            | Rule::ClientIp(_)
+            | Rule::Pattern(_)
             | Rule::Unsupported(_) => false,
         }
     }

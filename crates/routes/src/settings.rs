@@ -128,6 +128,10 @@ impl SharedSettings {
 
     /// Returns a service's own labels.
     pub(crate) fn labels_of<'a>(&self, labels: &'a Labels) -> Cow<'a, Labels> {
-        if self.middlewares.is_some() { Cow::Owned(under_prefix(labels, GUARDED_PREFIX)) } else { Cow::Borrowed(labels) }
+        if self.middlewares.is_some() {
+            Cow::Owned(under_prefix(labels, GUARDED_PREFIX))
+        } else {
+            Cow::Borrowed(labels)
+        }
     }
 }

@@ -70,7 +70,8 @@ fn yaml_and_toml_define_file_middlewares() {
 
 #[test]
 fn invalid_file_is_rejected_with_its_cause() {
-    let aliases: String = (1..12).map(|at| format!("a{at}: &a{at} [{}]\n", format!("*a{} ,", at - 1).repeat(9))).collect();
+    let aliases: String =
+        (1..12).map(|at| format!("a{at}: &a{at} [{}]\n", format!("*a{} ,", at - 1).repeat(9))).collect();
     for (text, expected) in [
         ("http:\n  a: {{ env \"A\" }}", "line 2 contains a Go template"),
         ("http: [", "invalid YAML"),
@@ -125,7 +126,9 @@ fn service_cannot_replace_a_default_middleware() {
 #[test]
 fn client_certificates_cannot_be_bypassed() {
     let file = |ca: &str| {
-        let text = format!("[tls.options.staff.clientAuth]\nclientAuthType = 'RequireAndVerifyClientCert'\ncaFiles = ['{ca}']");
+        let text = format!(
+            "[tls.options.staff.clientAuth]\nclientAuthType = 'RequireAndVerifyClientCert'\ncaFiles = ['{ca}']"
+        );
         settings(&text, &[])
     };
     let service = format!(
@@ -170,7 +173,9 @@ fn error_pages_come_from_a_service_without_router() {
     for service in [backend_labels(&service), service] {
         let parsed = read([&site, &service]);
         assert_eq!(parsed[1], ParsedLabels::default());
-        let [MiddlewareStep::ErrorPages(pages)] = &parsed[0].routes[0].middlewares.steps[..] else { panic!("{parsed:?}") };
+        let [MiddlewareStep::ErrorPages(pages)] = &parsed[0].routes[0].middlewares.steps[..] else {
+            panic!("{parsed:?}")
+        };
         assert_eq!((pages.backend.service, pages.backend.port), (1, Some(8080)));
         assert_eq!([403, 404, 599].map(|status| pages.handles(status)), [false, true, true]);
         assert_eq!(pages.path_and_query(503, "/a?{status}"), "/500/503?from=%2Fa%3F%7Bstatus%7D");

@@ -88,7 +88,8 @@ impl RouteTable {
         for (host, own) in &named {
             // The handshake precedes the request, so all routes of a host share the strictest options.
             let secure = own.iter().filter_map(|at| Some((*at, &self.routes.get(*at)?.1)));
-            let strictest = secure.filter(|(_, route)| route.entry_points.https).max_by_key(|&(_, route)| &route.tls.options);
+            let strictest =
+                secure.filter(|(_, route)| route.entry_points.https).max_by_key(|&(_, route)| &route.tls.options);
             self.tls_hosts.extend(strictest.map(|(at, _)| (host.clone(), at)));
             let by_wildcard = wildcard(host).and_then(|wildcard| named.get(&wildcard)).into_iter().flatten();
             let mut all: Vec<usize> = own.iter().chain(by_wildcard).chain(&self.any_host).copied().collect();
@@ -315,8 +316,7 @@ mod tests {
         .into();
         let own: Labels = [("swarmlite.route".to_owned(), "a.org".to_owned())].into();
         let (table, _) = RouteTable::new(read([&all, &own]));
-        let found =
-            |host| table.find(false, &RouteRequest::new(host, "/", "GET")).map(|(_, route)| &*route.name);
+        let found = |host| table.find(false, &RouteRequest::new(host, "/", "GET")).map(|(_, route)| &*route.name);
         assert_eq!((found("a.org"), found("b.org"), found("c.org")), (Some("a.org"), Some("all"), Some("all")));
     }
 

@@ -67,7 +67,9 @@ impl TlsOptions {
             let problem = |text: &str| (format!("traefik.tls.options.{name}@file.{option}"), text.to_owned());
             match (option, value) {
                 ("minversion", "VersionTLS13") => options.requires_tls13 = true,
-                ("snistrict", _) if parse_bool(value).is_some() => options.is_sni_strict = parse_bool(value) == Some(true),
+                ("snistrict", _) if parse_bool(value).is_some() => {
+                    options.is_sni_strict = parse_bool(value) == Some(true)
+                }
                 ("maxversion", "VersionTLS12") => options.disables_tls13 = true,
                 ("ciphersuites", _) => options.cipher_suites = split_list(value).map(str::to_owned).collect(),
                 ("alpnprotocols", _) => options.disables_http2 = !split_list(value).any(|name| name == "h2"),
@@ -108,7 +110,9 @@ impl NamedTlsOptions {
             let (name, option) = key.split_once('.').unwrap_or((key, ""));
             all.entry(name).or_default().insert(option, value);
         }
-        NamedTlsOptions(all.into_iter().map(|(name, values)| (name.to_owned(), TlsOptions::parse(name, &values))).collect())
+        NamedTlsOptions(
+            all.into_iter().map(|(name, values)| (name.to_owned(), TlsOptions::parse(name, &values))).collect(),
+        )
     }
 
     /// Returns the options for routes that name none.
@@ -142,7 +146,9 @@ impl<'a> TlsLabels<'a> {
             Some((label, name)) => {
                 let found = name.strip_suffix("@file").and_then(|name| known.0.get(&name.to_ascii_lowercase()));
                 let advice = "use NAME@file, and define NAME in the config of `swarm update --route-traefik-config`";
-                found.ok_or_else(|| (label.to_owned(), format!("TLS options `{name}` are not defined: {advice}")))?.clone()?
+                found
+                    .ok_or_else(|| (label.to_owned(), format!("TLS options `{name}` are not defined: {advice}")))?
+                    .clone()?
             }
         };
         let domains = self.domains.values().filter_map(|names| names.split_first());

@@ -43,8 +43,14 @@ struct TraefikService {
 }
 
 /// The destination if no label defines one: the swarm service's default port.
-static DEFAULT_SERVICE: TraefikService =
-    TraefikService { port: None, protocol: Protocol::Http, replaces_host: false, sticky: None, cookie: None, errors: Vec::new() };
+static DEFAULT_SERVICE: TraefikService = TraefikService {
+    port: None,
+    protocol: Protocol::Http,
+    replaces_host: false,
+    sticky: None,
+    cookie: None,
+    errors: Vec::new(),
+};
 
 /// All `traefik.http` routers and services in one swarm service's labels.
 #[derive(Default)]
@@ -73,7 +79,12 @@ pub(crate) fn backends(labels: &Labels, service: usize) -> Vec<(String, ErrorBac
 }
 
 /// Parses a service's labels and adds its routes.
-pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, settings: &SharedSettings, parsed: &mut ParsedLabels) {
+pub(crate) fn read(
+    labels: &Labels,
+    middlewares: &MiddlewareScope<'_>,
+    settings: &SharedSettings,
+    parsed: &mut ParsedLabels,
+) {
     let mut service = HttpLabels::default();
     for (label, value) in labels {
         match LabelKey::parse(label) {
@@ -193,7 +204,8 @@ impl HttpLabels<'_> {
             middlewares: chain,
         };
         if errors.iter().all(|(label, _)| label != rule_label)
-            && let Err(text) = route.check_rule("Host(`app.example.org`) to each side of `||`", settings.allows_any_host)
+            && let Err(text) =
+                route.check_rule("Host(`app.example.org`) to each side of `||`", settings.allows_any_host)
         {
             errors.push((rule_label.to_owned(), text));
         }
@@ -211,7 +223,8 @@ impl HttpLabels<'_> {
             route.middlewares.to_https = (route.entry_points == EntryPoints::ALL).then_some(Redirect::Temporary);
         }
         if route.entry_points.https {
-            route.tls = router.tls_labels.resolve(&settings.tls).map_err(|error| errors.push(error)).unwrap_or_default();
+            route.tls =
+                router.tls_labels.resolve(&settings.tls).map_err(|error| errors.push(error)).unwrap_or_default();
             route.is_open = errors.is_empty();
         }
         (Some(route), errors)

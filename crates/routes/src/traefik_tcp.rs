@@ -50,7 +50,12 @@ impl TcpMiddlewares {
 }
 
 /// Parses a service's labels and adds its TCP routes.
-pub(crate) fn read(labels: &Labels, middlewares: &TcpMiddlewares, settings: &SharedSettings, parsed: &mut ParsedLabels) {
+pub(crate) fn read(
+    labels: &Labels,
+    middlewares: &TcpMiddlewares,
+    settings: &SharedSettings,
+    parsed: &mut ParsedLabels,
+) {
     for name in section(labels, "traefik.udp.routers.").keys() {
         let text = "UDP routers are not supported: publish the port with `--publish PORT:PORT/udp` instead";
         parsed.add_error(&format!("traefik.udp.routers.{name}.entrypoints"), text, name);
@@ -111,7 +116,8 @@ fn route(
     let text = value("rule").ok_or_else(|| problem("rule", missing))?;
     let rule = match Rule::parse_tcp(text) {
         Ok(rule) => {
-            errors.extend(rule.unsupported_matcher().map(|name| problem("rule", &format!("`{name}` is not supported"))));
+            errors
+                .extend(rule.unsupported_matcher().map(|name| problem("rule", &format!("`{name}` is not supported"))));
             rule
         }
         Err(error) => {

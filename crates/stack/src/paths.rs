@@ -140,9 +140,13 @@ pub struct ProjectDirectory {
 // === impl ProjectDirectory ===
 
 impl ProjectDirectory {
+    /// No directory, for text that does not come from a file. Relative paths stay relative.
+    pub const NONE: ProjectDirectory = ProjectDirectory { path: String::new(), home: String::new() };
+
     /// Resolves a path from a Compose file to an absolute path.
     pub(crate) fn absolute(&self, path: &str) -> String {
         let joined = match path.strip_prefix('~') {
+            _ if self.path.is_empty() => return path.to_owned(),
             Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{}{rest}", self.home),
             _ if path.starts_with('/') => return path.to_owned(),
             _ => format!("{}/{path}", self.path),

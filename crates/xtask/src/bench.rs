@@ -148,8 +148,15 @@ fn run_migration(binary: &Path) -> Result<String, String> {
 
 impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
-        let mut options =
-            Self { schedule: true, fleet: true, migration: true, unsealed: true, engines: true, volumes: true, ..Self::default() };
+        let mut options = Self {
+            schedule: true,
+            fleet: true,
+            migration: true,
+            unsealed: true,
+            engines: true,
+            volumes: true,
+            ..Self::default()
+        };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let (name, attached) =

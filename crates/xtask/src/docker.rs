@@ -124,6 +124,7 @@ fn install_test_tools() {
         ("openssl", "openssl"),
         ("pip", "python3-pip"),
         ("restic", "restic"),
+        ("knotd", "knot"),
         ("sshd", "openssh-server"),
     ] {
         // Not fatal: only the tests that need this tool fail, and they report it.

@@ -18,6 +18,7 @@ const LAYERS: &[&str] = &[
     "rpc",
     "identity",
     "acme",
+    "alerts",
     "seal",
     "raft",
     "gossip",

@@ -71,7 +71,10 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("chaos-slow", "faults under traffic and during key rotations", Foreground, 15, |c| {
         end_to_end(c, "chaos", SLOW_CHAOS_TESTS)
     }),
-    step("volumes", "moves, backups and restores of a real PostgreSQL", Foreground, 20, volumes),
+    step("volumes", "moves, backups and restores of a real PostgreSQL", Foreground, 20, |c| on_hosts(c, "volumes")),
+    step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
+        on_hosts(c, "operations")
+    }),
     step("newer-engine", "the newest Docker Engine in Debian", Foreground, 10, newer_engine),
     step("compare", "the same commands against a real Docker Swarm", Foreground, 21, compare),
     step("package", "the Debian package on a new Debian system", Foreground, 12, package),
@@ -149,11 +152,11 @@ fn end_to_end(context: Context, target: &str, filters: &[&str]) -> StepResult {
     Ok(context.tests(end_to_end::set_test_env(&mut command, Some(host), false)))
 }
 
-/// Runs the volume tests. Their nodes start their own engines, so Docker only has to be installed.
-fn volumes(context: Context) -> StepResult {
-    let mut command = context.test_command("volumes")?;
+/// Runs a test target whose nodes start their own engines, so Docker only has to be installed.
+fn on_hosts(context: Context, target: &str) -> StepResult {
+    let mut command = context.test_command(target)?;
     docker::ensure_installed().map_err(Outcome::failed)?;
-    Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args("volumes")), None, false)))
+    Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args(target)), None, false)))
 }
 
 /// Returns the libtest arguments that select every test that `filters` do not select.

@@ -1,5 +1,6 @@
 //! The fuzz targets.
 
+mod acme;
 mod compose;
 mod csr;
 mod dns;
@@ -58,7 +59,9 @@ pub fn all() -> &'static [Target] {
         proxy::TARGET,
         routes::RULES,
         routes::LABELS,
+        routes::DYNAMIC_CONFIG,
         dns::TARGET,
+        acme::TARGET,
         tunnel::TARGET,
         docker_state::TARGET,
     ]

@@ -121,7 +121,9 @@ fn start_dynamic_config() -> InputRunner {
         let parsed = ::routes::read([&labels]).remove(0);
         let is_open = parsed.routes.iter().any(|route| route.is_open);
         ensure(is_defined || !is_open, || format!("a route is open without its default middleware: {parsed:?}"))?;
-        ensure(is_open || !corpus.iter().any(|valid| valid == input), || format!("a valid file was rejected: {parsed:?}"))
+        ensure(is_open || !corpus.iter().any(|valid| valid == input), || {
+            format!("a valid file was rejected: {parsed:?}")
+        })
     })
 }
 
@@ -176,9 +178,10 @@ fn start_labels() -> InputRunner {
         let (table, _) = RouteTable::new([parsed.clone()]);
         for request in &REQUESTS {
             let tcp = table.find_tcp(request.host, CLIENT).filter(|(_, route)| route.admits(CLIENT));
-            ensure(tcp.is_none_or(|(_, route)| route.rule.hosts().iter().any(|host| host.matches(request.host))), || {
-                format!("{tcp:?} forwards a host that it does not name: {request:?}")
-            })?;
+            ensure(
+                tcp.is_none_or(|(_, route)| route.rule.hosts().iter().any(|host| host.matches(request.host))),
+                || format!("{tcp:?} forwards a host that it does not name: {request:?}"),
+            )?;
             let applies = |route: &Route| route.entry_points.https && route.rule.matches(request);
             let found = table.find(true, request).map(|(_, route)| route);
             let is_correct = found.map_or_else(|| !parsed.routes.iter().any(applies), applies);

@@ -23,8 +23,8 @@ mod run;
 mod secret_user;
 mod user;
 mod volume_checker;
-mod workload_coverage;
 mod volume_user;
+mod workload_coverage;
 
 pub use clock::{EPOCH, SimClock, set_elapsed};
 pub use disk::{CrashOutcome, SimDisk, SimLog};

@@ -5,8 +5,8 @@
 //! swarm's own record of the copies is not consulted.
 
 use super::host::SimHost;
-use super::workload_coverage::{WorkloadCoverage, WorkloadEvent};
 use super::volume_user::{REPOSITORY, SERVICES, VOLUMES};
+use super::workload_coverage::{WorkloadCoverage, WorkloadEvent};
 use crate::event;
 use engine::embedded::BackupStorage;
 use engine::{ContainerPhase, ContainerState};

@@ -106,7 +106,8 @@ services:
 }
 
 async fn stack_deploy(cli: Cli, node: &Node, file: &str, flag: &str) -> Outcome<()> {
-    let output = cli.run_with(node, &["stack", "deploy", flag, "--resolve-image=never", "-c", "-", "shop"], file).await?;
+    let output =
+        cli.run_with(node, &["stack", "deploy", flag, "--resolve-image=never", "-c", "-", "shop"], file).await?;
     ensure(output.code == 0, output.report("exit code 0"))
 }
 

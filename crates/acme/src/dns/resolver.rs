@@ -109,7 +109,9 @@ impl Resolver {
     /// Returns whether a name server has the record, or `None` if it responds over neither IPv4 nor IPv6.
     async fn has_record(&self, server: &str, record: &ChallengeRecord) -> Option<bool> {
         for kind in [TYPE::A, TYPE::AAAA] {
-            let Some(ip) = self.lookup(server, kind).await.ok().and_then(|found| found.first_address()) else { continue };
+            let Some(ip) = self.lookup(server, kind).await.ok().and_then(|found| found.first_address()) else {
+                continue;
+            };
             if let Ok(response) = self.query(SocketAddr::new(ip, DNS_PORT), &record.name, TYPE::TXT).await {
                 return Some(response.contains(&record.name, &RecordData::Text(record.value.clone())));
             }

@@ -99,8 +99,11 @@ async fn call(solver: &DnsSolver, config: &Route53Config, path: &str, body: &str
         let is_transient = status.is_server_error() || matches!(code, "Throttling" | "PriorRequestNotComplete");
         if !is_transient || retries == RETRIES_MAX {
             // The message about a wrong signature can quote the request, including its session token.
-            let message =
-                if code.contains("Signature") { "check the access key and the clock" } else { element(&xml, "Message") };
+            let message = if code.contains("Signature") {
+                "check the access key and the clock"
+            } else {
+                element(&xml, "Message")
+            };
             return Err(printable(&format!("Route 53 responded with {status}: {code}: {message}")));
         }
         sleep(Duration::from_secs(1 << retries)).await;

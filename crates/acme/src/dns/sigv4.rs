@@ -37,7 +37,8 @@ pub(super) fn signed_request(
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
     });
     let (id, signature) = (&keys.access_key_id, hex(&signature));
-    let authorization = format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}");
+    let authorization =
+        format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}");
     let request = Request::builder().method(method).uri(&url).header("authorization", authorization);
     Ok(headers.into_iter().fold(request, |request, (name, value)| request.header(name, value)))
 }

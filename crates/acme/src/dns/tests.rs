@@ -162,7 +162,10 @@ async fn hook_record_must_reach_the_name_servers() {
     assert!(error.contains("did not reach the name server ns.a.org within 120 s"), "{error}");
     servers.0.lock().records.push((NAME, TYPE::TXT, b"\x03own".to_vec()));
     solver.publish(&record(), &lock).await.unwrap();
-    assert_eq!(servers.requests(), [r#"POST /dns/present [Basic YTpi]{"fqdn":"_acme-challenge.a.org.","value":"own"}"#; 2]);
+    assert_eq!(
+        servers.requests(),
+        [r#"POST /dns/present [Basic YTpi]{"fqdn":"_acme-challenge.a.org.","value":"own"}"#; 2]
+    );
 
     let raw = servers.solver(ProviderKind::HttpHook, &format!("{HOOK}\nHTTPREQ_MODE=RAW")).await;
     servers.script(&[(200, "")]);
@@ -177,7 +180,8 @@ async fn new_leader_removes_only_unused_records() {
     let (mut cluster, used) = (testing::cluster(), ChallengeRecord { value: "used".into(), ..record() });
     cluster.spec.labels = [(PROVIDER_LABEL.into(), "httpreq".into()), (DNS_SECRET_LABEL.into(), "dns".into())].into();
     cluster.acme.dns_records = vec![record(), used.clone()];
-    let open = Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: [].into(), dns_record: Some(used.clone()) });
+    let open =
+        Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: [].into(), dns_record: Some(used.clone()) });
     cluster.acme.orders.insert("*.a.org".into(), CertificateOrder { open, ..CertificateOrder::default() });
     let id: SecretId = testing::id(1);
     let spec = DependencySpec { name: "dns".parse().unwrap(), labels: [].into(), templating: None };

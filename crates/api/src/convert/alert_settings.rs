@@ -34,18 +34,6 @@ pub(crate) fn check_alert_secret(state: &Snapshot, secret: &Dependency, data: &D
     Ok(())
 }
 
-/// Rejects the removal of the secret that the alert settings name.
-pub(crate) fn check_alert_secret_removal(state: &Snapshot, secret: &Dependency) -> Result<(), Failure> {
-    if !holds_url(state, secret) {
-        return Ok(());
-    }
-    Err(Failure::invalid(format_args!(
-        "secret '{}' holds the URL of the alert webhook: first name another secret, or an empty value, with \
-         `swarmlite swarm update --alert-secret`",
-        secret.spec.name
-    )))
-}
-
 fn holds_url(state: &Snapshot, secret: &Dependency) -> bool {
     secret.id.kind() == DependencyKind::Secret
         && AlertSettings::of(state).secret.as_deref() == Some(secret.spec.name.as_str())

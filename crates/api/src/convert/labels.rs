@@ -91,11 +91,19 @@ pub(super) fn extensions(
 ) -> Result<Extensions, Failure> {
     let uses_traefik_labels =
         policy.is_some_and(|policy| policy.route_nodes.is_some() && !policy.routes.ignores_traefik);
-    let defines_routes =
-        || routes::read([&routes::traefik_labels(labels, true)]).iter().any(|reading| !reading.routes.is_empty());
+    let defines_routes = || policy.is_some_and(|policy| policy.routes.traefik.has_routers(labels));
     let has_traefik_routes = uses_traefik_labels && !mode.is_job() && defines_routes();
     let labels = Labels::new("service", labels);
-    labels.check_known(&[&SCHEDULE_OPTION_LABELS[..], &OTHER_LABELS, &SERVICE_LABELS].concat())?;
+    labels.check_known(
+        &[
+            &SCHEDULE_OPTION_LABELS[..],
+            &OTHER_LABELS,
+            &[model::AUTOSCALE_LABEL],
+            &control::canary::LABELS,
+            &SERVICE_LABELS,
+        ]
+        .concat(),
+    )?;
     labels.one_of(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
     ServiceBackup::from_labels(labels.all).map_err(Failure::invalid)?;
     Ok(Extensions {

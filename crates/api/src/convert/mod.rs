@@ -1,5 +1,7 @@
 //! Conversion between Docker's JSON and the model.
 
+mod acme_settings;
+mod alert_settings;
 mod backup_settings;
 mod cluster;
 mod container_in;
@@ -22,6 +24,8 @@ mod versions;
 mod volume;
 mod watch;
 
+pub(crate) use acme_settings::{check_acme_secret, check_acme_settings};
+pub(crate) use alert_settings::{check_alert_secret, check_alert_settings};
 pub(crate) use backup_settings::{check_backup_secret, check_swarm_settings};
 pub(crate) use cluster::{apply_swarm_spec, cluster_info, swarm};
 pub(crate) use diagnosis::{diagnosis, network_path};

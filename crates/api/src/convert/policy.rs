@@ -1,6 +1,7 @@
 //! Parsing of the `swarmlite.*` swarm labels, which carry cluster settings that Docker has no fields for.
 
 use super::labels::{DOCKER_SOCKET_VALUES, Labels, is_normalized_path, list, size};
+use control::acme_settings::{self, AcmeSettings};
 use control::backup_settings::{SWARM_LABELS, SwarmBackup};
 use docker_api::{Failure, GoDuration};
 use ipnet::IpNet;
@@ -23,6 +24,10 @@ const AUTOPILOT: &str = "swarmlite.autopilot";
 const AUTOPILOT_AFTER: &str = "swarmlite.autopilot.after";
 const ROUTE_NODES: &str = "swarmlite.route.nodes";
 const ROUTE_TRAEFIK: &str = "swarmlite.route.traefik-labels";
+const ROUTE_TRAEFIK_CONFIG: &str = "swarmlite.route.traefik-config";
+const ROUTE_MIDDLEWARES: &str = "swarmlite.route.middlewares";
+const ROUTE_ENTRYPOINTS: &str = "swarmlite.route.entrypoints";
+const ROUTE_ANY_HOST: &str = "swarmlite.route.any-host";
 const ROUTE_LOG: &str = "swarmlite.route.log";
 const ROUTE_PROXY_PROTOCOL: &str = "swarmlite.route.proxy-protocol";
 const ROUTE_PROXIES: &str = "swarmlite.route.trusted-proxies";
@@ -30,7 +35,7 @@ const ROUTE_RESERVED: &str = "swarmlite.route.reserved";
 const ACME_SERVER: &str = "swarmlite.acme.server";
 const ACME_EMAIL: &str = "swarmlite.acme.email";
 const ACME_CA: &str = "swarmlite.acme.ca";
-const KNOWN_LABELS: [&str; 20] = [
+const KNOWN_LABELS: [&str; 24] = [
     PRIVILEGED,
     DEVICES,
     SHM_SIZE,
@@ -44,6 +49,10 @@ const KNOWN_LABELS: [&str; 20] = [
     AUTOPILOT_AFTER,
     ROUTE_NODES,
     ROUTE_TRAEFIK,
+    ROUTE_TRAEFIK_CONFIG,
+    ROUTE_MIDDLEWARES,
+    ROUTE_ENTRYPOINTS,
+    ROUTE_ANY_HOST,
     ROUTE_LOG,
     ROUTE_PROXY_PROTOCOL,
     ROUTE_PROXIES,
@@ -62,7 +71,10 @@ const ACME_SERVERS: [(&str, &str); 2] = [
 pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy, Failure> {
     let all = labels;
     let labels = Labels::new("swarm", all);
-    labels.check_known(&[&KNOWN_LABELS[..], &SWARM_LABELS].concat())?;
+    labels
+        .check_known(&[&KNOWN_LABELS[..], &acme_settings::LABELS, &SWARM_LABELS, &control::alerts::LABELS].concat())?;
+    AcmeSettings::from_labels(all).map_err(Failure::invalid)?;
+    control::alerts::AlertSettings::from_labels(all).map_err(Failure::invalid)?;
     SwarmBackup::from_labels(all).map_err(Failure::invalid)?;
     labels.one_of(OnNodeLoss::POLICY_LABEL, &OnNodeLoss::VALUES)?;
     let allowed = |label| labels.one_of(label, &[("allow", true), ("deny", false)]);
@@ -85,7 +97,24 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
         },
         route_nodes: labels.parsed(ROUTE_NODES, EXPECTED_NODES, route_nodes)?.flatten(),
         routes: RoutePolicy {
-            ignores_traefik: !labels.one_of(ROUTE_TRAEFIK, &on)?.unwrap_or(true),
+            ignores_traefik: labels.one_of(ROUTE_TRAEFIK, &[("on", false), ("off", true), (OPT_IN, false)])?
+                == Some(true),
+            traefik: routes::RouteSettings {
+                is_opt_in: all.get(ROUTE_TRAEFIK).is_some_and(|value| value == OPT_IN),
+                config: all.get(ROUTE_TRAEFIK_CONFIG).filter(|name| !name.is_empty()).cloned(),
+                // `control::route_settings` loads the config's data.
+                file: BTreeMap::new(),
+                middlewares: all
+                    .get(ROUTE_MIDDLEWARES)
+                    .into_iter()
+                    .flat_map(|names| list(names))
+                    .map(str::to_owned)
+                    .collect(),
+                entry_points: labels
+                    .parsed(ROUTE_ENTRYPOINTS, EXPECTED_ENTRY_POINTS, entry_points)?
+                    .unwrap_or_default(),
+                allows_any_host: labels.one_of(ROUTE_ANY_HOST, &on)?.unwrap_or(false),
+            },
             is_logged: labels.one_of(ROUTE_LOG, &on)?.unwrap_or(false),
             balancers: labels.parsed(ROUTE_PROXY_PROTOCOL, EXPECTED_SUBNETS, subnets)?.unwrap_or_default(),
             trusted_proxies: labels.parsed(ROUTE_PROXIES, EXPECTED_SUBNETS, subnets)?.unwrap_or_default(),
@@ -122,6 +151,17 @@ fn acme(labels: &Labels<'_>) -> Result<Option<AcmePolicy>, Failure> {
     let root = |text: &str| is_root(text).then(|| text.to_owned());
     let root_pem = labels.parsed(ACME_CA, "a certificate in PEM format", root)?;
     Ok(directory.flatten().map(|directory| AcmePolicy { directory, email, root_pem }))
+}
+
+const OPT_IN: &str = "opt-in";
+const EXPECTED_ENTRY_POINTS: &str = "comma-separated NAME=http or NAME=https entries, such as public=https";
+
+fn entry_points(text: &str) -> Option<BTreeMap<String, String>> {
+    let one = |entry: &str| {
+        let (name, port) = entry.split_once('=')?;
+        (!name.is_empty() && matches!(port, "http" | "https")).then(|| (name.to_ascii_lowercase(), port.to_owned()))
+    };
+    list(text).map(one).collect()
 }
 
 const EXPECTED_SUBNETS: &str = "comma-separated addresses or subnets, such as 10.0.0.5,10.1.0.0/24";
@@ -217,7 +257,14 @@ mod tests {
         let kept = "*.a.org".parse().unwrap();
         let reserved = vec![ReservedHost { host: kept, label: "team".into(), value: "pay".into() }];
         let trusted_proxies = vec!["2001:db8::/32".parse().unwrap()];
-        let routes = RoutePolicy { ignores_traefik: true, is_logged: true, balancers, trusted_proxies, reserved };
+        let routes = RoutePolicy {
+            ignores_traefik: true,
+            is_logged: true,
+            balancers,
+            trusted_proxies,
+            reserved,
+            ..RoutePolicy::default()
+        };
         let rebalance = RebalancePolicy::OnJoin;
         let image_cleanup = Some(ImageCleanup::After(Duration::from_secs(120)));
         let disk = DiskPolicy { image_cleanup, log_rotation: Some(false) };

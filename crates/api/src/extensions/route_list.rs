@@ -56,7 +56,9 @@ fn summary(route: RouteStatus) -> RouteSummary {
         port: route.port,
         backends: route.backends as u64,
         healthy_backends: route.healthy_backends as u64,
-        certificates: certificates.map(|(host, at)| RouteCertificate { host, expires_at: at.map(convert::time) }).collect(),
+        certificates: certificates
+            .map(|(host, at)| RouteCertificate { host, expires_at: at.map(convert::time) })
+            .collect(),
         problems: route.problems,
     }
 }

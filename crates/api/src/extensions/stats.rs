@@ -43,7 +43,9 @@ pub(crate) async fn history(api: &Api, request: &Request) -> Result<Reply, Failu
         ["", service, route] if !service.is_empty() => {
             Subject::Route(lookup::service(&snapshot, service)?.id.clone(), route.to_owned())
         }
-        _ => return Err(Failure::bad_request("invalid selection: specify a node, a service, or a service and a route")),
+        _ => {
+            return Err(Failure::bad_request("invalid selection: specify a node, a service, or a service and a route"));
+        }
     };
     with_load(api, move |load, now| json(&history_of(load, &snapshot, &subject, range, now))).await
 }
@@ -67,7 +69,13 @@ async fn with_load<T: Send + 'static>(
     run_bounded(api.0.long_lists.clone(), move || shared.read(|load| read(load, now))).await
 }
 
-fn history_of(load: &Load, snapshot: &Snapshot, subject: &Subject, range: HistoryRange, now: Timestamp) -> StatsHistory {
+fn history_of(
+    load: &Load,
+    snapshot: &Snapshot,
+    subject: &Subject,
+    range: HistoryRange,
+    now: Timestamp,
+) -> StatsHistory {
     let seconds = |at: Timestamp| at.since(Timestamp(0)).as_secs();
     let points = load.history(subject, range, now).iter().map(|point| StatsPoint {
         time: seconds(point.at),

@@ -85,7 +85,7 @@ fn tty(spec: &TaskSpec) -> Result<bool, Failure> {
 }
 
 /// Parses `tail`, the number of most recent lines. `None` means all.
-fn tail(text: &str) -> Result<Option<u64>, Failure> {
+pub(crate) fn tail(text: &str) -> Result<Option<u64>, Failure> {
     match text {
         "" | "all" => Ok(None),
         number => match number.parse::<i64>() {

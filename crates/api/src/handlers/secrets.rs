@@ -259,7 +259,6 @@ pub(crate) async fn remove(api: &Api, request: &Request, kind: DependencyKind, t
     check_version(kind, request)?;
     api.change(|state, now| {
         let old = find(kind, state, target)?;
-        convert::check_alert_secret_removal(state, &old)?;
         let mut tx = secret::remove(state, &old, now)?;
         control::route_settings::check_removal(state, &old, &mut tx).map_err(Failure::invalid)?;
         Ok(secret::keep_https(state, &old, None, certificate_scope, now, tx)?)

@@ -94,7 +94,9 @@ async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
             webhook.error
         )),
         None if !args.quiet && args.format.is_none() => {
-            ctx.note("Alerts are not sent anywhere. Set a webhook with `swarmlite swarm update --alert-secret SECRET`.");
+            ctx.note(
+                "Alerts are not sent anywhere. Set a webhook with `swarmlite swarm update --alert-secret SECRET`.",
+            );
         }
         _ => {}
     }

@@ -1,5 +1,6 @@
 //! The CLI commands, with one module per object type or top-level command.
 
+pub(crate) mod alert;
 pub(crate) mod backup;
 pub(crate) mod completion;
 pub(crate) mod config;
@@ -14,11 +15,13 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod plan;
 pub(crate) mod rebalance;
+pub(crate) mod route;
 pub(crate) mod secret;
 mod secret_or_config;
 pub(crate) mod service;
 pub(crate) mod simulate;
 pub(crate) mod stack;
+pub(crate) mod stats;
 pub(crate) mod swarm;
 pub(crate) mod swarm_ca;
 mod swarm_policy;

@@ -111,6 +111,9 @@ async fn ensure_plan_support(ctx: &Context) -> Result<(), CliError> {
 
 /// Prints a plan, and returns [`EXIT_CHANGES`] as an error if it contains changes.
 pub(crate) fn show(ctx: &Context, dry_run: &DryRunReport) -> Result<(), CliError> {
+    if let Some(captured) = &ctx.captured {
+        captured.lock().plan = Some(dry_run.clone());
+    }
     ctx.out(&format_plan(dry_run))?;
     if dry_run.changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
 }

@@ -1,6 +1,7 @@
 //! The policy flags of `swarm update`. Policies are stored as swarm labels, so that they can also be set through the
 //! unmodified Docker API. If a label is not set, the default applies, which for most features is denied or off.
 
+use crate::commands::alert::AlertFlags;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
@@ -15,6 +16,10 @@ const AUTOPILOT: &str = "swarmlite.autopilot";
 const AUTOPILOT_AFTER: &str = "swarmlite.autopilot.after";
 const ROUTE_NODES: &str = "swarmlite.route.nodes";
 const ROUTE_TRAEFIK: &str = "swarmlite.route.traefik-labels";
+const ROUTE_TRAEFIK_CONFIG: &str = "swarmlite.route.traefik-config";
+const ROUTE_MIDDLEWARES: &str = "swarmlite.route.middlewares";
+const ROUTE_ENTRYPOINTS: &str = "swarmlite.route.entrypoints";
+const ROUTE_ANY_HOST: &str = "swarmlite.route.any-host";
 const ROUTE_LOG: &str = "swarmlite.route.log";
 const ROUTE_PROXY_PROTOCOL: &str = "swarmlite.route.proxy-protocol";
 const ROUTE_TRUSTED_PROXIES: &str = "swarmlite.route.trusted-proxies";
@@ -22,6 +27,11 @@ const ROUTE_RESERVED: &str = "swarmlite.route.reserved";
 const ACME_SERVER: &str = "swarmlite.acme.server";
 const ACME_EMAIL: &str = "swarmlite.acme.email";
 const ACME_CA: &str = "swarmlite.acme.ca";
+const ACME_DNS_PROVIDER: &str = "swarmlite.acme.dns-provider";
+const ACME_DNS_SECRET: &str = "swarmlite.acme.dns-secret";
+const ACME_DNS_RESOLVERS: &str = "swarmlite.acme.dns-resolvers";
+const ACME_WILDCARDS: &str = "swarmlite.acme.wildcards";
+const ACME_EAB_SECRET: &str = "swarmlite.acme.eab-secret";
 
 /// The policy flags of `swarm update`.
 #[derive(Args, Debug, Default)]
@@ -50,13 +60,28 @@ pub(crate) struct PolicyFlags {
     /// Automatically move tasks to nodes that join ("off", "on-join")
     #[arg(long, value_name = "string", value_parser = ["off", "on-join"], hide_possible_values = true)]
     rebalance: Option<String>,
+    #[command(flatten)]
+    alerts: AlertFlags,
     /// Nodes that serve HTTP routes (--route): "managers", "all", "off", or comma-separated constraints such as
     /// node.labels.edge==true (default "off")
     #[arg(long, value_name = "nodes")]
     route_nodes: Option<String>,
-    /// Also create routes from services' Traefik labels ("on", "off") (default "on")
-    #[arg(long, value_name = "string", value_parser = ["on", "off"], hide_possible_values = true)]
+    /// Also create routes from services' Traefik labels ("on", "off", or "opt-in" to require traefik.enable=true)
+    /// (default "on")
+    #[arg(long, value_name = "string", value_parser = ["on", "off", "opt-in"], hide_possible_values = true)]
     route_traefik_labels: Option<String>,
+    /// Config with Traefik's dynamic configuration in YAML or TOML, which defines NAME@file ("" for none)
+    #[arg(long, value_name = "config")]
+    route_traefik_config: Option<String>,
+    /// Comma-separated middlewares that run first on every HTTP route, such as secure@file ("" for none)
+    #[arg(long, value_name = "list")]
+    route_middlewares: Option<String>,
+    /// Ports of custom Traefik entry point names, such as plain=http,public=https
+    #[arg(long, value_name = "list")]
+    route_entrypoints: Option<String>,
+    /// Serve Traefik routers whose rule names no host ("on", "off") (default "off")
+    #[arg(long, value_name = "string", value_parser = ["on", "off"], hide_possible_values = true)]
+    route_any_host: Option<String>,
     /// Write an access log of routed requests ("on", "off") (default "off")
     #[arg(long, value_name = "string", value_parser = ["on", "off"], hide_possible_values = true)]
     route_log: Option<String>,
@@ -80,6 +105,22 @@ pub(crate) struct PolicyFlags {
     /// CA certificate (PEM) for verifying the ACME server, if the managers do not already trust it
     #[arg(long, value_name = "file")]
     acme_ca: Option<PathBuf>,
+    /// DNS provider for DNS-01 challenges, which wildcard certificates require: "cloudflare", "route53", "rfc2136",
+    /// "httpreq" or "off" (default "off")
+    #[arg(long, value_name = "provider")]
+    acme_dns_provider: Option<String>,
+    /// Secret with the DNS provider's credentials, as KEY=VALUE lines with the variable names that Traefik uses
+    #[arg(long, value_name = "secret")]
+    acme_dns_secret: Option<String>,
+    /// Comma-separated addresses of the DNS resolvers for DNS-01 challenges (default: those of the leader's host)
+    #[arg(long, value_name = "addresses")]
+    acme_dns_resolvers: Option<String>,
+    /// Comma-separated wildcard names to order certificates for, such as *.example.org
+    #[arg(long, value_name = "names")]
+    acme_wildcards: Option<String>,
+    /// Secret with LEGO_EAB_KID and LEGO_EAB_HMAC, for an ACME server that requires external account binding
+    #[arg(long, value_name = "secret")]
+    acme_eab_secret: Option<String>,
 }
 
 /// Parses and validates a `--policy` value.
@@ -129,8 +170,13 @@ impl PolicyFlags {
             && self.autopilot.is_none()
             && self.autopilot_after.is_none()
             && self.rebalance.is_none()
+            && self.alerts == AlertFlags::default()
             && self.route_nodes.is_none()
             && self.route_traefik_labels.is_none()
+            && self.route_traefik_config.is_none()
+            && self.route_middlewares.is_none()
+            && self.route_entrypoints.is_none()
+            && self.route_any_host.is_none()
             && self.route_log.is_none()
             && self.route_proxy_protocol.is_none()
             && self.route_trusted_proxies.is_none()
@@ -138,6 +184,11 @@ impl PolicyFlags {
             && self.acme_server.is_none()
             && self.acme_email.is_none()
             && self.acme_ca.is_none()
+            && self.acme_dns_provider.is_none()
+            && self.acme_dns_secret.is_none()
+            && self.acme_dns_resolvers.is_none()
+            && self.acme_wildcards.is_none()
+            && self.acme_eab_secret.is_none()
     }
 
     /// Applies the flags to the swarm's labels.
@@ -156,6 +207,7 @@ impl PolicyFlags {
             }
         }
         labels.extend(self.label_add.iter().cloned());
+        self.alerts.apply(labels);
         for (name, value) in &self.policy {
             let label = format!("{POLICY_PREFIX}{name}");
             if value.is_empty() { drop(labels.remove(&label)) } else { drop(labels.insert(label, value.clone())) }
@@ -167,6 +219,10 @@ impl PolicyFlags {
             (REBALANCE, self.rebalance.as_ref()),
             (ROUTE_NODES, self.route_nodes.as_ref()),
             (ROUTE_TRAEFIK, self.route_traefik_labels.as_ref()),
+            (ROUTE_TRAEFIK_CONFIG, self.route_traefik_config.as_ref()),
+            (ROUTE_MIDDLEWARES, self.route_middlewares.as_ref()),
+            (ROUTE_ENTRYPOINTS, self.route_entrypoints.as_ref()),
+            (ROUTE_ANY_HOST, self.route_any_host.as_ref()),
             (ROUTE_LOG, self.route_log.as_ref()),
             (ROUTE_PROXY_PROTOCOL, self.route_proxy_protocol.as_ref()),
             (ROUTE_TRUSTED_PROXIES, self.route_trusted_proxies.as_ref()),
@@ -174,6 +230,11 @@ impl PolicyFlags {
             (ACME_SERVER, self.acme_server.as_ref()),
             (ACME_EMAIL, self.acme_email.as_ref()),
             (ACME_CA, acme_ca.as_ref()),
+            (ACME_DNS_PROVIDER, self.acme_dns_provider.as_ref()),
+            (ACME_DNS_SECRET, self.acme_dns_secret.as_ref()),
+            (ACME_DNS_RESOLVERS, self.acme_dns_resolvers.as_ref()),
+            (ACME_WILDCARDS, self.acme_wildcards.as_ref()),
+            (ACME_EAB_SECRET, self.acme_eab_secret.as_ref()),
         ] {
             labels.extend(value.map(|value| (label.to_owned(), value.clone())));
         }

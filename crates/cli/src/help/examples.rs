@@ -139,6 +139,8 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("image push", "Send an image from your Docker Engine to the swarm", "shop:1.4"),
     example("image ls", "Show the pushed images and the services that use them", ""),
     example("image rm", "Remove an image that no service uses", "shop:1.3"),
+    example("alert ls", "Show the current problems, and whether the webhook received them", ""),
+    example("alert test", "Check that alerts arrive", ""),
     example("volume ls", "Show each volume's node, size, services and last backup", ""),
     example("volume inspect", "Print the state of a volume's backups", "--format '{{.Backup.Health}}' rows"),
     example("volume move", "Preview the amount of data to copy and the downtime", "--plan rows node3"),

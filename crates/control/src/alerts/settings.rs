@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::{Kind, Snapshot};
 
-const SECRET: &str = "swarmlite.alert.secret";
+const SECRET: &str = crate::change::secret::ALERT_SECRET_LABEL;
 const FORMAT: &str = "swarmlite.alert.format";
 const DELAY: &str = "swarmlite.alert.delay";
 const NAME: &str = "swarmlite.alert.name";

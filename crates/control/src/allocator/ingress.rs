@@ -76,7 +76,10 @@ pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectI
     let is_updated = |service: &Service| {
         let state = service.current_update().map(|update| update.state);
         let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
-        !is_paused && !service.spec.mode.is_job() && service.revision_before_pending_change().is_none()
+        !is_paused
+            && service.progress.canary.is_none()
+            && !service.spec.mode.is_job()
+            && service.revision_before_pending_change().is_none()
     };
     network.spec.ingress && service.is_some_and(|s| !s.needs_ingress() && is_updated(s))
 }

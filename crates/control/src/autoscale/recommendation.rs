@@ -35,7 +35,8 @@ pub(super) struct Observation<'a> {
 /// Describes each metric of an autoscaled service and its target, for `service why`.
 pub fn describe_load(snapshot: &Snapshot, service: &Service, load: &Load, now: Timestamp) -> Vec<String> {
     let policy = AutoscalePolicy::of(&service.spec).filter(|_| service.spec.replicas() != Some(0));
-    let metrics = policy.into_iter().flat_map(|policy| Observation::new(snapshot, load, now).recommend(service, &policy));
+    let metrics =
+        policy.into_iter().flat_map(|policy| Observation::new(snapshot, load, now).recommend(service, &policy));
     metrics.map(|metric| format!("current load: {}", metric.reason)).collect()
 }
 

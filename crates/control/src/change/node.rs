@@ -57,8 +57,11 @@ pub fn update(
 /// Returns false if the node runs a release that could not decode the volume or image records in the state, or
 /// would drop route settings that restrict access.
 pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
-    let has_settings = state.cluster().is_some_and(|c| c.spec.policy.routes.traefik != routes::RouteSettings::default());
-    !has_settings && state.volumes().len() + state.images().len() == 0 || node.description.is_none() || node.supports_volumes()
+    let has_settings =
+        state.cluster().is_some_and(|c| c.spec.policy.routes.traefik != routes::RouteSettings::default());
+    !has_settings && state.volumes().len() + state.images().len() == 0
+        || node.description.is_none()
+        || node.supports_volumes()
 }
 
 /// Rejects a demotion that would remove the last manager or break the quorum. Adds checks on the other managers, so

@@ -88,7 +88,14 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
     let services: Vec<String> = state.services_referencing(&id).map(|s| s.spec.name.to_string()).collect();
     if !services.is_empty() {
         let (kind, name) = kind_and_name(old);
-        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false, is_backup_secret: false, swarm_flag: None }));
+        return Err(Rejection::InUse(InUse {
+            kind,
+            name,
+            services,
+            is_certificate: false,
+            is_backup_secret: false,
+            swarm_flag: None,
+        }));
     }
     let (kind, name) = kind_and_name(old);
     let is_backup_secret = SwarmBackup::of(state).is_some_and(|settings| settings.secret == name);
@@ -96,7 +103,14 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
     let alert_secret = state.cluster().and_then(|cluster| cluster.spec.labels.get(ALERT_SECRET_LABEL));
     let swarm_flag = acme_flag.or(alert_secret.filter(|secret| secret.trim() == name).map(|_| "--alert-secret"));
     if kind == Kind::Secret && (is_backup_secret || swarm_flag.is_some()) {
-        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false, is_backup_secret, swarm_flag }));
+        return Err(Rejection::InUse(InUse {
+            kind,
+            name,
+            services,
+            is_certificate: false,
+            is_backup_secret,
+            swarm_flag,
+        }));
     }
     let mut tx = Transaction::new(now);
     tx.check(Check::Unreferenced { id: id.clone() });
@@ -120,7 +134,14 @@ pub fn keep_https(
     let new = new.and_then(|data| parse(data.expose()));
     let others = replacements(state, old, new.as_ref(), parse, now).map_err(|services| {
         let (kind, name) = kind_and_name(old);
-        Rejection::InUse(InUse { kind, name, services, is_certificate: true, is_backup_secret: false, swarm_flag: None })
+        Rejection::InUse(InUse {
+            kind,
+            name,
+            services,
+            is_certificate: true,
+            is_backup_secret: false,
+            swarm_flag: None,
+        })
     })?;
     for other in others {
         // Two certificates for one host must not be removed concurrently.

@@ -20,7 +20,8 @@ pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
         let (file, services) = (&policy.routes.traefik.file, service_labels(snapshot, &policy.routes));
         needed.extend(resolver.of_file(file).into_iter().filter_map(|(_, found)| Some(&found?.id)));
         let labels: Vec<_> = services.iter().map(|(_, labels)| labels).collect();
-        let with_pages = routes::error_page_services(&labels, file).into_iter().filter_map(|at| Some(services.get(at)?.0));
+        let with_pages =
+            routes::error_page_services(&labels, file).into_iter().filter_map(|at| Some(services.get(at)?.0));
         needed.extend(with_pages.filter(|service| can_authenticate(service)).map(|service| &service.id));
     }
     let has_ingress = ingress(snapshot).is_some();

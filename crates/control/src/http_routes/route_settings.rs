@@ -148,6 +148,7 @@ fn problems(parsed: &ParsedLabels) -> impl Iterator<Item = (&str, String)> {
         let auth = route.middlewares.authenticators().find(|auth| auth.resolution == Resolution::Failed)?;
         Some((&route.name, format!("auth service {} does not exist: use the full name of a service", auth.host)))
     }
-    let errors = parsed.errors.iter().map(|error| (error.route.as_str(), format!("{}: {}", error.label, error.message)));
+    let errors =
+        parsed.errors.iter().map(|error| (error.route.as_str(), format!("{}: {}", error.label, error.message)));
     errors.chain(parsed.routes.iter().filter_map(unresolved))
 }

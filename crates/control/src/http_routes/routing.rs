@@ -3,7 +3,9 @@
 use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
 use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
-use routes::{AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteSettings, RouteTable};
+use routes::{
+    AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteSettings, RouteTable,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
@@ -33,7 +35,9 @@ pub(crate) fn apply_settings<'a>(
     services: impl IntoIterator<Item = &'a mut Labels>,
 ) {
     let mut resolved = settings.clone();
-    resolved.file.extend(AuthenticatorResolver::new(snapshot).of_file(&settings.file).into_iter().map(resolution_label));
+    resolved
+        .file
+        .extend(AuthenticatorResolver::new(snapshot).of_file(&settings.file).into_iter().map(resolution_label));
     resolved.apply(services);
 }
 

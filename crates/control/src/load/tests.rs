@@ -15,7 +15,8 @@ fn at(seconds: u64) -> Timestamp {
 fn swarm(extra: impl IntoIterator<Item = Object>) -> Snapshot {
     let mut cluster = testing::cluster();
     cluster.spec.policy.route_nodes = Some(Vec::new());
-    let objects: [Object; 5] = [cluster.into(), node("h1").into(), node("h2").into(), service("web").into(), task().into()];
+    let objects: [Object; 5] =
+        [cluster.into(), node("h1").into(), node("h2").into(), service("web").into(), task().into()];
     let (store, mut tx) = (Store::new(), Transaction::new(at(0)));
     objects.into_iter().chain(extra).for_each(|object| _ = tx.create(object));
     store.apply(1, &tx).unwrap();
@@ -37,7 +38,10 @@ fn counts(requests: u64, millis: u64) -> RequestCounts {
 fn traffic(route: &str, counts: RequestCounts) -> UsageReport {
     let routes = [(route.to_owned(), counts.clone())].into();
     let services = [(service("web").id, ServiceTraffic { routes, tasks: [(task().id, counts)].into(), waiting: 0 })];
-    UsageReport { traffic: TrafficSample { interval_micros: 2_000_000, services: services.into() }, ..Default::default() }
+    UsageReport {
+        traffic: TrafficSample { interval_micros: 2_000_000, services: services.into() },
+        ..Default::default()
+    }
 }
 
 // Promise: usage-trust
@@ -93,7 +97,8 @@ fn history_keeps_one_day_in_order() {
     assert!((HOUR_POINTS + DAY_POINTS) * size_of::<HistoryPoint>() <= 32 << 10);
     let (state, mut load) = (swarm([]), Load::default());
     (0..=3000).for_each(|n| load.advance(&state, at(n * 30)));
-    let lengths = [HistoryRange::Hour, HistoryRange::Day].map(|range| load.history.points(&Subject::Swarm, range).len());
+    let lengths =
+        [HistoryRange::Hour, HistoryRange::Day].map(|range| load.history.points(&Subject::Swarm, range).len());
     assert_eq!(lengths, [HOUR_POINTS, DAY_POINTS]);
     load.advance(&state, at(88_000));
     assert!(load.history(&Subject::Swarm, HistoryRange::Day, at(88_000)).is_sorted_by_key(|point| point.at));

@@ -18,7 +18,8 @@ pub use reason::NodeRejection;
 pub use request::{HeldResources, TaskDistribution, TaskRequirements};
 pub use view::ClusterView;
 
-pub(crate) use reason::{unavailable, unmet};
+pub(crate) use explain::is_capacity_shortage;
+pub(crate) use reason::{format_bytes, format_cpus, unavailable, unmet};
 
 use model::{GenericResource, NodeId};
 

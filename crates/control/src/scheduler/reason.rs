@@ -180,14 +180,14 @@ fn protocol_name(protocol: Protocol) -> &'static str {
 
 /// Formats a CPU amount, such as `0.5 CPU` or `2 CPUs`. Rounds up to three decimals, so that a shortage never shows as
 /// zero.
-fn format_cpus(nano: i64) -> String {
+pub(crate) fn format_cpus(nano: i64) -> String {
     let thousandths = nano.saturating_add(999_999) / 1_000_000;
     let unit = if thousandths > 1000 { "CPUs" } else { "CPU" };
     format!("{} {unit}", decimal(thousandths))
 }
 
 /// Formats a size, such as `512 MiB` or `1.5 GiB`.
-fn format_bytes(n: i64) -> String {
+pub(crate) fn format_bytes(n: i64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let power = (n.max(1).ilog2() / 10).min(5);
     let unit = 1_i64 << (10 * power);

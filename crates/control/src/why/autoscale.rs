@@ -24,7 +24,13 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         Restriction::Suspended => "it does not scale while its update is paused: update it or roll it back".to_owned(),
     }));
     lines.extend(service.progress.scaling.iter().map(|step| {
-        format!("{} ago: scaled from {} to {}: {}", format_duration(now.since(step.at)), step.from, step.to, step.reason)
+        format!(
+            "{} ago: scaled from {} to {}: {}",
+            format_duration(now.since(step.at)),
+            step.from,
+            step.to,
+            step.reason
+        )
     }));
     lines
 }

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use store::{Kind, Snapshot, Store, Transaction};
 
 /// The endings of the labels whose values never contain credentials.
-const PUBLIC_OPTIONS: [&str; 7] = [".middlewares", ".service", ".entrypoints", ".port", ".options", ".tls", ".priority"];
+const PUBLIC_OPTIONS: [&str; 7] =
+    [".middlewares", ".service", ".entrypoints", ".port", ".options", ".tls", ".priority"];
 
 /// The state of one route.
 #[derive(Debug, Clone)]
@@ -175,7 +176,8 @@ impl RouteStatus {
 impl RouteLister<'_> {
     fn routes_of(&self, service: &Arc<Service>, parsed: &ParsedLabels) -> Vec<RouteStatus> {
         let http = parsed.routes.iter().map(|route| self.http_route(service, route));
-        let mut all: Vec<_> = http.chain(parsed.tcp_routes.iter().map(|route| self.tcp_route(service, route))).collect();
+        let mut all: Vec<_> =
+            http.chain(parsed.tcp_routes.iter().map(|route| self.tcp_route(service, route))).collect();
         for error in &parsed.errors {
             let is_tcp = error.label.to_ascii_lowercase().starts_with("traefik.tcp.");
             let named = all.iter_mut().filter(|route| route.name == error.route);
@@ -263,8 +265,9 @@ impl RouteLister<'_> {
                 }
                 (_, Some(at)) => (at <= self.now).then(|| format!("the certificate for {host} has expired")),
                 (Some(_), None) => requires_tls.then(|| format!("the certificate for {host} is still being ordered")),
-                (None, None) => requires_tls
-                    .then(|| format!("{host} has no certificate: check the ACME settings, or add your own certificate")),
+                (None, None) => requires_tls.then(|| {
+                    format!("{host} has no certificate: check the ACME settings, or add your own certificate")
+                }),
             });
         }
     }

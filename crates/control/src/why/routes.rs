@@ -74,7 +74,8 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     for route in &parsed.tcp_routes {
         for host in route.rule.hosts().into_iter().filter(|host| table.has_https_route(&host.to_string())) {
             let name = &route.name;
-            lines.push(format!("TCP route {name} gets no connections for {host}, because an HTTPS route has that host"));
+            lines
+                .push(format!("TCP route {name} gets no connections for {host}, because an HTTPS route has that host"));
         }
     }
     lines.extend(taken.iter().filter(|taken| taken.service == at && !taken.is_shared).filter_map(|taken| {

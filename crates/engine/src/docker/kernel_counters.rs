@@ -207,7 +207,8 @@ mod tests {
             ("sys/block/sda/device", ""),
             ("sys/class/net/ens3/device", ""),
         ];
-        let expected = UsageCounters { cpu_nanos: 60_000_000, memory_bytes: 2048, block_bytes: [512, 1024], ..EXPECTED };
+        let expected =
+            UsageCounters { cpu_nanos: 60_000_000, memory_bytes: 2048, block_bytes: [512, 1024], ..EXPECTED };
         assert_eq!(with_files("host", "own", &files, |mut files| files.host()), Some(expected));
     }
 }

@@ -75,9 +75,11 @@ impl Usage for EmbeddedEngine {
     async fn host_usage(&self) -> Option<UsageReading> {
         self.inner.with(|state, now| {
             let UsageTable { containers, host } = &mut state.usage;
-            containers.retain(|id, _| state.containers.get(id, now).is_some_and(|c| c.phase == ContainerPhase::Running));
+            containers
+                .retain(|id, _| state.containers.get(id, now).is_some_and(|c| c.phase == ContainerPhase::Running));
             host.nano_cpus = containers.values().map(|m| m.nano_cpus).fold(0, u64::saturating_add);
-            host.counters.memory_bytes = containers.values().map(|m| m.counters.memory_bytes).fold(0, u64::saturating_add);
+            host.counters.memory_bytes =
+                containers.values().map(|m| m.counters.memory_bytes).fold(0, u64::saturating_add);
             Some(UsageReading::now(host.advance(now).counters))
         })
     }

@@ -137,7 +137,11 @@ fn manager_metrics(manager: &Manager) -> ManagerMetrics {
     }
     let failing = control::certificate_health::failing(&state);
     let first_expiry = failing.first().and_then(|(_, order)| order.expires_at);
+    let missing = control::alerts::missing_capacity(&state);
     ManagerMetrics {
+        missing_tasks: missing.tasks,
+        missing_cpus: missing.nano_cpus as f64 / 1e9,
+        missing_memory_bytes: missing.memory_bytes,
         failing_certificates: failing.len() as u64,
         failing_certificate_expiry: first_expiry.map(|at| at.since(Timestamp(0))),
         nodes: nodes.map(|(state, count)| (state.as_str(), count)).to_vec(),

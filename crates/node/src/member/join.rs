@@ -238,6 +238,7 @@ pub(crate) async fn plan_init(
         tunnel_keys: Default::default(),
         acme: Default::default(),
         state_backup: Default::default(),
+        alerts: Default::default(),
         removed_nodes: Default::default(),
         security: ClusterSecurity {
             unlock_key,

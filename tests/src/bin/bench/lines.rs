@@ -167,6 +167,25 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(23, "image-first-registry", "the same delivery from a local registry", Unit::Seconds, Target::None),
     at_most(23, "image-first-ratio", "first delivery: pushed image ÷ registry", Unit::Times, 1.2),
     at_most(24, "migration", "migration from Docker Swarm: until all tasks run again", Unit::Seconds, 30.0),
+    line(25, "autoscale-step", "load step → new tasks assigned", Unit::Seconds, Target::AtMost(Unit::Seconds, 10.0)),
+    line(
+        26,
+        "autoscale-wake",
+        "wake-up, beyond the container's start",
+        Unit::Seconds,
+        Target::AtMost(Unit::Seconds, 0.3),
+    ),
+    // Promise: bench-27
+    at_most(27, "usage-cpu", "collecting the usage of 100 tasks: CPU", Unit::Percent, 0.5),
+    line(27, "usage-cpu-autoscaled", "the same if all of them are autoscaled", Unit::Percent, Target::None),
+    at_most(27, "usage-memory", "collecting the usage of 100 tasks: memory", Unit::Megabytes, 10.0),
+    line(
+        28,
+        "proxy-metrics",
+        "proxy throughput with per-route metrics ÷ without",
+        Unit::Times,
+        Target::AtLeast(Unit::Times, 0.97),
+    ),
 ];
 
 // === impl Unit ===

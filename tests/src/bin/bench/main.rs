@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+mod autoscale;
 mod containers;
 mod encryption;
 mod external;
@@ -27,6 +28,7 @@ mod ssh;
 mod stack;
 mod swarm;
 mod table;
+mod usage;
 mod volumes;
 
 use failover::LeaderLoss;
@@ -116,6 +118,9 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     if plan.lite && plan.rows.contains(&proxies::ROW) {
         proxies::measure(&plan.lite_rounds(), table).await;
     }
+    if plan.lite && plan.rows.contains(&proxies::METRICS_ROW) {
+        proxies::measure_metrics(&plan.lite_rounds(), table).await;
+    }
     if plan.rows.contains(&networks::ROW) {
         networks::measure(plan, table).await;
     }
@@ -125,9 +130,13 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     if plan.lite {
         volumes::measure(plan, table).await;
         images::measure(plan, table).await;
+        autoscale::measure(plan, table).await;
     }
     if plan.lite && plan.rows.contains(&ssh::ROW) {
         ssh::measure(table).await;
+    }
+    if plan.lite && plan.rows.contains(&usage::ROW) {
+        usage::measure(table).await;
     }
     if plan.swarm {
         let rounds = plan.swarm_rounds();

@@ -139,8 +139,10 @@ async fn metrics_ratio(rounds: &Rounds) -> Outcome<Measurement> {
     for _ in 0..3 * rounds.seconds {
         for side in [0, 1, 1, 0] {
             send_config(dir, [&with_metrics, &without][side]).await?;
-            wait::until("the proxy responds", START_TIMEOUT, || async { send_request(&mut connect(&tls).await?).await })
-                .await?;
+            wait::until("the proxy responds", START_TIMEOUT, || async {
+                send_request(&mut connect(&tls).await?).await
+            })
+            .await?;
             rates[side].push(load(&tls, Duration::from_millis(500), true).await?.0);
         }
     }

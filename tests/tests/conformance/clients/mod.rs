@@ -6,11 +6,13 @@ mod examples;
 mod https;
 mod manual;
 mod registry;
+mod route_commands;
 mod routes;
 mod stacks;
 mod traefik;
 mod traefik_oracle;
 mod watchers;
+mod wildcard;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -126,8 +126,10 @@ async fn wait_protected(cluster: &Cluster, dir: &Path, node: usize) -> Outcome<(
 fn check_protected(cluster: &Cluster, dir: &Path, node: usize) -> Outcome<()> {
     let outside = cluster.network().namespace_path(cluster.nodes.len());
     let url = format!("http://{}/", cluster.network().address(node));
-    for (host, user, expected) in [("shop", "ann:pw", "web 1"), ("shop", "ann:no", "401"), ("hidden", "ann:pw", "404")] {
-        let (Ok(found) | Err(found)) = curl(&outside, dir, &["-H", &format!("Host: {host}.test"), "--user", user, &url]);
+    for (host, user, expected) in [("shop", "ann:pw", "web 1"), ("shop", "ann:no", "401"), ("hidden", "ann:pw", "404")]
+    {
+        let (Ok(found) | Err(found)) =
+            curl(&outside, dir, &["-H", &format!("Host: {host}.test"), "--user", user, &url]);
         if !found.starts_with(expected) && !found.contains(&format!("error: {expected}")) {
             return Err(format!("{host} as {user}: expected {expected}, but got {found}"));
         }

@@ -38,7 +38,13 @@ pub(super) fn stats(load: &Load, snapshot: &Snapshot, selected: Option<&ServiceI
     Stats { swarm, nodes, services }
 }
 
-fn service_stats(load: &Load, snapshot: &Snapshot, service: &Service, with_tasks: bool, now: Timestamp) -> ServiceStats {
+fn service_stats(
+    load: &Load,
+    snapshot: &Snapshot,
+    service: &Service,
+    with_tasks: bool,
+    now: Timestamp,
+) -> ServiceStats {
     let id = &service.id;
     let running: Vec<_> = snapshot.tasks_of_service(id).filter(|task| Load::is_running(snapshot, task)).collect();
     let (gauges, demand, counters) = (load.service_gauges(snapshot, id, now), load.demand(id, now), load.service(id));
@@ -62,7 +68,9 @@ fn service_stats(load: &Load, snapshot: &Snapshot, service: &Service, with_tasks
         in_flight: demand.in_flight,
         waiting: demand.waiting,
         traffic: counters.and_then(|counters| counters.requests.as_ref()).map(|meter| traffic(meter.rates(now))),
-        routes: routes.map(|(name, meter)| RouteStats { name: name.clone(), traffic: traffic(meter.rates(now)) }).collect(),
+        routes: routes
+            .map(|(name, meter)| RouteStats { name: name.clone(), traffic: traffic(meter.rates(now)) })
+            .collect(),
         tasks: running.iter().filter(|_| with_tasks).map(|task| task_stats(load, snapshot, task, now)).collect(),
     }
 }

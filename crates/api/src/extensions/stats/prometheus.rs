@@ -90,7 +90,8 @@ impl FamilyWriter {
     fn requests(&mut self, counts: &RequestCounts) {
         self.value("requests_total", "HTTP responses.", counts.requests);
         self.value("request_errors_total", "HTTP responses with a 5xx status.", counts.errors);
-        let (name, labels, text) = self.family("request_duration_seconds", "histogram", "Time until the response headers.");
+        let (name, labels, text) =
+            self.family("request_duration_seconds", "histogram", "Time until the response headers.");
         let bounds = LatencyHistogram::BOUNDS_MS.map(|millis| (millis as f64 / 1000.0).to_string());
         let mut total = 0_u64;
         for (bound, count) in bounds.iter().map(String::as_str).chain(["+Inf"]).zip(counts.latency.0) {

@@ -249,7 +249,7 @@ async fn apply(
         ctx.line(format!("Saved the swarm as context {name}."))?;
     }
     let (clock, disk) = (ctx.clock.clone(), ctx.disk.clone());
-    let ctx = &Context { client, clock, disk, registry_timeouts: parking_lot::Mutex::default() };
+    let ctx = &Context { client, clock, disk, captured: None, registry_timeouts: parking_lot::Mutex::default() };
     let mut names = Vec::new();
     if let Host::Ssh(current) = ctx.client.host() {
         for name in Store::of_user().saved_names().await {

@@ -222,8 +222,16 @@ fn common_flags() -> Vec<Flag> {
             .help("Increase the restart delay for a task that keeps failing (\"on\", \"off\") (default \"on\")"),
         label("restart-backoff-max", "duration", or_empty(opts::duration), "swarmlite.restart.backoff-max")
             .help("Maximum delay for --restart-backoff (ns|us|ms|s|m|h) (default 5m)"),
+        label("autoscale", "options", extensions::autoscale_options, docker_api::AUTOSCALE_LABEL)
+            .help("Scale with the load, such as min=2,max=10,cpu=70 (also memory=, requests=, down-after=, idle=), or \"off\""),
         label("shutdown-delay", "duration", or_empty(opts::duration), "swarmlite.shutdown-delay")
             .help("Time between removing a task from load balancing and stopping it (ns|us|ms|s|m|h) (default 500ms)"),
+        label("update-canary", "uint", or_empty(opts::uint), "swarmlite.update.canary")
+            .help("Number of new tasks that run alongside the old ones until an update is promoted (0 for none)"),
+        label("update-canary-traffic", "percent", opts::text, "swarmlite.update.canary-traffic")
+            .help("Percentage of routed requests that canaries receive (default: their share of all tasks)"),
+        label("update-canary-auto-promote", "options", opts::text, "swarmlite.update.canary-auto-promote")
+            .help("Promote or roll back canaries automatically (\"on\", \"off\", or options such as after=5m,requests=100)"),
         Flag::switch("privileged")
             .on_apply(extensions::privileged)
             .help("Give extended privileges to the tasks (if the swarm's policy allows it)"),

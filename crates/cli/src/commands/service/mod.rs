@@ -15,6 +15,7 @@ mod list;
 pub(crate) mod logs;
 mod pretty;
 pub(crate) mod progress;
+mod promote;
 pub(crate) mod references;
 mod removal;
 pub(crate) mod resolve;
@@ -49,6 +50,8 @@ pub(crate) enum ServiceCommand {
     /// List services
     #[command(visible_alias = "list")]
     Ls(super::LsArgs),
+    /// Promote a service's canaries and continue its update
+    Promote(promote::PromoteArgs),
     /// List the tasks of one or more services
     Ps(list::PsArgs),
     /// Remove one or more services
@@ -58,6 +61,8 @@ pub(crate) enum ServiceCommand {
     Rollback(RollbackArgs),
     /// Scale one or multiple replicated services
     Scale(ScaleArgs),
+    /// Display the resource usage and traffic of services
+    Stats(super::stats::ServiceStatsArgs),
     /// Update a service
     Update(Box<flags::UpdateArgs>),
     /// Explain why a service's tasks are not in their desired state
@@ -127,6 +132,7 @@ pub(crate) async fn run(ctx: &Context, command: ServiceCommand) -> Result<(), Cl
         }
         ServiceCommand::Logs(args) => logs::run(ctx, args).await,
         ServiceCommand::Ls(args) => list::ls(ctx, args).await,
+        ServiceCommand::Promote(args) => promote::run(ctx, &args).await,
         ServiceCommand::Ps(args) => list::ps(ctx, args).await,
         ServiceCommand::Rm(args) => each!(ctx, &args.services, async |name: &String| {
             let path = format!("/services/{}", escape(name));
@@ -140,6 +146,7 @@ pub(crate) async fn run(ctx: &Context, command: ServiceCommand) -> Result<(), Cl
         ServiceCommand::Scale(args) => scale(ctx, &args).await,
         ServiceCommand::Update(args) => run_update(ctx, &args.0).await,
         ServiceCommand::Exec(args) => exec::run(ctx, args).await,
+        ServiceCommand::Stats(args) => super::stats::services(ctx, &args).await,
         ServiceCommand::Why(args) => why::run(ctx, "services", args).await,
     }
 }

@@ -5,6 +5,7 @@ mod compare;
 mod deploy;
 mod files;
 mod host_ip;
+pub(crate) mod inline;
 mod list;
 mod ports;
 mod record;

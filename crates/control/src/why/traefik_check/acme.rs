@@ -72,7 +72,8 @@ impl Resolver {
         let section = format!("certificatesresolvers.{name}.acme");
         let [url, email, storage, dns_provider] = ["caserver", "email", "storage", "dnschallenge.provider"]
             .map(|option| options.take(&format!("{section}.{option}")));
-        let known = SERVERS.iter().find(|(host, _)| url.as_ref().is_none_or(|url| url.split('/').nth(2) == Some(*host)));
+        let known =
+            SERVERS.iter().find(|(host, _)| url.as_ref().is_none_or(|url| url.split('/').nth(2) == Some(*host)));
         let has_eab = options.take_section(&format!("{section}.eab"));
         for challenge in ["httpchallenge", "tlschallenge", "dnschallenge"] {
             options.take_section(&format!("{section}.{challenge}"));

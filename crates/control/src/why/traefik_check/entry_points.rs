@@ -56,7 +56,8 @@ pub(super) fn compare(comparison: &mut Comparison<'_>, traefik: Option<&Service>
 /// Returns the port on which the proxy serves the routers of an entry point.
 fn served_as(settings: &RouteSettings, name: &str) -> Option<&'static str> {
     let options = [("rule", "Host(`example.org`)"), ("entrypoints", name)];
-    let mut labels = [Labels::from(options.map(|(key, value)| (format!("traefik.http.routers.a.{key}"), value.into())))];
+    let mut labels =
+        [Labels::from(options.map(|(key, value)| (format!("traefik.http.routers.a.{key}"), value.into())))];
     RouteSettings { entry_points: settings.entry_points.clone(), ..RouteSettings::default() }.apply(labels.iter_mut());
     let is_https = routes::read(&labels).first()?.routes.first()?.entry_points.https;
     Some(if is_https { "https" } else { "http" })
@@ -128,7 +129,8 @@ fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
     }
     let key = entry.key("http.tls.options");
     if let Some(name) = comparison.options.take(&key).filter(|name| name.trim_end_matches("@file") != "default") {
-        let fix = format!("rename the TLS options {name} to `default`, in the dynamic configuration and in this option");
+        let fix =
+            format!("rename the TLS options {name} to `default`, in the dynamic configuration and in this option");
         comparison.report(Exposed, &key, "routers without their own TLS options would use the default options", fix);
     }
     let key = entry.key("http.tls.domains");

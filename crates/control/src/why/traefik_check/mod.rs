@@ -134,7 +134,8 @@ pub fn check(
     entry_points::compare(&mut comparison, traefik);
     let acme = acme::compare(&mut comparison);
     comparison.compare_other_options();
-    let (routes, activation) = services::compare(&mut comparison, traefik, &CertificateIndex::new(snapshot, parse), now);
+    let (routes, activation) =
+        services::compare(&mut comparison, traefik, &CertificateIndex::new(snapshot, parse), now);
     // The swarm starts to order certificates and to serve routes only after everything else is in place.
     comparison.findings.extend(acme.into_iter().chain(activation));
     comparison.findings.sort_by_key(|finding| finding.severity == Severity::Note);

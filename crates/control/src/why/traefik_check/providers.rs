@@ -7,7 +7,8 @@ use model::Service;
 
 pub(super) fn compare(comparison: &mut Comparison<'_>, traefik: Option<&Service>) {
     compare_labels(comparison);
-    let [directory, filename] = ["directory", "filename"].map(|o| comparison.options.take(&format!("providers.file.{o}")));
+    let [directory, filename] =
+        ["directory", "filename"].map(|o| comparison.options.take(&format!("providers.file.{o}")));
     if let Some(path) = directory.or(filename) {
         compare_file(comparison, traefik, &format!("/{}", path.trim_start_matches("./").trim_start_matches('/')));
     }
@@ -61,9 +62,11 @@ fn compare_labels(comparison: &mut Comparison<'_>) {
 fn compare_file(comparison: &mut Comparison<'_>, traefik: Option<&Service>, path: &str) {
     const SUBJECT: &str = "providers.file";
     let container = traefik.and_then(|service| service.spec.task.container());
-    let files: Vec<_> = container.iter().flat_map(|c| c.dependency_files()).filter(|f| is_within(&f.path, path)).collect();
+    let files: Vec<_> =
+        container.iter().flat_map(|c| c.dependency_files()).filter(|f| is_within(&f.path, path)).collect();
     let message = format!("the proxy lacks the middlewares and TLS options in {path}");
-    let from_copy = "run `swarmlite config create routes FILE` and `swarmlite swarm update --route-traefik-config routes`";
+    let from_copy =
+        "run `swarmlite config create routes FILE` and `swarmlite swarm update --route-traefik-config routes`";
     let only = files.first().filter(|_| files.len() == 1);
     let mounted = only.and_then(|file| Some((file.name, config_text(comparison.snapshot, file)?)));
     if let Some(own) = &comparison.settings.config {

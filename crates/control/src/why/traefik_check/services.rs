@@ -18,7 +18,8 @@ pub(super) fn compare(
     now: Timestamp,
 ) -> (usize, Vec<Finding>) {
     let (mut services, mut parsed) = preview(comparison, traefik, now);
-    let needs_any_host = parsed.iter().flat_map(|own| &own.errors).any(|error| error.message.contains("route-any-host"));
+    let needs_any_host =
+        parsed.iter().flat_map(|own| &own.errors).any(|error| error.message.contains("route-any-host"));
     if needs_any_host && !comparison.settings.allows_any_host {
         let message = "the proxy rejects the requests of routers whose rule names no host";
         comparison.report(Broken, "swarm", message, swarm_update("route-any-host", "on"));
@@ -32,7 +33,8 @@ pub(super) fn compare(
     }
     let secure = parsed.iter().flat_map(|own| &own.routes).filter(|route| route.entry_points.https).map(|r| &r.rule);
     let terminated = parsed.iter().flat_map(|own| &own.tcp_routes).filter(|r| !r.is_passthrough).map(|r| &r.rule);
-    let tls_hosts: BTreeSet<String> = secure.chain(terminated).flat_map(|r| r.hosts()).map(ToString::to_string).collect();
+    let tls_hosts: BTreeSet<String> =
+        secure.chain(terminated).flat_map(|r| r.hosts()).map(ToString::to_string).collect();
     let mut activation = Vec::new();
     if comparison.cluster.spec.policy.route_nodes.is_none() {
         activation.push(Finding::new(Broken, "swarm", "the proxy is off", swarm_update("route-nodes", "managers")));
@@ -79,7 +81,8 @@ fn compare_service(
     let has_routers = parsed.routes.iter().any(|route| !route.is_native) || !parsed.tcp_routes.is_empty();
     let is_selected = comparison.constraints.as_deref().and_then(|text| satisfies(text, &service.spec.labels));
     if has_routers && is_selected == Some(false) {
-        let message = "Traefik's constraints exclude it, but the proxy would serve it (the fix hides it from every Traefik)";
+        let message =
+            "Traefik's constraints exclude it, but the proxy would serve it (the fix hides it from every Traefik)";
         let fix = format!("swarmlite service update --label-add traefik.enable=false {name}");
         comparison.report(Exposed, &subject, message, fix);
         return None;
@@ -96,7 +99,8 @@ fn compare_service(
         let is_plain = !route.entry_points.https && !route.is_blocked() && !route.middlewares.requires_https();
         let lacks_tls = route.rule.hosts().iter().any(|host| !tls_hosts.contains(&host.to_string()));
         if comparison.redirects_http && is_plain && lacks_tls {
-            let message = format!("Traefik redirects all of port 80, but the proxy would serve route {} there", route.name);
+            let message =
+                format!("Traefik redirects all of port 80, but the proxy would serve route {} there", route.name);
             comparison.report(Exposed, &subject, message, "remove the router, or move it to the HTTPS entry point");
         }
     }
@@ -117,7 +121,10 @@ fn label_fix(error: &LabelError, service: &Service, traefik: Option<&Service>) -
     match traefik.filter(defines) {
         Some(owner) => format!("copy the labels {prefix}* from service {} to a service that stays", owner.spec.name),
         None if service.spec.labels.contains_key(&error.label) => {
-            format!("change the label in the stack file, or with `swarmlite service update --label-add` on {}", subject(service))
+            format!(
+                "change the label in the stack file, or with `swarmlite service update --label-add` on {}",
+                subject(service)
+            )
         }
         None => format!("correct {} in the service or dynamic configuration that defines it", error.label),
     }
@@ -152,8 +159,12 @@ fn compare_certificates(comparison: &mut Comparison<'_>, uncovered: &[String]) {
     }
     let message = format!("the swarm has no certificate for {}", join_list(uncovered, "and", NAMED_MAX));
     let (severity, fix) = match &comparison.acme_storage {
-        Some(path) => (Broken, format!("copy {path} from Traefik's container, then run `swarmlite route import-acme FILE`")),
-        None => (Note, "store each one with `swarmlite secret create --label swarmlite.certificate=yes NAME FILE`".into()),
+        Some(path) => {
+            (Broken, format!("copy {path} from Traefik's container, then run `swarmlite route import-acme FILE`"))
+        }
+        None => {
+            (Note, "store each one with `swarmlite secret create --label swarmlite.certificate=yes NAME FILE`".into())
+        }
     };
     comparison.report(severity, "certificates", message, fix);
 }

@@ -55,7 +55,8 @@ fn from_container(snapshot: &Snapshot, container: &ContainerSpec) -> Result<(Sta
         Ok((StaticConfig::default(), Some(Finding::new(Severity::Exposed, SUBJECT, message, PASS_FILE))))
     };
     let mut flags = from_flags(container);
-    let named = flags.take("configfile").map(|path| format!("/{}", path.trim_start_matches("./").trim_start_matches('/')));
+    let named =
+        flags.take("configfile").map(|path| format!("/{}", path.trim_start_matches("./").trim_start_matches('/')));
     let defaults = DIRECTORIES.iter().flat_map(|dir| ["toml", "yaml", "yml"].map(|end| format!("{dir}/traefik.{end}")));
     for path in named.iter().cloned().chain(defaults) {
         let file = container.dependency_files().find(|file| file.path == path);
@@ -98,7 +99,11 @@ fn from_flags(container: &ContainerSpec) -> StaticConfig {
         let key = key.to_ascii_lowercase();
         let is_list = [".middlewares", ".trustedips", ".resolvers"].iter().any(|list| key.ends_with(list));
         let stored = options.entry(key).or_default();
-        if is_list { stored.push(',') } else { stored.clear() }
+        if is_list {
+            stored.push(',')
+        } else {
+            stored.clear()
+        }
         stored.push_str(value);
     }
     StaticConfig(options)
@@ -120,7 +125,9 @@ fn script_words(script: &str) -> Vec<String> {
 
 fn from_environment(container: &ContainerSpec) -> StaticConfig {
     let variables = container.env.iter().filter_map(|variable| variable.strip_prefix("TRAEFIK_")?.split_once('='));
-    StaticConfig(variables.map(|(name, value)| (name.to_ascii_lowercase().replace('_', "."), value.to_owned())).collect())
+    StaticConfig(
+        variables.map(|(name, value)| (name.to_ascii_lowercase().replace('_', "."), value.to_owned())).collect(),
+    )
 }
 
 // === impl StaticConfig ===

@@ -13,9 +13,7 @@ use crate::daemon::data_path::spawn;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
 use agent::{NodeNetworks, RoutedService, Routing, TrafficInbox};
-use model::{
-    Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord,
-};
+use model::{Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
 use network::{DesiredNetworks, frames};
 use proxy::process::{AccessLogReader, ProxyCommand, ResponseCounts, Welcome, handshake, ports, watch_traffic};
 use proxy::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails};
@@ -96,7 +94,8 @@ pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Ta
         error: networks.proxy_error.clone(),
     };
     tasks.spawn("proxy supervisor", supervisor.run());
-    tasks.spawn("route traffic", report_traffic(networks.traffic.clone(), socket.clone(), networks.routing.subscribe()));
+    tasks
+        .spawn("route traffic", report_traffic(networks.traffic.clone(), socket.clone(), networks.routing.subscribe()));
     tasks.spawn(
         "route request counts",
         poll_request_counts(networks.route_requests.clone(), socket, networks.routing.subscribe()),
@@ -165,7 +164,8 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
     let services = routed.iter().map(|service| {
         let tasks = ready.get(&service.id).into_iter().flatten().flat_map(|endpoint| {
             let is_here = endpoint.data_path == desired.data_path;
-            let task = TaskDetails { id: endpoint.task.clone(), is_canary: service.canary_tasks.contains(&endpoint.task) };
+            let task =
+                TaskDetails { id: endpoint.task.clone(), is_canary: service.canary_tasks.contains(&endpoint.task) };
             let addresses = endpoint.addresses.iter().copied();
             addresses.map(move |address| (TaskAddress { address, is_local: is_here }, task.clone()))
         });

@@ -88,7 +88,8 @@ async fn terminate_tls(target: u16) -> Fallible<u16> {
         while let Ok((stream, _)) = listener.accept().await {
             let handshake = acceptor.accept(stream);
             tokio::spawn(async move {
-                let (mut client, mut task) = (handshake.await?, TcpStream::connect((Ipv4Addr::LOCALHOST, target)).await?);
+                let (mut client, mut task) =
+                    (handshake.await?, TcpStream::connect((Ipv4Addr::LOCALHOST, target)).await?);
                 tokio::io::copy_bidirectional(&mut client, &mut task).await
             });
         }
