@@ -58,7 +58,10 @@ fn lines(alerts: &[&Alert], escape: fn(&str) -> String, bytes_max: usize) -> Str
     let (mut lines, mut bytes) = (Vec::new(), 0);
     for alert in alerts {
         let state = if alert.resolved_at.is_some() { "resolved" } else { severity(alert.is_critical) };
-        let line = format!("{}: {}", state.to_uppercase(), escape(&alert.message));
+        // The details and the advice after the first clause no longer apply to a resolved alert.
+        let clauses = alert.message.split_once("; ").filter(|_| alert.resolved_at.is_some());
+        let text = clauses.map_or(alert.message.as_str(), |(first, _)| first);
+        let line = format!("{}: {}", state.to_uppercase(), escape(text));
         if bytes + line.len() < bytes_max {
             bytes += line.len() + 1;
             lines.push(line);
@@ -98,6 +101,9 @@ fn alertmanager(swarm: &str, group: &str, title: &str, alerts: &[Alert]) -> Valu
             "fingerprint": format!("{fingerprint:016x}"),
         })
     };
+    let entries: Vec<Value> = alerts.iter().map(entry).collect();
+    let mut common = entries.first().and_then(|first| first["labels"].as_object()).cloned().unwrap_or_default();
+    common.retain(|name, value| entries.iter().all(|entry| entry["labels"][name.as_str()] == *value));
     json!({
         "version": "4",
         "groupKey": format!("{swarm}/{group}"),
@@ -105,10 +111,10 @@ fn alertmanager(swarm: &str, group: &str, title: &str, alerts: &[Alert]) -> Valu
         "status": status(alerts.iter().any(|alert| alert.resolved_at.is_none())),
         "receiver": "swarmlite",
         "groupLabels": {"swarm": swarm},
-        "commonLabels": {"swarm": swarm},
+        "commonLabels": common,
         "commonAnnotations": {"summary": title},
         "externalURL": "",
-        "alerts": alerts.iter().map(entry).collect::<Vec<_>>(),
+        "alerts": entries,
     })
 }
 
@@ -146,7 +152,7 @@ mod tests {
     #[test]
     fn ntfy_lists_only_changes_with_their_priority() {
         let old = Alert { is_delivered: true, is_critical: true, ..alert("a", "old") };
-        let ended = Alert { resolved_at: Some(Timestamp(1)), is_critical: true, ..alert("b", "ended") };
+        let ended = Alert { resolved_at: Some(Timestamp(1)), is_critical: true, ..alert("b", "ended; restarts in 69 s") };
         let message = render(WebhookFormat::Ntfy, "prod", "alerts", &[old, ended, alert("c", "new")]);
         assert_eq!(message.body, "WARNING: new\nRESOLVED: ended");
         assert!(message.headers.contains(&("x-title", "Alerts of prod: 1 firing, 1 resolved, 1 still firing".into())));
@@ -162,6 +168,8 @@ mod tests {
         assert_eq!([&partly["status"], &fully["status"]], ["firing", "resolved"]);
         assert_eq!([&partly["alerts"][0]["endsAt"], &fully["alerts"][0]["endsAt"]], [NO_TIME, "1970-01-01T00:00:02Z"]);
         assert_eq!(partly["alerts"][0]["fingerprint"], fully["alerts"][0]["fingerprint"]);
+        let common = json!({"alertname": "node-down", "severity": "warning", "swarm": "n".repeat(63)});
+        assert_eq!(partly["commonLabels"], common);
         assert_ne!(partly["alerts"][0]["fingerprint"], partly["alerts"][1]["fingerprint"]);
     }
 }

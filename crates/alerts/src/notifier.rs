@@ -10,7 +10,7 @@ use model::{Alert, AlertState, Cluster, NodeId, Timestamp};
 use seams::Clock;
 use std::time::Duration;
 use store::{StoreClient, Transaction};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The minimum interval between two evaluations.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
@@ -22,6 +22,8 @@ const PASS_INTERVAL_MAX: Duration = Duration::from_secs(20);
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The interval at which a manager checks for a quorum.
 const QUORUM_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout of that check. The store's own timeout grows with the load on the host, which would delay the alert.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Evaluates and delivers alerts until dropped. Only the leader may run it, with a `store` that accepts proposals only
 /// in its term.
@@ -86,8 +88,9 @@ pub async fn watch_quorum(store: &dyn StoreClient, clock: &dyn Clock, own_id: &N
             (reported, changed_at) = (None, None);
             continue;
         };
-        let is_lost = store.current().await.is_err();
-        changed_at = (is_lost != reported.is_some()).then(|| changed_at.unwrap_or(now(clock)));
+        let checked_at = now(clock);
+        let is_lost = !matches!(timeout(QUORUM_TIMEOUT, store.current()).await, Ok(Ok(_)));
+        changed_at = (is_lost != reported.is_some()).then(|| changed_at.unwrap_or(checked_at));
         let Some(since) = changed_at.filter(|at| now(clock).since(*at) >= settings.delay) else { continue };
         let alert = match reported.clone() {
             Some(alert) => Alert { resolved_at: Some(since), ..alert },

@@ -2,7 +2,7 @@
 
 use crate::format::render;
 use bytes::Bytes;
-use control::alerts::{DeliveryError, Webhook};
+use control::alerts::{DeliveryError, Webhook, WebhookFormat};
 use http::{Request, StatusCode, header};
 use http_body_util::Full;
 use identity::https::WebClient;
@@ -39,9 +39,12 @@ pub async fn send_test(env: &Env, webhook: &Webhook) -> Result<(), DeliveryError
 }
 
 /// Describes a rejection. The response's body is omitted, because error pages often quote the URL.
-fn describe(status: StatusCode) -> String {
+fn describe(status: StatusCode, format: WebhookFormat) -> String {
     let advice = match status.as_u16() {
         300..400 => ": redirects are not followed, so put the final URL into the secret",
+        400 if format == WebhookFormat::Alertmanager => {
+            ": the format alertmanager is for receivers of Alertmanager's webhooks, not for Alertmanager itself"
+        }
         400 | 415 | 422 => ": check that --alert-format matches the receiver",
         401 | 403 | 404 | 405 | 410 => ": check the URL in the secret",
         _ => "",
@@ -64,6 +67,6 @@ impl Sender for HttpSender {
             return Ok(());
         }
         let retry_after = acme::parse_retry_after(response.headers(), self.0.clock.unix_now());
-        Err(DeliveryError { reason: describe(response.status()), retry_after })
+        Err(DeliveryError { reason: describe(response.status(), webhook.format), retry_after })
     }
 }

@@ -94,6 +94,19 @@ fn crash_loop_fires_once_until_it_is_fixed() {
 }
 
 #[test]
+fn slow_crash_loop_fires_once_until_it_is_fixed() {
+    for name in ["crash/120s", "crash/720s"] {
+        let mut world = world(1);
+        let id = world.create_service("web", 1, image(name));
+        assert_eq!(messages(&mut world, 300), NO_MESSAGES);
+        assert_eq!(messages(&mut world, 3600), ["+service-degraded"], "{name}");
+        assert!(stored(&world).alerts[0].message.contains("crashed 3 times in 30 minutes"));
+        world.set_image(&id, "v2");
+        assert_eq!(messages(&mut world, 120), ["-service-degraded"]);
+    }
+}
+
+#[test]
 fn each_automatic_rollback_is_reported() {
     let mut world = world(1);
     let update = UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() };

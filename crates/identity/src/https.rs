@@ -121,7 +121,8 @@ fn to_origin_form(mut request: Request<Full<Bytes>>) -> Result<Request<Full<Byte
         let value = format!("Basic {}", BASE64_STANDARD.encode(credentials));
         request.headers_mut().entry(header::AUTHORIZATION).or_insert(value.parse().map_err(|e| invalid(&e))?);
     }
-    let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).parse().map_err(|e| invalid(&e))?;
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    let path = format!("{}{query}", request.uri().path()).parse().map_err(|e| invalid(&e))?;
     *request.uri_mut() = path;
     request.headers_mut().insert(header::HOST, host.parse().map_err(|e| invalid(&e))?);
     request.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
@@ -216,6 +217,12 @@ impl Target {
         if host.is_empty() {
             return Err("it has no host".into());
         }
+        // `Uri` reports an invalid port as a missing one.
+        let authority = uri.authority().map_or("", |authority| authority.as_str());
+        let written = authority.rsplit(['@', ']']).next().and_then(|rest| rest.split_once(':'));
+        if uri.port_u16().is_none() && written.is_some_and(|(_, port)| !port.is_empty()) {
+            return Err("its port is not a number up to 65535".into());
+        }
         Ok(Target { host, port: uri.port_u16().unwrap_or(port) })
     }
 }
@@ -230,6 +237,8 @@ mod tests {
         let port = |url: &str| Target::parse(url).map(|t| (t.host, t.port));
         assert_eq!(port("https://ca.example.org/api/v1/cfssl/sign"), Ok(("ca.example.org".into(), 443)));
         assert_eq!(port("https://[::1]:8888"), Ok(("::1".into(), 8888)));
+        assert_eq!(port("https://a:b@[::1]"), Ok(("::1".into(), 443)));
+        assert!(port("https://ca:99999").is_err() && port("https://user:pass/word@ca").is_err());
         for bad in
             ["", "ca.example.org", "http://ca.example.org", "https://", "https:///sign", "https://too:many:colons:1"]
         {
@@ -242,6 +251,7 @@ mod tests {
             ("/sign?x=y", "ca:1")
         );
         assert_eq!(converted("https://ca").uri(), "/");
+        assert_eq!(converted("https://ca?x=y").uri(), "/?x=y");
         let request = converted("https://a:b%40@ca/");
         assert_eq!(request.headers()["host"], "ca");
         assert_eq!(request.headers()["authorization"], "Basic YTpiQA==");

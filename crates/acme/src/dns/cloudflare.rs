@@ -1,6 +1,6 @@
 //! The client for version 4 of Cloudflare's API.
 
-use super::{Change, DnsSolver, printable};
+use super::{Change, DnsSolver, ZONE_REMEDY, printable};
 use control::acme_credentials::CloudflareConfig;
 use http::{Request, request};
 use model::ChallengeRecord;
@@ -17,7 +17,7 @@ pub(super) async fn apply(
     let zones = call(solver, &config.zone_headers, request, String::new()).await?;
     // Another account of the same user can have a pending or moved zone with this name.
     let zone_id = find_id(&zones, |zone| zone["status"] == "active").or(zones[0]["id"].as_str()).ok_or_else(|| {
-        format!("Cloudflare lists no zone {zone}: give the API token the permissions Zone:Read and DNS:Edit for it")
+        format!("Cloudflare lists no zone {zone}: give the API token Zone:Read and DNS:Edit for it; {ZONE_REMEDY}")
     })?;
     let (url, headers) = (format!("{}/zones/{zone_id}/dns_records", config.endpoint), &config.record_headers);
     let request = Request::get(format!("{url}?type=TXT&name={name}&per_page=300"));

@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// The maximum length of a provider's message in an error.
 const MESSAGE_CHARS_MAX: usize = 300;
+/// The advice for a zone that the provider does not know. Resolvers with an internal view often report the wrong zone.
+const ZONE_REMEDY: &str = "if that is not your public zone, set --acme-dns-resolvers to public resolvers";
 
 /// A change to one value of a TXT record.
 #[derive(Clone, Copy, PartialEq, Eq)]

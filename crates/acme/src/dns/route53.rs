@@ -1,7 +1,7 @@
 //! The client for version 2013-04-01 of the Amazon Route 53 API.
 
 use super::sigv4::signed_request;
-use super::{Change, DnsSolver, POLL_INTERVAL, printable};
+use super::{Change, DnsSolver, POLL_INTERVAL, ZONE_REMEDY, printable};
 use control::acme_credentials::Route53Config;
 use http::Method;
 use model::ChallengeRecord;
@@ -47,7 +47,7 @@ async fn hosted_zone(solver: &DnsSolver, config: &Route53Config, zone: &str) -> 
     zones.retain(|found| has_name(found, zone) && element(found, "PrivateZone") != "true");
     match zones[..] {
         [found] => Ok(element(found, "Id").to_owned()),
-        [] => Err(format!("Route 53 has no public hosted zone {zone}: check the account of the access key")),
+        [] => Err(format!("Route 53 has no public hosted zone {zone}: check the access key's account; {ZONE_REMEDY}")),
         _ => Err(format!("Route 53 has several hosted zones {zone}: set AWS_HOSTED_ZONE_ID in the secret")),
     }
 }

@@ -229,6 +229,8 @@ async fn cloudflare_changes_only_its_own_value() {
         solver.apply(change, &record()).await.unwrap();
         assert_eq!(servers.requests(), [&lookups[..], expected.as_slice()].concat());
     }
+    servers.script(&[(200, r#"{"success":true,"result":[]}"#)]);
+    assert!(solver.remove(&record()).await.unwrap_err().contains("--acme-dns-resolvers"));
     servers.script(&[(403, r#"{"success":false,"errors":[{"code":9109,"message":"Invalid access token"}]}"#)]);
     assert!(solver.remove(&record()).await.unwrap_err().ends_with("403 Forbidden: Invalid access token"));
 }

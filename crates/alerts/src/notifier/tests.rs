@@ -95,6 +95,10 @@ impl StoreClient for Fixture {
     }
 
     async fn current(&self) -> Result<Snapshot, ReadError> {
+        if !self.has_quorum.load(Relaxed) {
+            // An overloaded manager takes long to report that there is no leader.
+            sleep(Duration::from_secs(600)).await;
+        }
         self.has_quorum.load(Relaxed).then(|| self.local()).ok_or(ReadError::NoLeader { waited: Duration::ZERO })
     }
 

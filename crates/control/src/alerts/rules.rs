@@ -25,7 +25,8 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
     all.extend(quorum(snapshot, managers, delay));
     all.extend(capacity(snapshot, delay));
     for service in snapshot.services() {
-        all.extend(services::degraded(snapshot, service, delay, now));
+        let degraded = services::degraded(snapshot, service, delay, now);
+        all.extend(degraded.or_else(|| services::slow_crash_loop(snapshot, service, now)));
         all.extend(services::failed_update(service, now));
     }
     for (host, order) in certificate_health::failing(snapshot) {

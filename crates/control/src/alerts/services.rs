@@ -9,11 +9,15 @@ use crate::orchestrator::restart::restart_delay;
 use crate::planning::slot::{self, Slot};
 use crate::volume_location::hold_on;
 use model::{OperationKind, Service, Task, TaskState, Timestamp, UpdateState, limits};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
 
 /// The number of consecutive failures in a slot that make a crash loop. Fewer are common while a stack starts.
 const CRASH_LOOP_FAILURES: u32 = 5;
+/// The number of crashes of long-running tasks in a slot, within [`SLOW_CRASH_WINDOW`], that make a slow crash loop.
+const SLOW_CRASHES: usize = 3;
+const SLOW_CRASH_WINDOW: Duration = Duration::from_secs(30 * 60);
 /// How long a task that has not failed may take to pull its image, wait for its dependencies and become healthy.
 const STARTUP_GRACE: Duration = Duration::from_secs(600);
 /// How long the alert for an automatic rollback lasts if the service is not deployed again.
@@ -57,6 +61,35 @@ pub(super) fn degraded(snapshot: &Snapshot, service: &Service, delay: Duration, 
         wait: first.wait,
         summary: format!("service {name}{crashes} has {running}/{desired} replicas"),
         task: Some(first.task.id.clone()),
+    })
+}
+
+/// Returns the condition of a service whose tasks keep crashing, but run long enough to reset their count of
+/// consecutive failures. A memory leak has this effect.
+pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Option<Condition> {
+    if service.spec.mode.is_job() {
+        return None;
+    }
+    let mut by_slot: BTreeMap<_, Vec<&Task>> = BTreeMap::new();
+    for task in snapshot.tasks_of_service(&service.id) {
+        let status = &task.status;
+        if status.state == TaskState::Failed
+            && now.since(status.at) < SLOW_CRASH_WINDOW
+            && status.running_at.is_some_and(|at| status.at.since(at) >= limits::RESTART_BACKOFF_RESET_AFTER)
+            && task.spec == service.spec.task
+        {
+            by_slot.entry(task.slot_key()).or_default().push(task);
+        }
+    }
+    // One crash fewer keeps an alert firing, so that it does not resolve between two crashes.
+    let crashes = by_slot.into_values().max_by_key(Vec::len).filter(|crashes| crashes.len() + 1 >= SLOW_CRASHES)?;
+    let wait = if crashes.len() >= SLOW_CRASHES { Duration::ZERO } else { Duration::MAX };
+    let (name, count, minutes) = (service.spec.name.as_str(), crashes.len(), SLOW_CRASH_WINDOW.as_secs() / 60);
+    let summary = format!("a replica of service {name} crashed {count} times in {minutes} minutes");
+    Some(Condition {
+        since: crashes.iter().map(|task| task.status.at).min(),
+        task: crashes.iter().max_by_key(|task| task.status.at).map(|task| task.id.clone()),
+        ..Condition::new(AlertKind::ServiceDegraded.key(name), summary, wait)
     })
 }
 
