@@ -10,6 +10,8 @@ mod changes;
 mod fleet;
 #[path = "browser/manager.rs"]
 mod manager;
+#[path = "browser/operations.rs"]
+mod operations;
 #[path = "browser/reading.rs"]
 mod reading;
 #[path = "browser/story.rs"]

@@ -2,6 +2,8 @@
 // The client for the HTTP API (docs/reference/api.md).
 
 const STORAGE_KEY = "swarmlite";
+/** A poll without a response fails after this time, so that it is retried. */
+const POLL_TIMEOUT_MS = 60_000;
 
 /** @typedef {{Word: string, Name: string, Viewer: boolean}} Session */
 
@@ -116,6 +118,37 @@ export async function call(method, path, body, signal) {
  */
 export async function get(path) {
   return (await call("GET", path)).json();
+}
+
+/**
+ * Requests a path now, and again after each interval while the page is visible. Returns a function that stops it.
+ * @param {string} path
+ * @param {number} intervalMs
+ * @param {(body: any) => void} onBody
+ * @param {(error: Error) => void} [onError] without it, errors are ignored
+ */
+export function poll(path, intervalMs, onBody, onError) {
+  let [controller, timer, isStopped] = [new AbortController(), 0, false];
+  async function request() {
+    await untilVisible();
+    if (isStopped) return;
+    controller = new AbortController();
+    timer = window.setTimeout(() => controller.abort(new Error("the manager did not respond")), POLL_TIMEOUT_MS);
+    try {
+      const body = await (await call("GET", path, undefined, controller.signal)).json();
+      if (!isStopped) onBody(body);
+    } catch (error) {
+      if (!isStopped) onError?.(/** @type {Error} */ (error));
+    }
+    clearTimeout(timer);
+    if (!isStopped) timer = window.setTimeout(request, intervalMs);
+  }
+  request();
+  return () => {
+    isStopped = true;
+    controller.abort();
+    clearTimeout(timer);
+  };
 }
 
 /**

@@ -1,10 +1,13 @@
 // @ts-check
-// The overview page: swarm health, current problems, and a card for each node.
+// The overview page: swarm health, current problems, usage, and a card for each node.
 
-import { element, fill, screenReaderText, list, search } from "./dom.js";
+import { alertPage, deliveryError, firingAlerts, subscribeToAlerts } from "./alerts.js";
+import { element, fill, screenReaderText, list, patch, search } from "./dom.js";
+import { historySection } from "./history.js";
+import { NO_STATS, RESOURCES, meter, tiles, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
 import { watchBackupProblems } from "./volumes.js";
-import { plural, hue, compareNames, formatBytes, formatTime, taskTone } from "./words.js";
+import { plural, hue, compareNames, formatTime, taskTone } from "./words.js";
 
 /** The maximum number of problems listed. */
 const MAX_PROBLEMS = 5;
@@ -26,18 +29,6 @@ function taskBlock(task, dense) {
   const service = swarm.services.get(task.Service)?.Name ?? "";
   const label = [toneClass === "bad" ? `! ${name}` : name, toneClass !== "good" && screenReaderText(` ${state}`)];
   return element(`span.task.${toneClass}`, { title, hue: hue(service) }, dense ? [] : label);
-}
-
-/**
- * @param {string} label
- * @param {number} free
- * @param {number} total
- * @param {(amount: number) => string} format
- */
-function meter(label, free, total, format) {
-  const used = total > 0 ? Math.min(1, Math.max(0, 1 - free / total)) : 0;
-  const bar = element(`div.meter${used > 0.9 ? ".full" : ""}`, {}, element("i", { width: `${Math.round(used * 100)}%` }));
-  return [element("span", {}, label), bar, element("span", {}, `${format(Math.max(0, free))} free`)];
 }
 
 /**
@@ -64,19 +55,21 @@ export const isRenewalOverdue = (node) => (node.CertificateIsOld ?? Infinity) < 
  * @param {swarm.SwarmNode} node
  * @param {swarm.Task[]} tasks
  * @param {boolean} dense
+ * @param {import("./stats.js").Usage | undefined} usage
  */
-function nodeCard(node, tasks, dense) {
+function nodeCard(node, tasks, dense, usage) {
   const [label, toneClass] = nodeState(node);
-  const meters = [
-    ...meter("CPU", node.FreeNanoCPUs, node.NanoCPUs, (amount) => String(Math.round(amount / 1e8) / 10)),
-    ...meter("Memory", node.FreeMemoryBytes, node.MemoryBytes, formatBytes),
-  ];
+  const meters = () => RESOURCES.flatMap(({ label, key, format }) => [
+    element("span", {}, label),
+    meter(usage?.[key], swarm.reserved(node)[key], node[key], format),
+    element("span", {}, usage && node[key] ? `${Math.round((100 * usage[key]) / node[key])}%` : "–"),
+  ]);
   return element(
     `li.card${toneClass === "bad" ? ".bad" : node.Availability === "active" ? "" : ".away"}`,
     {},
     element("h3", {}, element("a", { href: `#/node/${node.ID}` }, node.Name || node.ID)),
     element(`p.${toneClass}`, {}, `${label} · ${plural(tasks.length, "task")}`),
-    !dense && element("div.meters", {}, meters),
+    !dense && element("div.meters", {}, meters()),
     element("div.tasks", { "aria-hidden": dense && "true" }, tasks.map((task) => taskBlock(task, dense))),
   );
 }
@@ -137,9 +130,15 @@ function drawProblems(notice, lines, backupProblems) {
   const visible = all.slice(0, MAX_PROBLEMS);
   if (more > 0) visible.push({ name: `and ${more} more`, page: "#/services", missing: 0, text: "" });
   if (backupProblems) visible.push({ name: "Backups", page: "#/volumes", missing: 0, text: backupProblems });
+  // Skip the alerts that repeat a line above.
+  const pages = new Set(all.map(({ page }) => page));
+  const alerts = firingAlerts().filter((alert) => alert.Kind !== "service-degraded" || !pages.has(alertPage(alert)));
+  for (const alert of alerts.slice(0, MAX_PROBLEMS)) visible.push({ name: alert.Subject || "Alert", page: alertPage(alert), missing: 0, text: alert.Message });
+  if (alerts.length > MAX_PROBLEMS) visible.push({ name: `and ${plural(alerts.length - MAX_PROBLEMS, "more alert")}`, page: "#/alerts", missing: 0, text: "" });
+  if (deliveryError()) visible.push({ name: "Alert delivery", page: "#/alerts", missing: 0, text: deliveryError() ?? "" });
   notice.hidden = !visible.length;
   // Update the text in place. Replacing a link could swallow a click on it.
-  list(lines, visible, ({ page }) => page, () => "", ({ page }) =>
+  list(lines, visible.entries(), ([at, { page }]) => `${at} ${page}`, () => "", ([, { page }]) =>
     element("li", {}, element("a", { href: page }), element("span")));
   visible.forEach(({ name, text }, at) => {
     const [link, detail] = lines.children[at].children;
@@ -155,7 +154,12 @@ export function board(main) {
   const notice = element("div.notice", { hidden: true }, lines);
   const cards = element("ul.board", { "aria-label": "Nodes and their tasks" });
   const searchField = search("Search nodes, services", () => draw());
-  fill(main, element("div.top", {}, element("div", {}, element("h1", {}, "Swarm overview"), summary), searchField), notice, cards);
+  const figures = element("div.tiles");
+  const history = historySection();
+  const key = element("div.legend", {}, element("span.primary", {}, "Used"), element("span.tick", {}, "Reserved"));
+  fill(main, element("div.top", {}, element("div", {}, element("h1", {}, "Swarm overview"), summary)), notice, figures, history.view,
+    element("div.heading", {}, element("h2", {}, "Nodes"), key, searchField), cards);
+  let stats = NO_STATS;
   let backupProblems = "";
 
   function draw() {
@@ -179,23 +183,34 @@ export function board(main) {
     cards.classList.toggle("dense", dense);
     for (const { tasks } of visible) tasks.sort((a, b) => Number(a.Service > b.Service) - Number(a.Service < b.Service) || (a.Slot ?? 0) - (b.Slot ?? 0));
     const unassigned = (tasksByNode.get("") ?? []).filter((task) => !query || matches(task));
+    /** @param {swarm.SwarmNode} node */
+    const usage = (node) => (dense ? undefined : stats.nodes.get(node.ID)?.Usage);
     list(
       cards,
       unassigned.length ? [{ node: UNASSIGNED, tasks: unassigned, all: true }, ...visible] : visible,
       ({ node }) => node.ID,
-      ({ node, tasks }) => JSON.stringify([dense, node, nodeState(node), tasks.map((task) => [task.ID, task.State, task.Error])]),
-      ({ node, tasks }) => (node.ID ? nodeCard(node, tasks, dense) : pendingCard(tasks)),
+      ({ node, tasks }) => JSON.stringify([dense, node, usage(node), nodeState(node), tasks.map((task) => [task.ID, task.State, task.Error])]),
+      ({ node, tasks }) => (node.ID ? nodeCard(node, tasks, dense, usage(node)) : pendingCard(tasks)),
       "No matching nodes or services.",
     );
   }
   draw();
   const unsubscribe = swarm.subscribe(draw);
+  const stopStats = watchStats((found) => {
+    stats = found;
+    patch(figures, ...tiles(stats.swarm));
+    draw();
+  });
+  const stopAlerts = subscribeToAlerts(() => drawProblems(notice, lines, backupProblems));
   const stopBackups = watchBackupProblems((text) => {
     backupProblems = text;
     drawProblems(notice, lines, backupProblems);
   });
   return () => {
     unsubscribe();
+    history.stop();
+    stopStats();
+    stopAlerts();
     stopBackups();
   };
 }

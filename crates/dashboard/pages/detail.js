@@ -2,24 +2,30 @@
 // The layout shared by the node and service pages: name, status, actions, tasks and details.
 
 import * as api from "./api.js";
-import { element, fill, list } from "./dom.js";
+import { element, fill, list, patch } from "./dom.js";
+import { tiles } from "./stats.js";
 import * as swarm from "./swarm.js";
 
 /**
  * Renders the empty layout, and returns functions that fill it in.
  * @param {HTMLElement} main
  * @param {HTMLElement} tasks
+ * @param {...HTMLElement} sections shown above the tasks
  */
-export function detailPage(main, tasks) {
+export function detailPage(main, tasks, ...sections) {
   const name = element("h1", {}, "…");
   const state = element("p");
   const buttons = element("div.actions");
   const notice = element("div");
   const panel = element("div.panel");
-  fill(main, element("div.top", {}, element("div", {}, name, state), buttons), notice, element("h2", {}, "Tasks"), tasks, element("h2", {}, "Details"), panel);
+  const figures = element("div.tiles");
+  fill(main, element("div.top", {}, element("div", {}, name, state), buttons), notice, figures, ...sections,
+    element("h2", {}, "Tasks"), tasks, element("h2", {}, "Details"), panel);
   return {
     /** The container for warnings and errors. */
     notice,
+    /** @param {import("./stats.js").Load | undefined} load */
+    usage: (load) => patch(figures, ...tiles(load)),
     /**
      * @param {string} title
      * @param {import("./dom.js").Child[]} status
@@ -36,7 +42,7 @@ export function detailPage(main, tasks) {
     /** @param {[string, import("./dom.js").Child][]} rows labels and values; rows without a value are omitted */
     details(rows) {
       const visible = rows.filter(([, value]) => value);
-      fill(panel, element("dl", {}, visible.flatMap(([name, value]) => [element("dt", {}, name), element("dd", {}, value)])));
+      patch(panel, element("dl", {}, visible.flatMap(([name, value]) => [element("dt", {}, name), element("dd", {}, value)])));
     },
     /** @param {"node" | "service"} kind */
     notFound(kind) {

@@ -44,6 +44,41 @@ export function fill(parent, ...children) {
   parent.replaceChildren(...toNodes(children));
 }
 
+/**
+ * Like `fill`, but keeps the children that are unchanged, which preserves their focus and selected text.
+ * @param {Element} parent
+ * @param {...Child} children
+ */
+export function patch(parent, ...children) {
+  const before = [...parent.childNodes];
+  const after = toNodes(children);
+  after.forEach((child, at) => {
+    if (!before[at]) parent.append(child);
+    else if (typeof child === "string" || !child.isEqualNode(before[at])) before[at].replaceWith(child);
+  });
+  for (const child of before.slice(after.length)) child.remove();
+}
+
+/**
+ * Creates an SVG element.
+ * @param {string} tag
+ * @param {Record<string, string>} attributes
+ * @param {...Node} children
+ */
+export function svg(tag, attributes, ...children) {
+  const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
+  node.append(...children);
+  return node;
+}
+
+/**
+ * Wraps a form field in its label.
+ * @param {string} label
+ * @param {HTMLElement} field
+ */
+export const labeled = (label, field) => element("label", {}, element("span", {}, label), field);
+
 /** @type {WeakMap<Element, Map<string, {signature: string, node: Element}>>} */
 const rendered = new WeakMap();
 
@@ -70,7 +105,12 @@ export function list(parent, items, key, signature, render, emptyText) {
     const id = key(item);
     const previous = before.get(id);
     const itemSignature = signature(item);
-    const node = previous?.signature === itemSignature ? previous.node : render(item);
+    let node = previous?.signature === itemSignature ? previous.node : render(item);
+    if (previous && previous.node !== node && node.matches("tr, li") && node.className === previous.node.className) {
+      // Usage figures change every few seconds. Keep the rest of the row or card, so that its links keep their focus.
+      patch(previous.node, ...node.childNodes);
+      node = previous.node;
+    }
     if (previous && previous.node !== node && previous.node.parentNode === parent) {
       if (next === previous.node) next = node;
       previous.node.replaceWith(node);
@@ -110,6 +150,8 @@ export const screenReaderText = (text) => element("span.heard", {}, text);
  */
 export function table(label, ...columns) {
   const body = element("tbody");
+  // On a narrow screen, the style sheet stacks the cells of a row and labels them with these properties.
+  columns.forEach((column, at) => body.style.setProperty(`--column-${at + 1}`, JSON.stringify(column)));
   const head = element("thead", {}, element("tr", {}, columns.map((column) => element("th", { scope: "col" }, column))));
   return [element("div.table", {}, element("table", { "aria-label": label }, head, body)), body];
 }

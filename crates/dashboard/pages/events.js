@@ -19,7 +19,7 @@ const ATTRIBUTE_LABELS = { updatestate: "update" };
  * @param {any} event
  */
 function describe(event) {
-  const { by, name, ...attributes } = event.Actor.Attributes;
+  const { by, name, "autoscale.reason": reason, ...attributes } = event.Actor.Attributes;
   const changes = Object.keys(attributes)
     .filter((key) => key.endsWith(".new"))
     .map((key) => key.slice(0, -4))
@@ -27,7 +27,7 @@ function describe(event) {
   // Hide the swarm's internal updates to an object.
   if (!by && !changes.length && event.Action === "update") return "";
   const verb = { create: "was created", remove: "was removed", update: "was updated" }[/** @type {string} */ (event.Action)] ?? event.Action;
-  return `${event.Type} ${name || event.Actor.ID} ${verb}${changes.length ? `: ${changes.join(", ")}` : ""}`;
+  return `${event.Type} ${name || event.Actor.ID} ${verb}${changes.length ? `: ${changes.join(", ")}` : ""}${reason ? `; ${reason}` : ""}`;
 }
 
 /** @param {HTMLElement} main */
@@ -48,7 +48,7 @@ export function events(main) {
       last = event.timeNano;
       const { by: author, "by.user": user } = event.Actor.Attributes;
       const by = user ? `${author} (user ${user})` : (author ?? element("span.quiet", {}, "system"));
-      const line = row(element("span", {}, formatTime(event.timeNano / 1e6)), description, by);
+      const line = row(element("span.number", {}, formatTime(event.timeNano / 1e6)), description, by);
       applyFilter(line);
       body.prepend(line);
       while (body.childElementCount > MAX_EVENTS) body.lastElementChild?.remove();

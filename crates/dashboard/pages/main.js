@@ -1,13 +1,15 @@
 // @ts-check
 // The application shell: sign-in, routing, keyboard shortcuts and the connection status.
 
+import { alerts, firingAlerts, subscribeToAlerts, watchAlerts } from "./alerts.js";
 import * as api from "./api.js";
 import { board } from "./board.js";
-import { element, fill } from "./dom.js";
+import { element, fill, svg } from "./dom.js";
 import { events } from "./events.js";
 import { node, nodes } from "./nodes.js";
 import { networks, secretsAndConfigs } from "./others.js";
 import { output } from "./output.js";
+import { routes } from "./routes.js";
 import { service } from "./service.js";
 import { services } from "./services.js";
 import { stack } from "./stack.js";
@@ -29,6 +31,8 @@ const PAGES = [
   ["secrets", "Secrets and configs", secretsAndConfigs],
   ["events", "Events", events],
   ["volumes", "Volumes", volumes],
+  ["routes", "Routes", routes],
+  ["alerts", "Alerts", alerts],
   ["service", "", service],
   ["stack", "", stack],
   ["node", "", node],
@@ -39,12 +43,29 @@ const PAGES = [
  * @type {Record<string, string>}
  */
 const PARENT_PAGES = { service: "services", stack: "services", node: "nodes", output: "services" };
+/**
+ * The outline of each navigation entry's icon, on a grid of 16 by 16.
+ * @type {Record<string, string>}
+ */
+const ICONS = {
+  "": "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z",
+  services: "M8 1.5l6 3v7l-6 3-6-3v-7zM2 4.5l6 3 6-3M8 7.5v7",
+  nodes: "M2 2h12v5H2zM2 9h12v5H2zM4.5 4.5h1M4.5 11.5h1",
+  networks: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3",
+  secrets: "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2M8 10v1",
+  events: "M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8M8 5v3l2 2",
+  volumes: "M3 4a5 2 0 1 0 10 0A5 2 0 1 0 3 4v8a5 2 0 0 0 10 0V4M3 8a5 2 0 0 0 10 0",
+  routes: "M2 8h3l3-4h6M5 8l3 4h6M12 2l2 2-2 2M12 10l2 2-2 2",
+  alerts: "M2 12h12l-2-3V6a4 4 0 0 0-8 0v3zM7 14.5h2",
+};
 /** Matches the single-use token of a sign-in link. It is in the URL fragment, which browsers do not send. */
 const LINK_TOKEN = /^#([a-z0-9]{25})$/;
 
 const main = /** @type {HTMLElement} */ (document.getElementById("main"));
 const connectionStatus = /** @type {HTMLElement} */ (document.getElementById("pulse"));
 const navigation = /** @type {HTMLElement} */ (document.querySelector("nav"));
+const menuButton = /** @type {HTMLElement} */ (document.getElementById("menu"));
+let stopAlerts = () => {};
 /** @type {(() => void) | void} */
 let closePage;
 let isSignedIn = false;
@@ -58,13 +79,20 @@ function showPage() {
   document.querySelectorAll("dialog").forEach((dialog) => dialog.remove());
   const active = PARENT_PAGES[route] ?? route;
   const links = PAGES.filter(([, name]) => name).map(([to, name]) =>
-    element("a", { href: `#/${to}`, "aria-current": to === active && "page" }, name),
+    element("a", { href: `#/${to}`, "aria-current": to === active && "page" },
+      svg("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, svg("path", { d: ICONS[to] })), name),
   );
   fill(navigation, ...links);
-  navigation.querySelector("[aria-current]")?.scrollIntoView({ inline: "center", block: "nearest" });
+  menuButton.setAttribute("aria-expanded", "false");
+  drawAlertCount();
   fill(main);
   document.title = `${title || decodeURIComponent(rest[0] ?? "")} · Swarmlite`;
   closePage = page(main, decodeURIComponent(rest.join("/")));
+}
+
+/** Shows the number of firing alerts in the navigation. */
+function drawAlertCount() {
+  for (const target of [menuButton, navigation.querySelector("[href='#/alerts']")]) target?.setAttribute("data-count", String(firingAlerts().length));
 }
 
 /** Shows whether the displayed data is live or stale. */
@@ -88,6 +116,8 @@ function showSignInForm(reason) {
   closePage?.();
   closePage = undefined;
   isSignedIn = false;
+  stopAlerts();
+  menuButton.hidden = true;
   const tokenInput = /** @type {HTMLInputElement} */ (element("input", { type: "password", autocomplete: "current-password", required: true, name: "login" }));
   const errorText = element("p.bad", { role: "alert" }, reason);
   /** @param {Event} event */
@@ -120,6 +150,9 @@ function signInAutomatically() {
 function startSession() {
   isSignedIn = true;
   swarm.watch();
+  stopAlerts();
+  stopAlerts = watchAlerts();
+  menuButton.hidden = false;
   showPage();
   drawConnectionStatus();
 }
@@ -147,11 +180,14 @@ addEventListener("hashchange", () => {
   if (LINK_TOKEN.test(location.hash)) return signInAutomatically();
   if (!isSignedIn) return;
   showPage();
+  scrollTo(0, 0);
   // Move the focus so that screen readers start at the new page.
   main.focus({ preventScroll: true });
 });
 addEventListener("signed-out", () => showSignInForm("Your session has ended. Sign in again."));
 addEventListener("keydown", onKeyDown);
+menuButton.addEventListener("click", () => menuButton.setAttribute("aria-expanded", String(menuButton.getAttribute("aria-expanded") !== "true")));
+subscribeToAlerts(drawAlertCount);
 swarm.subscribe(drawConnectionStatus);
 setInterval(drawConnectionStatus, 1000);
 signInAutomatically();

@@ -5,14 +5,35 @@ import * as api from "./api.js";
 import { isRenewalOverdue, nodeState } from "./board.js";
 import { detailPage } from "./detail.js";
 import { element, fill, list, row, search, table } from "./dom.js";
+import { historySection } from "./history.js";
 import { previewChange, simulateFailure } from "./plan.js";
+import { NO_STATS, RESOURCES, meter, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
 import { plural, withoutDigest, compareNames, formatBytes, formatTime, taskTone, formatShortTime } from "./words.js";
+
+/**
+ * Renders the used and reserved amounts of a node's CPU, memory and disk.
+ * @param {swarm.SwarmNode} node
+ * @param {import("./stats.js").Load | undefined} load
+ */
+function capacityCells(node, load) {
+  /** @type {(...amounts: Parameters<typeof meter>) => import("./dom.js").Child[]} */
+  const cell = (used, reserved, total, format) => [
+    `${used === undefined ? "–" : format(used)} of ${format(total)}`,
+    meter(used, reserved, total, format),
+    reserved > 0 && element("small.quiet", {}, `${format(reserved)} reserved`),
+  ];
+  return [
+    ...RESOURCES.map(({ key, format }) => cell(load?.Usage?.[key], swarm.reserved(node)[key], node[key], format)),
+    load?.DiskTotalBytes ? cell(load.DiskUsedBytes, 0, load.DiskTotalBytes, formatBytes) : "–",
+  ];
+}
 
 /** @param {HTMLElement} main */
 export function nodes(main) {
   const searchField = search("Search nodes", () => draw());
-  const [nodeTable, body] = table("Nodes", "Node", "State", "Tasks", "CPU free", "Memory free");
+  const [nodeTable, body] = table("Nodes", "Node", "State", "Tasks", "CPU", "Memory", "Disk");
+  let stats = NO_STATS;
   fill(main, element("div.top", {}, element("h1", {}, "Nodes"), searchField), nodeTable);
 
   function draw() {
@@ -23,17 +44,24 @@ export function nodes(main) {
       .sort((a, b) => compareNames(a.Role, b.Role) || compareNames(a.Name, b.Name));
     /** @param {swarm.SwarmNode} node */
     const tasks = (node) => tasksByNode.get(node.ID)?.length ?? 0;
-    list(body, found, (node) => node.ID, (node) => JSON.stringify([node, nodeState(node), tasks(node)]), (node) =>
+    list(body, found, (node) => node.ID, (node) => JSON.stringify([node, nodeState(node), tasks(node), stats.nodes.get(node.ID)]), (node) =>
       row(
         element("a", { href: `#/node/${node.ID}` }, node.Name),
-        element(`span.${nodeState(node)[1]}`, {}, nodeState(node)[0]),
+        element(`span.badge.${nodeState(node)[1]}`, {}, nodeState(node)[0]),
         tasks(node),
-        `${(node.FreeNanoCPUs / 1e9).toFixed(1)} of ${node.NanoCPUs / 1e9}`,
-        `${formatBytes(Math.max(0, node.FreeMemoryBytes))} of ${formatBytes(node.MemoryBytes)}`,
+        ...capacityCells(node, stats.nodes.get(node.ID)),
       ), swarm.status.lastUpdate ? "No matching nodes." : "…");
   }
   draw();
-  return swarm.subscribe(draw);
+  const unsubscribe = swarm.subscribe(draw);
+  const stopStats = watchStats((found) => {
+    stats = found;
+    draw();
+  });
+  return () => {
+    unsubscribe();
+    stopStats();
+  };
 }
 
 /**
@@ -42,7 +70,9 @@ export function nodes(main) {
  */
 export function node(main, id) {
   const [tasks, body] = table("Tasks on this node", "Task", "State", "Since", "Image");
-  const page = detailPage(main, tasks);
+  const history = historySection("node", id);
+  const page = detailPage(main, tasks, history.view);
+  const stopStats = watchStats((stats) => page.usage(stats.nodes.get(id)));
   let isClosed = false;
 
   function draw() {
@@ -56,7 +86,7 @@ export function node(main, id) {
       const taskState = swarm.taskState(task);
       return row(
         element("a", { href: `#/service/${task.Service}` }, swarm.taskName(task)),
-        [element(`span.${taskTone(taskState)}`, {}, taskState), task.Error && element("div.bad", {}, task.Error)],
+        [element(`span.badge.${taskTone(taskState)}`, {}, taskState), task.Error && element("div.bad", {}, task.Error)],
         formatShortTime(task.Since),
         element("span.mono", {}, withoutDigest(task.Image ?? swarm.services.get(task.Service)?.Image ?? "")),
       );
@@ -81,6 +111,8 @@ export function node(main, id) {
   const unsubscribe = swarm.subscribe(draw);
   return () => {
     isClosed = true;
+    history.stop();
+    stopStats();
     unsubscribe();
   };
 }
@@ -113,6 +145,6 @@ function actions(summary) {
     summary.Role === "worker"
       ? button("Promote", `Promote ${name} to manager`, { Role: "manager" })
       : button("Demote", `Demote ${name} to worker`, { Role: "worker" }),
-    summary.State === "down" && element("button", { click: remove }, "Remove"),
+    summary.State === "down" && element("button.danger", { click: remove }, "Remove"),
   ];
 }

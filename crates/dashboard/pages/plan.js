@@ -2,7 +2,7 @@
 // Dialogs for changes. Every change is previewed with a dry run before the user can apply it.
 
 import * as api from "./api.js";
-import { element, fill, screenReaderText } from "./dom.js";
+import { element, fill, labeled, screenReaderText } from "./dom.js";
 import * as swarm from "./swarm.js";
 import { formatDuration, plural, hue, compareNames } from "./words.js";
 
@@ -42,15 +42,26 @@ function dialog(title, ...children) {
 export function showForm(title, fields, onSubmit) {
   const inputs = fields.map(({ name, value = "", type = "text", optional = false, min, pattern }) =>
     /** @type {HTMLInputElement} */ (element("input", { name, type, value, required: !optional, min, pattern, autocomplete: "off" })));
+  showCustomForm(title, fields.map(({ label }, at) => labeled(label, inputs[at])), (back) =>
+    onSubmit(Object.fromEntries(inputs.map((input) => [input.name, input.value.trim()])), back));
+  inputs[0]?.select();
+}
+
+/**
+ * Shows a form whose fields the caller creates and reads.
+ * @param {string} title
+ * @param {HTMLElement[]} fields
+ * @param {(back: () => void) => void} onSubmit `back` reopens the form with its input
+ */
+export function showCustomForm(title, fields, onSubmit) {
   /** @param {Event} event */
   const submit = (event) => {
     event.preventDefault();
     modal.close();
-    onSubmit(Object.fromEntries(inputs.map((input) => [input.name, input.value.trim()])), () => show(modal));
+    onSubmit(() => show(modal));
   };
-  const modal = dialog(title, element("form", { submit }, fields.map((field, at) => element("label", {}, element("span", {}, field.label), inputs[at])),
+  const modal = dialog(title, element("form", { submit }, fields,
     element("div.actions", {}, element("button", { type: "button", click: () => modal.close() }, "Cancel"), element("button.main", {}, "Preview changes"))));
-  inputs[0]?.select();
 }
 
 /**
@@ -59,7 +70,21 @@ export function showForm(title, fields, onSubmit) {
  * @param {Change | Promise<Change>} pendingChange
  * @param {Callbacks} [callbacks]
  */
-export async function previewChange(title, pendingChange, callbacks = {}) {
+export function previewChange(title, pendingChange, callbacks) {
+  return confirmPlan(title, async () => {
+    const { method, path, body, notes } = await pendingChange;
+    const plan = await (await api.call(method, `${path}${path.includes("?") ? "&" : "?"}plan=1`, body)).json();
+    return { plan, notes, apply: () => api.call(method, path, body) };
+  }, callbacks);
+}
+
+/**
+ * Shows the plan that `prepare` returns, and calls its `apply` if the user confirms it.
+ * @param {string} title
+ * @param {() => Promise<{plan: any, notes?: string[], apply: () => Promise<unknown>}>} prepare
+ * @param {Callbacks} [callbacks]
+ */
+export async function confirmPlan(title, prepare, callbacks = {}) {
   const inner = element("div", { "aria-live": "polite" }, element("p.quiet", {}, "Computing the plan…"));
   const confirmButton = /** @type {HTMLButtonElement} */ (element("button.main", { disabled: true }, title));
   const closeButton = element("button", { click: () => modal.close() }, callbacks.back ? "Back" : "Cancel");
@@ -71,24 +96,22 @@ export async function previewChange(title, pendingChange, callbacks = {}) {
     return;
   }
   try {
-    const change = await pendingChange;
-    const planPath = `${change.path}${change.path.includes("?") ? "&" : "?"}plan=1`;
-    const plan = await (await api.call(change.method, planPath, change.body)).json();
-    fill(inner, ...(change.notes ?? []).map((note) => element("p", {}, note)), ...renderPlan(plan));
+    const { plan, notes = [], apply } = await prepare();
+    fill(inner, ...notes.map((note) => element("p", {}, note)), ...renderPlan(plan));
     confirmButton.disabled = !plan.Changes;
     confirmButton.addEventListener("click", async () => {
       confirmButton.disabled = true;
       isSubmitted = true;
       try {
-        await api.call(change.method, change.path, change.body);
+        await apply();
         modal.close();
         callbacks.done?.();
       } catch (error) {
-        const errorText = errorMessage(error instanceof api.ApiError ? error : new Error(OUTCOME_UNKNOWN));
+        const failure = error instanceof api.ApiError ? error : new Error(OUTCOME_UNKNOWN);
         // Report the failure even if the user has closed the dialog or left the page.
-        if (!modal.open || !modal.isConnected) return showLateError(title, errorText, callbacks.back);
+        if (!modal.open || !modal.isConnected) return showError(title, failure, callbacks.back);
         isSubmitted = false;
-        fill(inner, errorText);
+        fill(inner, errorMessage(failure));
       }
     });
   } catch (error) {
@@ -100,12 +123,12 @@ export async function previewChange(title, pendingChange, callbacks = {}) {
  * Reports a failed change in a new dialog. The original dialog cannot be shown again if it was removed with its page,
  * because the browser still treats it as open.
  * @param {string} title
- * @param {HTMLElement} errorText
+ * @param {Error} error
  * @param {() => void} [back]
  */
-function showLateError(title, errorText, back) {
+export function showError(title, error, back) {
   const closeButton = element("button.main", { click: () => modal.close() }, back ? "Back" : "Close");
-  const modal = dialog(title, errorText, element("div.actions", {}, closeButton));
+  const modal = dialog(title, errorMessage(error), element("div.actions", {}, closeButton));
   if (back) modal.addEventListener("close", back);
 }
 
@@ -130,7 +153,7 @@ export async function simulateFailure(node) {
 
 /** @param {unknown} error */
 function errorMessage(error) {
-  return element("p.bad", { role: "alert" }, `${/** @type {Error} */ (error).message}`);
+  return element("p.notice", { role: "alert" }, `${/** @type {Error} */ (error).message}`);
 }
 
 /**
@@ -145,7 +168,7 @@ function renderPlan(plan) {
   const unschedulable = plan.Unplaced.map((/** @type {any} */ task) => ({ ...task, name: `${task.Service}${task.Slot ? `.${task.Slot}` : ""}` }))
     .filter((/** @type {any} */ task) => !alreadyPending.has(task.name));
   return [
-    ...plan.Objects.map((/** @type {string} */ text) => element("p", {}, text)),
+    plan.Objects.length > 0 && element("div.changes.mono", {}, plan.Objects.map((/** @type {string} */ text) => element("p", {}, text))),
     ...plan.Services.map(renderAvailability),
     ...(plan.Warnings ?? []).map((/** @type {string} */ text) => element("div.notice", {}, text)),
     unschedulable.length > 0 && element("div.notice", {}, element("p", {}, `${plural(unschedulable.length, "task")} could not be scheduled:`),
@@ -178,6 +201,8 @@ function step(step) {
  * @param {any} plan
  */
 function renderPlacement(plan) {
+  // The plan of a stack has no final placement. Do not show that as the removal of all its tasks.
+  if (!plan.Landing.length && plan.Services.some((/** @type {any} */ service) => service.WantedAfter > 0)) return false;
   const affected = new Set(plan.Services.map((/** @type {any} */ service) => service.Service));
   /** @type {Map<string, {name: string, before: Map<string, number>, after: Map<string, number>}>} */
   const byNode = new Map();

@@ -2,25 +2,48 @@
 // The service page: tasks, problems, details and actions.
 
 import * as api from "./api.js";
+import { canarySection } from "./canary.js";
 import { detailPage } from "./detail.js";
-import { element, fill, list, row, table } from "./dom.js";
+import { element, fill, list, patch, row, table } from "./dom.js";
+import { editService } from "./edit.js";
+import { historySection } from "./history.js";
 import { pin } from "./pin.js";
 import { showForm, previewChange } from "./plan.js";
+import { usageCells, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
-import { withoutDigest, compareNames, formatTime, taskTone, updateLabel, updateTone, formatShortTime } from "./words.js";
+import { withoutDigest, compareNames, formatTime, taskTone, updateLabel, updateTone, formatShortTime, sentence } from "./words.js";
 
 /** The minimum interval between requests for the service's details. */
 const REFRESH_INTERVAL_MS = 2000;
 /** The number of previous tasks shown per slot. */
 const MAX_HISTORY = 4;
+const AUTOSCALE_LABEL = "swarmlite.autoscale";
 
 /**
  * @param {HTMLElement} main
  * @param {string} id
  */
 export function service(main, id) {
-  const [slots, body] = table("Tasks", "Task", "State", "Node", "Since", "Image", "History");
-  const page = detailPage(main, slots);
+  const [slots, body] = table("Tasks", "Task", "State", "Node", "CPU", "Memory", "Since", "Image", "History");
+  /** @type {any[]} */
+  let allTasks = [];
+  /** @type {Set<string>} */
+  let canaries = new Set();
+  /** @type {Map<string, import("./stats.js").Usage | undefined>} */
+  let taskUsage = new Map();
+  const canary = canarySection(id, (tasks) => {
+    canaries = new Set(tasks);
+    drawTasks();
+  });
+  const autoscaling = element("section.panel", { hidden: true });
+  const history = historySection("service", id);
+  const page = detailPage(main, slots, canary.view, autoscaling, history.view);
+  const stopStats = watchStats((stats) => {
+    const load = stats.services.get(id);
+    page.usage(load);
+    taskUsage = new Map(load?.Tasks.map((task) => [task.ID, task.Usage]));
+    drawTasks();
+  }, id);
   /** @type {any} */
   let spec;
   let [lastFetch, timer, isClosed] = [0, 0, false];
@@ -29,7 +52,7 @@ export function service(main, id) {
     const summary = swarm.services.get(id);
     if (!summary) return page.notFound("service");
     const { label, tone } = swarm.serviceStatus(summary, [...swarm.tasks.values()].filter((task) => task.Service === id));
-    const status = [element(`span.${tone}`, {}, label), summary.Update && element(`span.${updateTone(summary.Update)}`, {}, ` · ${updateLabel(summary.Update)}`)];
+    const status = [element(`span.badge.${tone}`, {}, label), " ", summary.Update && element(`span.badge.${updateTone(summary.Update)}`, {}, updateLabel(summary.Update))];
     page.head(summary.Name, status, summary.Mode, () => [element("a.button", { href: `#/output/${id}` }, "Logs"), ...actions(summary)]);
     scheduleRefresh();
   }
@@ -40,15 +63,18 @@ export function service(main, id) {
     timer = window.setTimeout(async () => {
       [timer, lastFetch] = [0, Date.now()];
       try {
+        // Without quorum, other reads wait for a leader, and would occupy all of the browser's connections.
         const [found, tasks, reasons] = await Promise.all([
-          api.get(`/services/${id}`),
-          api.get(`/tasks?${api.filterQuery({ service: [id] })}`),
-          api.get(`/swarmlite/services/${id}/why`),
+          api.get(`/services/${id}?stale=1`),
+          api.get(`/tasks?stale=1&${api.filterQuery({ service: [id] })}`),
+          api.get(`/swarmlite/services/${id}/why?stale=1`),
         ]);
         if (isClosed) return;
-        spec = found;
-        drawTasks(tasks);
-        drawDiagnosis(reasons);
+        [spec, allTasks] = [found, tasks];
+        drawTasks();
+        const lines = splitDiagnosis(reasons.Lines);
+        drawAutoscaling(lines.autoscaling);
+        drawDiagnosis({ ...reasons, Lines: lines.general });
         drawDetails(found);
       } catch (error) {
         if (!isClosed && swarm.services.has(id)) fill(page.notice, element("p.bad", {}, String(/** @type {Error} */ (error).message)));
@@ -56,27 +82,38 @@ export function service(main, id) {
     }, Math.max(0, lastFetch + REFRESH_INTERVAL_MS - Date.now()));
   }
 
-  /** @param {any[]} all */
-  function drawTasks(all) {
+  /** @param {string[]} lines */
+  function drawAutoscaling(lines) {
+    autoscaling.hidden = !lines.length;
+    patch(autoscaling, element("div.heading", {}, element("h2", {}, "Autoscaling"), element("code", {}, spec.Spec.Labels?.[AUTOSCALE_LABEL])),
+      ...lines.map((line) => element("p", {}, sentence(line.replace(/^autoscaling: /, "")))));
+  }
+
+  function drawTasks() {
+    /** @param {any} task */
+    const isRetired = (task) => Number(["shutdown", "remove"].includes(task.DesiredState));
     /** @type {Map<string, any[]>} */
     const bySlot = new Map();
-    for (const task of all.sort((a, b) => Date.parse(b.CreatedAt) - Date.parse(a.CreatedAt))) {
-      const slot = task.Slot ? String(task.Slot).padStart(9, "0") : (task.NodeID ?? "");
+    for (const task of allTasks.sort((a, b) => isRetired(a) - isRetired(b) || Date.parse(b.CreatedAt) - Date.parse(a.CreatedAt))) {
+      // A canary shares the slot of a task that keeps running, so it needs its own row.
+      const slot = `${task.Slot ?? task.NodeID ?? ""}${canaries.has(task.ID) ? " canary" : ""}`;
       bySlot.set(slot, [...(bySlot.get(slot) ?? []), task]);
     }
     const found = [...bySlot].sort(([a], [b]) => compareNames(a, b));
-    list(body, found, ([slot]) => slot, ([, tasks]) => JSON.stringify(tasks.slice(0, MAX_HISTORY + 1).map((task) => [task.ID, task.Status.State, task.NodeID])), ([, tasks]) => {
-      // The newest task comes first. During a replacement, the slot has both the new and the old task.
+    list(body, found, ([slot]) => slot, ([, tasks]) => JSON.stringify(tasks.slice(0, MAX_HISTORY + 1).map((task) => [task.ID, task.Status.State, task.NodeID, taskUsage.get(task.ID)])), ([, tasks]) => {
+      // The current task comes first. It is older than a canary that was rolled back.
       const [task, ...before] = tasks;
       const node = swarm.nodes.get(task.NodeID);
-      const state = [element(`span.${taskTone(task.Status.State)}`, {}, task.Status.State), task.Status.Err && element("div.bad", {}, task.Status.Err)];
+      const state = [element(`span.badge.${taskTone(task.Status.State)}`, {}, task.Status.State), task.Status.Err && element("div.bad", {}, task.Status.Err)];
       const container = task.Status.ContainerStatus?.ContainerID;
       return row(
         [task.Slot ? `${spec.Spec.Name}.${task.Slot}` : spec.Spec.Name,
-          container && task.Status.State === "running" && !api.isViewer() && element("div", {}, element("a", { href: `#/output/${id}/${task.ID}` }, "shell"))],
+          canaries.has(task.ID) && element("span.badge.busy", {}, "canary"),
+          container && task.Status.State === "running" && !api.isViewer() && element("a.badge", { href: `#/output/${id}/${task.ID}` }, "shell")],
         state,
         node && element("a", { href: `#/node/${node.ID}` }, node.Name),
-        formatShortTime(task.Status.Timestamp),
+        ...usageCells(taskUsage.get(task.ID)),
+        element("span.number", {}, formatShortTime(task.Status.Timestamp)),
         element("span.mono", {}, withoutDigest(task.Spec.ContainerSpec?.Image ?? "")),
         before.slice(0, MAX_HISTORY).map((old) => {
           const code = old.Status.ContainerStatus?.ExitCode;
@@ -140,8 +177,24 @@ export function service(main, id) {
   return () => {
     isClosed = true;
     clearTimeout(timer);
+    canary.stop();
+    history.stop();
+    stopStats();
     unsubscribe();
   };
+}
+
+/**
+ * Separates the lines of `service why` that have their own section. Those about autoscaling follow the general ones.
+ * @param {string[]} lines
+ */
+function splitDiagnosis(lines) {
+  const first = lines.findIndex((line) => line.startsWith("autoscaling: "));
+  const autoscaling = first < 0 ? [] : lines.slice(first).filter((line) => !/^(canary analysis: |and \d+ more task)/.test(line));
+  const isAboutCanary = (/** @type {string} */ line) => /\bcanary(: (starting|waiting|comparing)| analysis:) /.test(line);
+  // The first line is always the overall status.
+  const general = lines.filter((line, at) => at === 0 || !(autoscaling.includes(line) || isAboutCanary(line)));
+  return { general, autoscaling };
 }
 
 /** @param {swarm.Service} service */
@@ -161,7 +214,10 @@ function actions(service) {
   const scale = () => {
     const field = { name: "replicas", label: "Replicas", type: "number", value: String(current().Replicas), min: 0 };
     showForm(`Scale ${name}`, [field], ({ replicas }, back) => {
-      const request = updateRequest((spec) => (spec.Mode.Replicated.Replicas = Number(replicas)));
+      const request = updateRequest((spec) => {
+        if (spec.Labels?.[AUTOSCALE_LABEL]) throw new Error(`${name} is autoscaled. To change its bounds, run swarmlite service update --autoscale.`);
+        spec.Mode.Replicated.Replicas = Number(replicas);
+      });
       previewChange(`Scale ${name} to ${replicas}`, request, { back });
     });
   };
@@ -179,8 +235,9 @@ function actions(service) {
   return [
     service.Mode === "replicated" && element("button", { click: scale }, "Scale"),
     element("button", { click: updateImage }, "Update"),
+    element("button", { click: () => editService(service) }, "Edit"),
     element("button", { click: restart }, "Restart"),
     element("button", { click: rollBack }, "Roll back"),
-    element("button", { click: remove }, "Remove"),
+    element("button.danger", { click: remove }, "Remove"),
   ];
 }

@@ -2,9 +2,11 @@
 // The service list, sorted by stack.
 
 import { isViewer } from "./api.js";
+import { deployStack } from "./deploy.js";
 import { element, fill, list, row, search, table } from "./dom.js";
 import { pin } from "./pin.js";
 import { showForm, previewChange } from "./plan.js";
+import { NO_STATS, trafficCell, usageCells, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
 import { withoutDigest, compareNames, updateLabel, updateTone } from "./words.js";
 
@@ -14,22 +16,24 @@ const PORT_PATTERN = "(\\d+)(?::(\\d+))?(?:/(tcp|udp))?";
 /**
  * Creates a table of services.
  * @param {boolean} withStacks
- * @returns {[HTMLElement, (found: swarm.Service[], emptyText: string) => void]} the table, and a function that fills it
+ * @returns {[HTMLElement, (found: swarm.Service[], stats: import("./stats.js").Stats, emptyText: string) => void]} the table, and a function that fills it
  */
 export function serviceTable(withStacks) {
-  const [view, body] = table("Services", "Service", ...(withStacks ? ["Stack"] : []), "Tasks", "Image", "Routes and ports", "Last update");
-  return [view, (found, emptyText) => {
+  const [view, body] = table("Services", "Service", ...(withStacks ? ["Stack"] : []), "Tasks", "CPU", "Memory", "Requests", "Routes and ports", "Last update");
+  return [view, (found, stats, emptyText) => {
     const tasksByService = swarm.tasksBy("Service");
     /** @param {swarm.Service} service */
     const state = (service) => swarm.serviceStatus(service, tasksByService.get(service.ID) ?? []);
-    list(body, found, (service) => service.ID, (service) => JSON.stringify([service, state(service)]), (service) => {
+    list(body, found, (service) => service.ID, (service) => JSON.stringify([service, state(service), stats.services.get(service.ID)]), (service) => {
       const { label, tone } = state(service);
+      const load = stats.services.get(service.ID);
       const stack = service.Stack && element("a", { href: `#/stack/${encodeURIComponent(service.Stack)}` }, service.Stack);
       return row(
-        element("a", { href: `#/service/${service.ID}` }, service.Name),
+        [element("a", { href: `#/service/${service.ID}` }, service.Name), element("div.mono.quiet", {}, withoutDigest(service.Image))],
         ...(withStacks ? [stack] : []),
-        element(`span.${tone}`, {}, label),
-        element("span.mono", {}, withoutDigest(service.Image)),
+        element(`span.badge.${tone}`, {}, label),
+        ...usageCells(load?.Usage),
+        trafficCell(load?.Traffic),
         [...(service.Routes ?? []), ...(service.Ports ?? [])].map((endpoint) => element("div", {}, endpoint)),
         service.Update && element(`span.${updateTone(service.Update)}`, {}, updateLabel(service.Update)),
       );
@@ -41,7 +45,9 @@ export function serviceTable(withStacks) {
 export function services(main) {
   const searchField = search("Search services", () => draw());
   const [view, drawRows] = serviceTable(true);
-  const create = element("button", { click: createService }, "New service");
+  const create = element("div.actions", {}, element("button", { click: createService }, "New service"),
+    element("button.main", { click: () => deployStack() }, "Deploy a stack"));
+  let stats = NO_STATS;
   fill(main, element("div.top", {}, element("h1", {}, "Services"), searchField, !isViewer() && create), view);
 
   function draw() {
@@ -49,10 +55,18 @@ export function services(main) {
     const found = [...swarm.services.values()]
       .filter((service) => `${service.Name} ${service.Image} ${service.Stack ?? ""}`.toLowerCase().includes(query))
       .sort((a, b) => compareNames(a.Stack ?? "", b.Stack ?? "") || compareNames(a.Name, b.Name));
-    drawRows(found, !swarm.status.lastUpdate ? "…" : query ? "No matching services." : "No services yet.");
+    drawRows(found, stats, !swarm.status.lastUpdate ? "…" : query ? "No matching services." : "No services yet.");
   }
   draw();
-  return swarm.subscribe(draw);
+  const unsubscribe = swarm.subscribe(draw);
+  const stopStats = watchStats((found) => {
+    stats = found;
+    draw();
+  });
+  return () => {
+    unsubscribe();
+    stopStats();
+  };
 }
 
 /** Shows a form that creates a service from the most common settings. */

@@ -2,9 +2,11 @@
 // The stack page: its services, networks, secrets and configs.
 
 import * as api from "./api.js";
+import { deployStack } from "./deploy.js";
 import { element, fill } from "./dom.js";
 import { redrawOnChange } from "./others.js";
 import { serviceTable } from "./services.js";
+import { NO_STATS, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
 import { plural, compareNames } from "./words.js";
 
@@ -15,16 +17,22 @@ import { plural, compareNames } from "./words.js";
 export function stack(main, name) {
   const [view, drawRows] = serviceTable(false);
   const [state, panel] = [element("p"), element("div.panel")];
-  fill(main, element("div.top", {}, element("div", {}, element("h1", {}, name), state)), view, element("h2", {}, "Other resources"), panel);
+  const deploy = !api.isViewer() && element("button.main", { click: () => deployStack(name) }, "Deploy a new version");
+  let stats = NO_STATS;
+  fill(main, element("div.top", {}, element("div", {}, element("h1", {}, name), state), deploy), view, element("h2", {}, "Other resources"), panel);
 
   function draw() {
     const stackServices = [...swarm.services.values()].filter((service) => service.Stack === name).sort((a, b) => compareNames(a.Name, b.Name));
     const { running, desired } = swarm.taskCounts(stackServices);
     fill(state, `Stack of ${plural(stackServices.length, "service")} · `, element(`span.${running < desired ? "bad" : "good"}`, {}, `${running} of ${plural(desired, "task")} running`));
-    drawRows(stackServices, swarm.status.lastUpdate ? "This stack has no services." : "…");
+    drawRows(stackServices, stats, swarm.status.lastUpdate ? "This stack has no services." : "…");
   }
   draw();
   const unsubscribe = swarm.subscribe(draw);
+  const stopStats = watchStats((found) => {
+    stats = found;
+    draw();
+  });
   const stopRedrawing = redrawOnChange(["network", "secret", "config"], panel, async () => {
     const filter = api.filterQuery({ label: [`com.docker.stack.namespace=${name}`] });
     const [networks, secrets, configs] = await Promise.all([
@@ -39,6 +47,7 @@ export function stack(main, name) {
   });
   return () => {
     unsubscribe();
+    stopStats();
     stopRedrawing();
   };
 }

@@ -78,7 +78,9 @@ export function serviceStatus(service, serviceTasks) {
   const running = active.filter((task) => taskState(task) === "running").length;
   // A global service has one task per eligible node.
   const desired = service.Replicas ?? new Set(active.map((task) => task.Node)).size;
-  const label = desired ? `${running} of ${desired} running` : service.Replicas === 0 ? "scaled to 0" : "no eligible nodes";
+  // Canaries, and replacements that start first, run in addition to the desired tasks.
+  const extra = running > desired ? `, ${running - desired} extra` : "";
+  const label = desired ? `${Math.min(running, desired)} of ${desired} running${extra}` : service.Replicas === 0 ? "scaled to 0" : "no eligible nodes";
   if (desired && service.RouteFault) return { running, desired, label: `${label}, route failing`, tone: "bad" };
   return { running, desired, label, tone: running < desired ? "bad" : desired ? "good" : "quiet" };
 }
@@ -112,6 +114,12 @@ export function taskName(task) {
   const service = services.get(task.Service)?.Name ?? task.Service;
   return task.Slot ? `${service}.${task.Slot}` : service;
 }
+
+/**
+ * Returns the resources that a node's tasks have reserved.
+ * @param {SwarmNode} node
+ */
+export const reserved = (node) => ({ NanoCPUs: node.NanoCPUs - node.FreeNanoCPUs, MemoryBytes: node.MemoryBytes - node.FreeMemoryBytes });
 
 let isWatching = false;
 

@@ -27,24 +27,7 @@ const MAX_NAMED_VOLUMES = 3;
  * @param {(volumes: Volume[]) => void} onVolumes
  * @param {(error: Error) => void} [onError] without it, errors are ignored
  */
-function poll(query, intervalMs, onVolumes, onError) {
-  const controller = new AbortController();
-  let timer = 0;
-  async function request() {
-    await api.untilVisible();
-    try {
-      onVolumes(await (await api.call("GET", `/swarmlite/volumes${query}`, undefined, controller.signal)).json());
-    } catch (error) {
-      if (!controller.signal.aborted) onError?.(/** @type {Error} */ (error));
-    }
-    if (!controller.signal.aborted) timer = window.setTimeout(request, intervalMs);
-  }
-  request();
-  return () => {
-    controller.abort();
-    clearTimeout(timer);
-  };
-}
+const poll = (query, intervalMs, onVolumes, onError) => api.poll(`/swarmlite/volumes${query}`, intervalMs, onVolumes, onError);
 
 /**
  * Reports a summary of the failed and overdue backups, which is empty if there are none. Returns a function that stops

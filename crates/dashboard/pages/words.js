@@ -52,6 +52,27 @@ export function formatBytes(bytes) {
 }
 
 /**
+ * Rounds to three significant digits, and to at most three decimals.
+ * @param {number} value
+ */
+export const formatNumber = (value) => String(value >= 100 ? Math.round(value) : Number(Number(value.toFixed(3)).toPrecision(3)));
+
+/** @param {number} nanoCpus */
+export const formatCores = (nanoCpus) => plural(Number(formatNumber(nanoCpus / 1e9)), "core");
+
+/** @param {number | undefined} share from 0 to 1 */
+export const formatPercent = (share) => (share === undefined ? "–" : `${formatNumber(share * 100)}%`);
+
+/** @param {number | undefined} ms */
+export const formatLatency = (ms) => (ms === undefined ? "–" : ms < 1000 ? `${formatNumber(ms)} ms` : `${formatNumber(ms / 1000)} s`);
+
+/**
+ * Capitalizes a message from the API.
+ * @param {string} text
+ */
+export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/**
  * Removes the digest from an image reference.
  * @param {string} image
  */

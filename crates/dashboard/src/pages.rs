@@ -27,6 +27,14 @@ const FILES: &[(&str, &str, &[u8])] = &[
     ("/output.js", "text/javascript", include_bytes!("../pages/output.js")),
     ("/others.js", "text/javascript", include_bytes!("../pages/others.js")),
     ("/volumes.js", "text/javascript", include_bytes!("../pages/volumes.js")),
+    ("/alerts.js", "text/javascript", include_bytes!("../pages/alerts.js")),
+    ("/canary.js", "text/javascript", include_bytes!("../pages/canary.js")),
+    ("/chart.js", "text/javascript", include_bytes!("../pages/chart.js")),
+    ("/deploy.js", "text/javascript", include_bytes!("../pages/deploy.js")),
+    ("/edit.js", "text/javascript", include_bytes!("../pages/edit.js")),
+    ("/history.js", "text/javascript", include_bytes!("../pages/history.js")),
+    ("/routes.js", "text/javascript", include_bytes!("../pages/routes.js")),
+    ("/stats.js", "text/javascript", include_bytes!("../pages/stats.js")),
     ("/events.js", "text/javascript", include_bytes!("../pages/events.js")),
 ];
 

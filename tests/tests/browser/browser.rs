@@ -12,6 +12,8 @@ use swarmlite_tests::{Outcome, wait};
 
 /// The timeout for anything to appear on the page.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The screen width of a phone, in CSS pixels.
+const PHONE_WIDTH: u32 = 390;
 /// The text before the port number in chromedriver's output.
 const PORT_MARKER: &str = "successfully on port ";
 
@@ -26,6 +28,16 @@ pub(crate) struct Browser {
 impl Browser {
     /// Opens a browser with its profile in `dir`.
     pub(crate) async fn open(dir: &Path) -> Outcome<Browser> {
+        Browser::start(dir, json!({})).await
+    }
+
+    /// Opens a browser with the screen of a phone, which is narrower than a window can be.
+    pub(crate) async fn open_phone(dir: &Path) -> Outcome<Browser> {
+        let screen = json!({"width": PHONE_WIDTH, "height": 844, "pixelRatio": 1, "touch": false});
+        Browser::start(dir, json!({"mobileEmulation": {"deviceMetrics": screen}})).await
+    }
+
+    async fn start(dir: &Path, mut options: Value) -> Outcome<Browser> {
         let driver = BackgroundProcess::start("chromedriver", dir, Command::new("chromedriver").arg("--port=0"))?;
         let port = wait::until("chromedriver listens", TIMEOUT, || async {
             let output = driver.log_tail();
@@ -50,7 +62,8 @@ impl Browser {
         if rustix::process::geteuid().is_root() {
             args.push("--no-sandbox");
         }
-        let capabilities = json!({"goog:chromeOptions": {"args": args}});
+        options["args"] = json!(args);
+        let capabilities = json!({"goog:chromeOptions": options});
         let Value::Object(capabilities) = capabilities else { unreachable!("the capabilities are a JSON object") };
         let mut builder = ClientBuilder::new(HttpConnector::new());
         let client = builder.capabilities(capabilities).connect(&format!("http://127.0.0.1:{port}")).await;
@@ -119,6 +132,15 @@ impl Browser {
             texts.iter().all(|expected| text.contains(expected)).then_some(()).ok_or_else(|| text.to_owned())
         });
         visible.await
+    }
+
+    /// Checks that nothing on the page or in its dialog is cut off, or needs horizontal scrolling, on a phone.
+    pub(crate) async fn assert_fits_phone(&self) -> Outcome<()> {
+        let script = "const all = [...document.querySelectorAll('html, header, nav, .table, .panel, dialog[open]')];
+            const wide = all.filter((box) => box.scrollWidth > box.clientWidth + 1);
+            return [innerWidth, wide.map((box) => `${location.hash} ${box.tagName}.${box.className}`)]";
+        assert_eq!(self.run_script(script).await?, json!([PHONE_WIDTH, []]));
+        Ok(())
     }
 
     pub(crate) async fn close(self) -> Outcome<()> {

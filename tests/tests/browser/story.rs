@@ -82,6 +82,9 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     browser.click("huge").await?;
     browser.wait_for_text(&["Problems", "no suitable node", "short of"]).await?;
 
+    log_step("deploy a stack, edit its service, and end two canary deployments");
+    deploy_and_edit(&browser).await?;
+
     log_step("user input is rendered as text");
     let hostile = json!({
         "Name": "hostile", "Mode": {"Replicated": {"Replicas": 1}},
@@ -121,4 +124,51 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         }
     }
     browser.close().await
+}
+
+async fn deploy_and_edit(browser: &Browser) -> Outcome<()> {
+    let compose = "services: {app: {image: 'my/app:${TAG:?set a tag}', deploy: {labels: [
+        swarmlite.update.canary=1, 'swarmlite.autoscale=min=1,max=3,requests=10', swarmlite.route=blog.test=80]}}}";
+    browser.click("Services").await?;
+    browser.click("Deploy a stack").await?;
+    browser.fill("name", "blog").await?;
+    browser.fill("compose", compose).await?;
+    browser.click("Preview changes").await?;
+    browser.wait_for_text(&["set a tag"]).await?;
+    browser.click("Back").await?;
+    browser.fill("variables", "TAG=7").await?;
+    browser.click("Preview changes").await?;
+    browser.click("Deploy blog").await?;
+    browser.wait_for_text(&["Stack of 1 service", "my/app:7", "1 of 1 running"]).await?;
+    browser.click("Deploy a new version").await?;
+    browser.fill("compose", "services: {app: {image: 'my/app:8'}}").await?;
+    browser.click("Preview changes").await?;
+    browser.wait_for_text(&["my/app:7 -> my/app:8"]).await?;
+    let script = "return ['.leaves', '.comes'].map((kind) => document.querySelectorAll(kind).length)";
+    let counts = browser.run_script(script).await?;
+    assert_eq!(counts[0], counts[1], "the plan of an update must remove as many tasks as it adds");
+    browser.click("Back").await?;
+    browser.click("Cancel").await?;
+    browser.click("Routes").await?;
+    browser.wait_for_text(&["blog.test", "1 of 1 healthy"]).await?;
+    browser.click("blog_app").await?;
+    browser.wait_for_text(&["Autoscaling", "1 to 3 tasks"]).await?;
+    let endings =
+        [("Roll back canary", "Roll back the canary", "rolled back"), ("Promote", "Promote the canary", "up to date")];
+    for (button, confirmation, outcome) in endings {
+        browser.click("Edit").await?;
+        browser.fill("limit-memory", "300").await?;
+        browser.click("Preview changes").await?;
+        browser.click("Update blog_app").await?;
+        browser.wait_for_text(&["Canary deployment waiting"]).await?;
+        browser.click(button).await?;
+        browser.click(confirmation).await?;
+        browser.wait_for_text(&[outcome]).await?;
+        let hidden = wait::until("the canary view closes", TIMEOUT, || async {
+            let hidden = browser.run_script("return document.querySelector('.canary').hidden").await?;
+            if hidden == json!(true) { Ok(()) } else { Err("it is visible".to_owned()) }
+        });
+        hidden.await?;
+    }
+    browser.wait_for_text(&["limit 300 MiB"]).await
 }

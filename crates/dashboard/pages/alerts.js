@@ -1,0 +1,109 @@
+// @ts-check
+// The swarm's alerts, and the page that lists them with the state of their webhook.
+
+import * as api from "./api.js";
+import { element, fill, list, patch, row, table } from "./dom.js";
+import * as swarm from "./swarm.js";
+import { formatShortTime, plural } from "./words.js";
+
+/** @typedef {{Kind: string, Subject: string, Severity: string, State: string, Message: string, Since: string | null}} Alert */
+/** @typedef {{Secret: string, Format: string, LastDeliveredAt: string | null, Error: string}} Webhook */
+/** @typedef {{Alerts: Alert[], Omitted: number, Webhook: Webhook | null}} AlertList */
+
+const INTERVAL_MS = 5000;
+
+/** @type {AlertList | undefined} */
+let latest;
+let loadError = "";
+/** @type {Set<() => void>} */
+const listeners = new Set();
+
+/** Keeps the alerts up to date. Returns a function that stops it. */
+export function watchAlerts() {
+  /** @param {AlertList | undefined} found */
+  const publish = (found, error = "") => {
+    [latest, loadError] = [found, error];
+    for (const listener of listeners) listener();
+  };
+  return api.poll("/swarmlite/alerts?stale=1", INTERVAL_MS, publish, (error) => publish(undefined, `Failed to load the alerts: ${error.message}`));
+}
+
+/**
+ * Calls `listener` after every update. Returns a function that unsubscribes.
+ * @param {() => void} listener
+ */
+export function subscribeToAlerts(listener) {
+  listeners.add(listener);
+  return () => listeners.delete(listener);
+}
+
+/** Returns the alerts that need attention. Pending alerts do not, because every deployment causes some. */
+export const firingAlerts = () => latest?.Alerts.filter((alert) => alert.State === "firing") ?? [];
+
+/** Returns the reason why the webhook fails, if it does. */
+export const deliveryError = () => latest?.Webhook?.Error;
+
+/**
+ * Returns the address of the page on which to investigate an alert.
+ * @param {Alert} alert
+ */
+export function alertPage({ Kind: kind, Subject: subject }) {
+  /**
+   * @param {string} page
+   * @param {Map<string, {ID: string, Name: string}>} all
+   */
+  const pageOf = (page, all) => {
+    const found = [...all.values()].find(({ Name }) => Name === subject);
+    return found ? `#/${page}/${found.ID}` : `#/${page}s`;
+  };
+  if (["node-down", "disk-full", "quorum-at-risk", "capacity-missing"].includes(kind)) return pageOf("node", swarm.nodes);
+  if (["service-degraded", "update-failed"].includes(kind)) return pageOf("service", swarm.services);
+  if (kind === "backup-failing" && subject) return "#/volumes";
+  return kind === "certificate-failing" ? "#/routes" : "#/alerts";
+}
+
+/** @param {Webhook | null} webhook */
+function describeWebhook(webhook) {
+  if (!webhook) {
+    return [element("p", {}, "No webhook is set, so nobody is notified. Store its URL in a secret, and run ",
+      element("code", {}, "swarmlite swarm update --alert-secret NAME"), ".")];
+  }
+  const delivered = webhook.LastDeliveredAt ? ` Last delivery: ${formatShortTime(webhook.LastDeliveredAt)}.` : "";
+  return [
+    element("p", {}, `Alerts are sent in the ${webhook.Format} format to the URL in the secret ${webhook.Secret}.${delivered}`),
+    webhook.Error ? element("p.bad", {}, `Delivery is failing: ${webhook.Error}`) : null,
+  ];
+}
+
+/** @param {HTMLElement} main */
+export function alerts(main) {
+  const [view, body] = table("Alerts", "Alert", "State", "Severity", "Since");
+  const [omitted, webhook, outcome] = [element("p.quiet"), element("div"), element("span", { role: "status" })];
+  const testButton = element("button", { click: sendTest }, "Send a test alert");
+  const delivery = element("section", {}, element("h2", {}, "Notifications"), element("div.panel", {}, webhook, element("div.actions", {}, testButton, outcome)));
+  fill(main, element("div.top", {}, element("h1", {}, "Alerts")), view, omitted, delivery);
+
+  function sendTest() {
+    fill(outcome, "Sending…");
+    api.call("POST", "/swarmlite/alerts/test").then(
+      () => fill(outcome, element("span.good", {}, "The webhook accepted the test alert.")),
+      (error) => fill(outcome, element("span.bad", {}, error.message)),
+    );
+  }
+
+  function draw() {
+    list(body, (latest?.Alerts ?? []).entries(), ([at]) => String(at), ([, alert]) => JSON.stringify([alert, alertPage(alert)]), ([, alert]) =>
+      row(
+        [element("a", { href: alertPage(alert) }, alert.Subject || "swarm"), element("span.quiet", {}, ` · ${alert.Kind}`), element("div", {}, alert.Message)],
+        element(`span.badge.${alert.State !== "firing" ? "quiet" : alert.Severity === "critical" ? "bad" : "busy"}`, {}, alert.State),
+        alert.Severity,
+        alert.Since && element("span.number", {}, formatShortTime(alert.Since)),
+      ), latest ? "No active alerts." : loadError || "Loading…");
+    omitted.textContent = latest?.Omitted ? `${plural(latest.Omitted, "more alert is", "more alerts are")} not shown.` : "";
+    delivery.hidden = !latest;
+    testButton.hidden = api.isViewer() || !latest?.Webhook;
+    if (latest) patch(webhook, ...describeWebhook(latest.Webhook));
+  }
+  draw();
+  return subscribeToAlerts(draw);
+}

@@ -1,0 +1,66 @@
+// @ts-check
+// A service's canary deployment: both versions side by side, and the buttons that end it.
+
+import * as api from "./api.js";
+import { element, patch, row, table } from "./dom.js";
+import { previewChange } from "./plan.js";
+import { formatLatency, formatPercent, formatShortTime, plural, sentence, withoutDigest } from "./words.js";
+
+/** @typedef {{Image: string, DesiredTasks: number, RunningTasks: number, Requests: number, Errors: number, P50?: number, P95?: number}} Release */
+/** @typedef {{State: string, Message: string, Version: number, TrafficPercent: number, PromoteAfter?: string, MinRequests: number, Canary: Release, Stable: Release, Tasks: string[]}} CanaryReport */
+
+const INTERVAL_MS = 2000;
+
+/**
+ * @param {string} name
+ * @param {Release} release
+ * @param {number} percent its share of the traffic
+ */
+const releaseRow = (name, release, percent) => row(
+  element("strong", {}, name),
+  element("span.mono", {}, withoutDigest(release.Image)),
+  `${release.RunningTasks} of ${release.DesiredTasks}`,
+  `${percent}%`,
+  release.Requests.toLocaleString(),
+  element(release.Errors ? "strong.bad" : "span", {}, formatPercent(release.Requests ? release.Errors / release.Requests : undefined)),
+  formatLatency(release.P50),
+  formatLatency(release.P95),
+);
+
+/**
+ * Creates a section that is visible during a canary deployment, and refreshes until `stop` is called.
+ * @param {string} id the service's ID
+ * @param {(tasks: string[]) => void} onTasks receives the IDs of the canaries
+ */
+export function canarySection(id, onTasks) {
+  const [comparison, body] = table("Versions", "Version", "Image", "Tasks", "Traffic", "Requests", "Errors", "p50", "p95");
+  const [state, message] = [element("span"), element("div")];
+  // Both requests carry the displayed version, so that they cannot end a deployment that the user has not seen.
+  let version = 0;
+  const promote = () => previewChange("Promote the canary", { method: "POST", path: `/swarmlite/services/${id}/promote?version=${version}` });
+  const rollBack = () => {
+    const path = `/services/${id}/update?version=${version}&rollback=previous`;
+    previewChange("Roll back the canary", api.get(`/services/${id}`).then(({ Spec }) => ({ method: "POST", path, body: Spec })));
+  };
+  const promoteButton = element("button.main", { click: promote }, "Promote");
+  const view = element("section.panel.canary", { hidden: true },
+    element("div.heading", {}, element("h2", {}, "Canary deployment ", state),
+      !api.isViewer() && element("div.actions", {}, element("button.danger", { click: rollBack }, "Roll back canary"), promoteButton)),
+    message, comparison);
+
+  /** @param {CanaryReport} report */
+  function draw(report) {
+    view.hidden = report.State === "none";
+    onTasks(view.hidden ? [] : report.Tasks);
+    if (view.hidden) return;
+    version = report.Version;
+    promoteButton.toggleAttribute("disabled", !["waiting", "analyzing"].includes(report.State));
+    patch(state, element(`span.badge.${report.State === "paused" ? "bad" : "busy"}`, {}, report.State));
+    patch(message, element("p", {}, sentence(report.Message.replace(/^canary: /, ""))), report.PromoteAfter &&
+      element("p.quiet", {}, `Automatic promotion at ${formatShortTime(report.PromoteAfter)} at the earliest, after ${plural(report.MinRequests, "request")} to each version.`));
+    patch(body, releaseRow("Stable", report.Stable, 100 - report.TrafficPercent), releaseRow("Canary", report.Canary, report.TrafficPercent));
+  }
+  const stop = api.poll(`/swarmlite/services/${id}/canary?stale=1`, INTERVAL_MS, draw, (error) =>
+    patch(message, element("p.bad", {}, `These figures are out of date: ${error.message}`)));
+  return { view, stop };
+}

@@ -1,0 +1,55 @@
+// @ts-check
+// The form that deploys a stack from the text of a Compose file.
+
+import * as api from "./api.js";
+import { element, labeled } from "./dom.js";
+import { confirmPlan, showCustomForm } from "./plan.js";
+
+const EXAMPLE = "services:\n  web:\n    image: nginx:${TAG}\n    deploy:\n      replicas: 2";
+
+/**
+ * Parses `NAME=VALUE` lines, and skips blank lines and comments. Values are literal.
+ * @param {string} text
+ */
+function parseVariables(text) {
+  return Object.fromEntries(text.split("\n").flatMap((line, at) => {
+    if (/^\s*(#|$)/.test(line)) return [];
+    const match = /^\s*(\w+)=(.*)$/.exec(line);
+    if (!match) throw new Error(`Line ${at + 1} of the variables is not NAME=VALUE.`);
+    return [[match[1], match[2]]];
+  }));
+}
+
+/** @param {string} [stackName] the initial name in the form */
+export function deployStack(stackName = "") {
+  const common = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+  const name = /** @type {HTMLInputElement} */ (element("input",
+    { ...common, name: "name", value: stackName, required: true, pattern: "\\w[\\w.\\-]*", title: "Letters, digits, dots, dashes and underscores" }));
+  const compose = /** @type {HTMLTextAreaElement} */ (element("textarea.mono", { ...common, name: "compose", rows: 14, wrap: "off", required: true, placeholder: EXAMPLE }));
+  const variables = /** @type {HTMLTextAreaElement} */ (element("textarea.mono", { ...common, name: "variables", rows: 2, placeholder: "TAG=1.27" }));
+  const prune = /** @type {HTMLInputElement} */ (element("input", { name: "prune", type: "checkbox" }));
+  const fields = [
+    labeled("Stack name", name),
+    labeled("Compose file (YAML that refers to no other files)", compose),
+    labeled("Variables, one NAME=VALUE per line, without quotes (optional)", variables),
+    element("label.check", {}, prune, "Remove the stack's services that are not in this file"),
+  ];
+  showCustomForm("Deploy a stack", fields, (back) => {
+    const stack = encodeURIComponent(name.value);
+    /** @param {boolean} isPlan */
+    const send = async (isPlan) => {
+      const body = { Compose: compose.value, Env: parseVariables(variables.value), Prune: prune.checked, Plan: isPlan };
+      const response = await api.call("POST", `/swarmlite/stacks/${stack}/deploy`, body);
+      /** @type {{Plan: unknown, Output: string, Notes: string[], Error: string}} */
+      const outcome = await response.json();
+      // A failed deployment also has status 200, because its output says what was already done.
+      if (outcome.Error) throw new api.ApiError(response.status, `${isPlan ? "" : outcome.Output}${outcome.Error}`);
+      return outcome;
+    };
+    const prepare = async () => {
+      const { Plan: plan, Notes: notes } = await send(true);
+      return { plan, notes, apply: () => send(false) };
+    };
+    confirmPlan(`Deploy ${name.value}`, prepare, { back, done: () => (location.hash = `#/stack/${stack}`) });
+  });
+}

@@ -1,0 +1,93 @@
+// @ts-check
+// The charts of the swarm, a node or a service, with a choice of the time range.
+
+import * as api from "./api.js";
+import { chart, describeDeployment } from "./chart.js";
+import { element, patch } from "./dom.js";
+import { errorShare } from "./stats.js";
+import { formatBytes, formatCores, formatLatency, formatNumber, formatPercent, formatShortTime } from "./words.js";
+
+const INTERVAL_MS = 10_000;
+const RANGE_HOURS = [1, 6, 24];
+const MAX_LISTED_DEPLOYMENTS = 3;
+
+/** @param {number} bytes */
+const formatRate = (bytes) => `${formatBytes(bytes)}/s`;
+
+/** @type {Record<string, import("./chart.js").ChartSpec>} */
+const CHARTS = {
+  cpu: { title: "CPU", format: formatCores, minTop: 1e8, series: [
+    { name: "Used", style: "primary", value: (point) => point.Usage?.NanoCPUs },
+    { name: "Reserved", style: "reference", value: (point) => point.Reserved.NanoCPUs },
+  ] },
+  memory: { title: "Memory", format: formatBytes, minTop: 2 ** 20, isBinary: true, series: [
+    { name: "Used", style: "primary", value: (point) => point.Usage?.MemoryBytes },
+    { name: "Reserved", style: "reference", value: (point) => point.Reserved.MemoryBytes },
+  ] },
+  tasks: { title: "Tasks", format: formatNumber, minTop: 2, series: [{ name: "Running", style: "primary", value: (point) => point.Tasks }] },
+  requests: { title: "Requests", format: (rate) => `${formatNumber(rate)}/s`, minTop: 1, series: [
+    { name: "Rate", style: "secondary", value: (point) => point.Traffic?.RequestRate },
+  ] },
+  errors: { title: "Errors", format: formatPercent, minTop: 0.01, series: [{ name: "5xx", style: "failure", value: (point) => errorShare(point.Traffic) }] },
+  latency: { title: "Latency", format: formatLatency, minTop: 10, series: [
+    { name: "p50", style: "secondary", value: (point) => point.Traffic?.P50 },
+    { name: "p95", style: "tertiary", value: (point) => point.Traffic?.P95 },
+    { name: "p99", style: "reference", value: (point) => point.Traffic?.P99 },
+  ] },
+  network: { title: "Network", format: formatRate, minTop: 2048, isBinary: true, series: [
+    { name: "In", style: "primary", value: (point) => point.Usage?.ReceiveRate },
+    { name: "Out", style: "tertiary", value: (point) => point.Usage?.TransmitRate },
+  ] },
+  disk: { title: "Disk I/O", format: formatRate, minTop: 2048, isBinary: true, series: [
+    { name: "Read", style: "primary", value: (point) => point.Usage?.ReadRate },
+    { name: "Write", style: "tertiary", value: (point) => point.Usage?.WriteRate },
+  ] },
+};
+
+/** The selected range, which all pages share. */
+let rangeHours = RANGE_HOURS[0];
+
+/**
+ * Creates a section of charts that refresh until `stop` is called.
+ * @param {"node" | "service"} [kind] without it, the charts show the whole swarm
+ * @param {string} [id]
+ */
+export function historySection(kind, id = "") {
+  const { cpu, memory, tasks, requests, errors, latency, network, disk } = CHARTS;
+  const charts = [requests, errors, latency, cpu, memory, tasks, ...(kind ? [network, disk] : [])].map(chart);
+  const message = element("p.panel.empty", {}, "Loading…");
+  const deployments = element("ul.deployments", { "aria-label": "Latest deployments" });
+  const buttons = RANGE_HOURS.map((hours) => element("button", { click: () => selectRange(hours) }, `${hours} h`));
+  const view = element("section", {},
+    element("div.heading", {}, element("h2", {}, "History"), element("div.segments", { role: "group", "aria-label": "Time range" }, buttons)),
+    message, element("div.charts", {}, charts.map((one) => one.view)), deployments);
+  let stopPolling = () => {};
+
+  /**
+   * @param {import("./stats.js").History} history
+   * @param {string} [emptyText]
+   */
+  function draw(history, emptyText = "No samples in this range yet.") {
+    // Count back from the latest point, because the browser's clock may differ from the manager's.
+    const start = (history.Points.at(-1)?.Time ?? 0) - rangeHours * 3600;
+    /** @param {{Time: number}} item */
+    const isInRange = (item) => item.Time >= start;
+    const visible = { Step: history.Step, Points: history.Points.filter(isInRange), Deployments: history.Deployments.filter(isInRange) };
+    message.hidden = visible.Points.length > 0;
+    message.textContent = emptyText;
+    for (const one of charts) one.draw(visible);
+    patch(deployments, ...visible.Deployments.slice(-MAX_LISTED_DEPLOYMENTS).map((deployment) =>
+      element(`li.marker${deployment.Rollback ? ".rollback" : ""}`, {}, `${formatShortTime(deployment.Time * 1000)} ${describeDeployment(deployment)}`)));
+  }
+
+  /** @param {number} hours */
+  function selectRange(hours) {
+    rangeHours = hours;
+    buttons.forEach((button, at) => button.setAttribute("aria-pressed", String(RANGE_HOURS[at] === hours)));
+    stopPolling();
+    const path = `/swarmlite/stats/history?range=${hours > 1 ? 24 : 1}h&stale=1${kind ? `&${kind}=${encodeURIComponent(id)}` : ""}`;
+    stopPolling = api.poll(path, INTERVAL_MS, draw, (error) => draw({ Step: 1, Points: [], Deployments: [] }, `Failed to load the history: ${error.message}`));
+  }
+  selectRange(rangeHours);
+  return { view, stop: () => stopPolling() };
+}

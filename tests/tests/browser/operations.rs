@@ -1,0 +1,177 @@
+//! Tests of the dashboard's charts, alerts, routes, canary view and forms, and of its layout on a phone.
+
+use crate::browser::Browser;
+use crate::manager::{MockManager, MockResponse, id, serve};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use swarmlite_tests::Outcome;
+
+/// User text that looks like markup, and has a word that is wider than a phone.
+const TEXT: &str = "<img src=x>0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+
+fn manager() -> MockManager {
+    let node = json!({
+        "ID": id('n', 1), "Name": TEXT, "Role": "worker", "State": "ready", "Availability": "active",
+        "NanoCPUs": 2e9, "MemoryBytes": 1 << 30, "FreeNanoCPUs": 1e9, "FreeMemoryBytes": 1 << 29,
+    });
+    let service =
+        json!({"ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 1, "Image": TEXT, "Stack": "shop"});
+    MockManager::new(json!({"All": true, "Nodes": [node], "Services": [service]}), respond)
+}
+
+/// Returns the fields that a history's points and the current statistics share, and one more.
+fn load(key: &str, value: Value) -> Value {
+    let mut load = json!({
+        "Usage": {"NanoCPUs": 5e8, "MemoryBytes": 768 << 20}, "Reserved": {"NanoCPUs": 1e9, "MemoryBytes": 1 << 29},
+        "Capacity": {"NanoCPUs": 2e9, "MemoryBytes": 1 << 30},
+        "Traffic": {"RequestRate": 40, "ErrorRate": 2, "P50": 3, "P95": 12, "P99": 80},
+    });
+    load[key] = value;
+    load
+}
+
+fn respond(request: &str) -> Option<MockResponse> {
+    let plan = json!({"Changes": 1, "Objects": [TEXT], "Services": [], "Unplaced": [], "Landing": [], "Steps": [], "Notes": []});
+    let release =
+        |errors: u32| json!({"Image": TEXT, "DesiredTasks": 1, "RunningTasks": 1, "Requests": 200, "Errors": errors});
+    let body = match request.split([' ', '?']).nth(1)?.rsplit('/').next()? {
+        "stats" => json!({"Swarm": load("ID", json!("")), "Nodes": [load("ID", json!(id('n', 1)))], "Services": []}),
+        "history" => {
+            let points = [30, 60, 600, 630].map(|time| load("Time", json!(time)));
+            let deployment = json!({"Time": 40, "Service": "web", "Image": TEXT, "Rollback": true});
+            json!({"Step": 30, "Points": points, "Deployments": [deployment]})
+        }
+        "alerts" => json!({
+            "Alerts": [
+                {"Kind": "disk-full", "Subject": TEXT, "Severity": "warning", "State": "firing", "Message": "93% full"},
+                {"Kind": "node-down", "Subject": "two", "Severity": "critical", "State": "pending", "Message": TEXT},
+            ],
+            "Webhook": {"Secret": "hook", "Format": "slack", "Error": "status 410"},
+        }),
+        "routes" => json!([{
+            "Name": "shop.test", "Protocol": "http", "Rule": TEXT, "EntryPoints": ["https"], "ServiceID": id('s', 1),
+            "ServiceName": "web", "Backends": 3, "HealthyBackends": 2, "Problems": [TEXT],
+            "Certificates": [{"Host": "shop.test", "ExpiresAt": "2020-01-01T00:00:00Z"}],
+        }]),
+        "canary" => json!({
+            "State": "waiting", "Message": TEXT, "Version": 5, "TrafficPercent": 10, "Tasks": [],
+            "Canary": release(41), "Stable": release(0),
+        }),
+        "update" | "promote" => plan,
+        "deploy" if request.contains("\"Plan\":true") => json!({"Plan": plan, "Notes": [], "Error": ""}),
+        "deploy" => json!({"Output": "Creating service shop_db\n", "Notes": [], "Error": "port 80 is in use"}),
+        "tasks" | "services" | "networks" | "volumes" | "configs" => json!([]),
+        "secrets" => json!([{"ID": "x", "Spec": {"Name": TEXT}, "CreatedAt": 1, "UpdatedAt": 1}]),
+        "why" => json!({"Lines": ["canary: waiting for promotion", "routing is off"], "Tasks": []}),
+        last if last == id('s', 1) => json!({
+            "Version": {"Index": 7}, "Endpoint": {},
+            "Spec": {"Name": "web", "TaskTemplate": {
+                "ContainerSpec": {"Image": TEXT, "Env": ["MODE=old", "KEY=a\r\nb=c ", "BARE"]},
+                "Resources": {"Limits": {"MemoryBytes": 1_000_000_001, "Pids": 9}},
+            }},
+        }),
+        _ => return None,
+    };
+    Some(MockResponse::json(200, &body))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
+async fn overview_shows_usage_gaps_deployments_and_firing_alerts() -> Outcome<()> {
+    let manager = manager();
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let browser = manager.open(dir.path(), "").await?;
+    browser.wait_for_text(&["768 MiB", "512 MiB reserved", "75%", "5xx 5%", "93% full", "status 410"]).await?;
+    let script = "const plot = document.querySelector('.plot');
+        plot.dispatchEvent(new KeyboardEvent('keydown', { key: 'Home' }));
+        return [plot.querySelectorAll('.series').length, plot.querySelectorAll('.marker.rollback').length,
+            plot.ariaValueText.includes('web: rolled back'), document.querySelector('nav [data-count]').dataset.count]";
+    assert_eq!(browser.run_script(script).await?, json!([2, 1, true, "1"]));
+    browser.click("24 h").await?;
+    manager.wait_for_request("GET /swarmlite/stats/history?range=24h").await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
+async fn service_page_changes_only_what_the_user_saw_and_edited() -> Outcome<()> {
+    let manager = manager();
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let browser = manager.open(dir.path(), &format!("service/{}", id('s', 1))).await?;
+    for (button, query) in [("Promote", "promote?version=5&plan=1"), ("Roll back canary", "version=5&rollback=")] {
+        browser.click(button).await?;
+        let sent = manager.wait_for_request("POST").await?;
+        assert!(sent.contains(query), "{sent}");
+        browser.click("Cancel").await?;
+    }
+    browser.click("Edit").await?;
+    browser.fill("value1", "new").await?;
+    browser.fill("limit-cpu", "0.5").await?;
+    browser.click("Preview changes").await?;
+    let sent = manager.wait_for_request("POST").await?;
+    let (_, body) = sent.split_once("plan=1 ").ok_or("the first request is not a plan")?;
+    let spec: Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
+    let expected = json!({
+        "ContainerSpec": {"Image": TEXT, "Env": ["MODE=new", "KEY=a\r\nb=c ", "BARE"]},
+        "Resources": {"Limits": {"MemoryBytes": 1_000_000_001, "Pids": 9, "NanoCPUs": 500_000_000}},
+    });
+    assert_eq!(spec["TaskTemplate"], expected);
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
+async fn viewer_is_offered_no_changes() -> Outcome<()> {
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let browser = manager().open(dir.path(), "alerts").await?;
+    browser.wait_for_text(&["Send a test alert"]).await?;
+    let script = "sessionStorage.swarmlite = JSON.stringify({ Word: 'word', Name: 'bob', Viewer: true });
+        return location.origin";
+    let origin = browser.run_script(script).await?;
+    browser.navigate(&format!("{}/?reload", origin.as_str().unwrap_or_default())).await?;
+    for (link, text) in [("Alerts", "slack"), ("Services", "shop"), ("shop", "Stack of"), ("web", "20.5%")] {
+        browser.click(link).await?;
+        browser.wait_for_text(&[text]).await?;
+        let script = "return document.querySelectorAll('main button:not([hidden], [aria-pressed])').length";
+        assert_eq!(browser.run_script(script).await?, json!(0), "{link}");
+    }
+    browser.close().await
+}
+
+// Promise: dashboard-text
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
+async fn pages_and_dialogs_fit_a_phone_and_keep_text_as_text() -> Outcome<()> {
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let browser = Browser::open_phone(dir.path()).await?;
+    browser.navigate(&serve(Arc::new(manager())).await?).await?;
+    let steps: [(&[&str], &[&str]); 11] = [
+        (&["Menu"], &["Latency", "93% full", "512 MiB reserved"]),
+        (&["Nodes"], &["768 MiB of 1 GiB"]),
+        (&[TEXT], &["Latency", "Memory used"]),
+        (&["Menu", "Secrets and configs"], &["never shows", TEXT]),
+        (&["Menu", "Alerts"], &["pending", "Delivery is failing"]),
+        (&["Menu", "Routes"], &["2 of 3 healthy", "expired", TEXT]),
+        (&["web"], &["20.5%", "Latency", "routing is off"]),
+        (&["Edit"], &["Environment"]),
+        (&["Cancel", "Menu", "Services"], &["New service", TEXT]),
+        (&["shop"], &["Stack of 1 service"]),
+        (&["Deploy a new version"], &["Compose file"]),
+    ];
+    for (clicks, texts) in steps {
+        for text in clicks {
+            browser.click(text).await?;
+        }
+        browser.wait_for_text(texts).await?;
+        browser.assert_fits_phone().await?;
+        assert_eq!(browser.run_script("return document.querySelector('img[src=x]')").await?, Value::Null);
+    }
+    browser.fill("compose", "services:").await?;
+    browser.click("Preview changes").await?;
+    browser.wait_for_text(&[TEXT]).await?;
+    browser.assert_fits_phone().await?;
+    // The API reports a failed deployment with status 200.
+    browser.click("Deploy shop").await?;
+    browser.wait_for_text(&["Creating service shop_db", "port 80 is in use"]).await?;
+    browser.close().await
+}
