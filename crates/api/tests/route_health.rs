@@ -1,7 +1,8 @@
-//! Tests of how the API reports broken HTTP routes and failing ACME certificate orders.
+//! Tests of the route settings, and of how the API reports broken HTTP routes and failing ACME certificate orders.
 
-use crate::support::{World, manager, minimal, node_id, task};
+use crate::support::{TestResponse, World, manager, minimal, node_id, task};
 use crate::watch::{next_update, watch};
+use base64::Engine as _;
 use model::{CertificateOrder, Cluster, Listeners, Node, Timestamp, testing};
 use serde_json::{Value, json};
 use store::{Object, StoreClient as _, Transaction};
@@ -73,4 +74,76 @@ async fn info_warns_of_a_failing_renewal() {
     update(&world, cluster).await;
     let info = world.get("/info").await.ok(200).json();
     assert!(info["Warnings"].to_string().contains("WARNING: failed to renew the certificate for a.org"), "{info}");
+}
+
+/// Returns a swarm that serves routes, with the service `web`, which has these labels.
+async fn swarm_with_service(settings: &[(&str, &str)], labels: Value) -> World {
+    let world = manager().await;
+    let mut ingress = testing::network("ingress");
+    ingress.spec.ingress = true;
+    world.put(ingress).await;
+    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("a node"));
+    node.description.as_mut().expect("a description").reads_format = 3;
+    update(&world, node).await;
+    for (name, value) in [("nodes", "managers")].iter().chain(settings) {
+        set_route_setting(&world, name, value).await.ok(200);
+    }
+    let mut spec = minimal("web", 1);
+    spec["Labels"] = labels;
+    world.post("/services/create", &spec).await.ok(201);
+    world
+}
+
+async fn set_route_setting(world: &World, name: &str, value: &str) -> TestResponse {
+    let mut swarm = world.get("/swarm").await.ok(200).json();
+    swarm["Spec"]["Labels"][format!("swarmlite.route.{name}")] = json!(value);
+    world.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &swarm["Spec"]).await
+}
+
+#[tokio::test]
+async fn route_settings_select_routers() {
+    let settings = [("entrypoints", "public=https"), ("any-host", "on")];
+    let labels = json!({"traefik.http.routers.a.rule": "Path(`/a`)", "traefik.http.routers.a.entrypoints": "public"});
+    let world = swarm_with_service(&settings, labels).await;
+    let routes = async || world.get("/swarmlite/routes").await.ok(200).json();
+    assert_eq!(routes().await[0]["EntryPoints"], json!(["https"]));
+    assert!(!routes().await.to_string().contains("label traefik."));
+    set_route_setting(&world, "any-host", "off").await.ok(200);
+    assert!(routes().await.to_string().contains("requests for all hosts"));
+    set_route_setting(&world, "traefik-labels", "opt-in").await.ok(200);
+    assert_eq!(routes().await, json!([]));
+    for name in ["entrypoints", "any-host", "traefik-labels", "traefik-config", "middlewares"] {
+        set_route_setting(&world, name, "nonsense").await.ok(400);
+    }
+}
+
+// Promise: route-defaults
+#[tokio::test]
+async fn dynamic_config_is_validated_and_stays_private() {
+    let labels = json!({"traefik.http.routers.a.rule": "Host(`a.org`)", "traefik.http.routers.a.middlewares": "m@file"});
+    let world = swarm_with_service(&[], labels).await;
+    let config = |text: &str| json!({"Name": "dynamic", "Data": base64::engine::general_purpose::STANDARD.encode(text)});
+    let get = async |path: &str| world.get(path).await.ok(200).json().to_string();
+    let misspelled = config("http.middlewares.m.basicAuth.user = 'a:{SHA}hunter2'");
+    world.post("/configs/create", &misspelled).await.ok(201);
+    set_route_setting(&world, "traefik-config", "dynamic").await.ok(200);
+    for (path, expected) in
+        [("/swarm", "dynamic"), ("/swarmlite/routes", "basicauth.user"), ("/swarmlite/services/web/why", "basicauth.user")]
+    {
+        let text = get(path).await;
+        assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
+    }
+    set_route_setting(&world, "middlewares", "m@file").await.ok(400);
+
+    for (data, status) in [(config("http.middlewares.m.basicAuth.users = 'a:{SHA}x'"), 200), (misspelled, 400)] {
+        let version = world.version_of("/configs/dynamic").await;
+        world.post(&format!("/configs/dynamic/update?version={version}"), &data).await.ok(status);
+        assert!(!get("/swarmlite/routes").await.contains("label traefik."));
+    }
+    set_route_setting(&world, "middlewares", "m@file").await.ok(200);
+    set_route_setting(&world, "traefik-config", "").await.ok(400);
+    assert!(world.delete("/configs/dynamic").await.message().contains("is in use by the swarm's routes"));
+    set_route_setting(&world, "middlewares", "").await.ok(200);
+    set_route_setting(&world, "traefik-config", "").await.ok(200);
+    world.delete("/configs/dynamic").await.ok(204);
 }

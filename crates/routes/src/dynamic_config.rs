@@ -3,6 +3,19 @@
 use crate::document::flatten_config;
 use crate::parsed::Labels;
 use crate::values::split_list;
+use std::collections::BTreeSet;
+
+/// The key that holds the highest priority of the file's fallback routers.
+const FALLBACK_KEY: &str = "fallback-priority";
+/// The highest priority of a fallback router. A default priority, which is the length of a rule, is higher.
+const MAX_FALLBACK_PRIORITY: i64 = 8;
+
+/// A router in the dynamic configuration.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FileRouter<'a> {
+    protocol: &'a str,
+    name: &'a str,
+}
 
 /// Parses a dynamic configuration in YAML or TOML, and returns its middlewares and TLS options in the form of labels.
 pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
@@ -13,6 +26,7 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
         ));
     }
     let (flat, mut labels) = (flatten_config(text)?, Labels::new());
+    let mut routers = BTreeSet::new();
     for (key, value) in &flat {
         let parts: Vec<&str> = key.splitn(4, '.').collect();
         match parts[..] {
@@ -25,11 +39,7 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
                 labels.insert(format!("traefik.{key}"), value.clone());
             }
             [protocol @ ("http" | "tcp" | "udp"), "routers", name, ..] => {
-                // Ignoring a router could expose what it protects, unless it leads to one of Traefik's own pages.
-                let service = flat.get(&format!("{protocol}.routers.{name}.service"));
-                if !service.is_some_and(|name| name.ends_with("@internal") && name != "noop@internal") {
-                    return Err(format!("it defines router `{name}`: move the router to the labels of its service"));
-                }
+                routers.insert(FileRouter { protocol, name });
             }
             // A router that names a service of the file is closed. Tasks' certificates are never verified, and the
             // proxy's own certificates come from secrets.
@@ -41,11 +51,57 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
             _ => return Err(format!("`{key}` is not part of Traefik's dynamic configuration: correct or remove it")),
         }
     }
+    labels.extend(check_routers(&flat, &routers)?.map(|priority| (FALLBACK_KEY.to_owned(), priority.to_string())));
     Ok(labels)
+}
+
+/// Returns the highest priority of the file's fallback routers. The proxy ignores them, so it must close the routes
+/// whose requests they might block in Traefik.
+pub(crate) fn fallback_priority(file: &Labels) -> Option<i64> {
+    file.get(FALLBACK_KEY)?.parse().ok()
+}
+
+/// Checks that the proxy can ignore the routers without losing a backend or exposing one. That holds for Traefik's own
+/// pages, for redirects to them, and for fallbacks without a backend, whose highest priority is returned.
+fn check_routers(flat: &Labels, routers: &BTreeSet<FileRouter<'_>>) -> Result<Option<i64>, String> {
+    let (pages, others): (Vec<_>, Vec<_>) = routers.iter().partition(|router| router.is_traefik_page(flat));
+    let page_rules: BTreeSet<&str> = pages.iter().map(|router| router.option(flat, "rule")).collect();
+    let mut highest = None;
+    for router in others {
+        let has_no_backend = router.has_no_backend(flat);
+        if has_no_backend && page_rules.contains(router.option(flat, "rule")) {
+            continue;
+        }
+        match router.option(flat, "priority").parse::<i64>() {
+            Ok(priority) if has_no_backend && priority != 0 && priority <= MAX_FALLBACK_PRIORITY => {
+                highest = highest.max(Some(priority));
+            }
+            _ => return Err(format!("it defines router `{}`: move the router to the labels of a service", router.name)),
+        }
+    }
+    Ok(highest)
 }
 
 /// Adds `@file` to each name that has no provider.
 fn qualified(names: &str) -> String {
     let one = |name: &str| if name.contains('@') { name.to_owned() } else { format!("{name}@file") };
     split_list(names).map(one).collect::<Vec<_>>().join(",")
+}
+
+// === impl FileRouter ===
+
+impl FileRouter<'_> {
+    fn option<'a>(&self, flat: &'a Labels, option: &str) -> &'a str {
+        flat.get(&format!("{}.routers.{}.{option}", self.protocol, self.name)).map_or("", String::as_str)
+    }
+
+    fn is_traefik_page(&self, flat: &Labels) -> bool {
+        self.option(flat, "service").strip_suffix("@internal").is_some_and(|name| name != "noop")
+    }
+
+    fn has_no_backend(&self, flat: &Labels) -> bool {
+        let service = self.option(flat, "service").trim_end_matches("@file").to_ascii_lowercase();
+        let servers = flat.get(&format!("http.services.{service}.loadbalancer.servers"));
+        self.protocol == "http" && (service == "noop@internal" || servers.is_some_and(String::is_empty))
+    }
 }

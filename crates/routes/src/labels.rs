@@ -1,5 +1,6 @@
 //! Parses the labels of all services together, because a router can use middlewares that another service defines.
 
+use crate::dynamic_config::fallback_priority;
 use crate::key::local_name;
 use crate::middleware::{MiddlewareScope, Middlewares, SharedMiddlewares};
 use crate::native::{NativeRoute, ROUTE_LABEL};
@@ -165,6 +166,17 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
     for mut route in std::mem::take(&mut parsed.routes) {
         route.port = route.port.or(port);
         route.middlewares.limits = route.middlewares.limits.intersect(limits);
+        if let Some(priority) = fallback_priority(&swarm.settings.file)
+            && route.priority <= priority
+            && !route.is_native
+            && !route.is_https_redirect()
+        {
+            let text = format!(
+                "a fallback router in the dynamic configuration might block this router: remove the fallback, or use a priority above {priority}"
+            );
+            route.is_open = false;
+            parsed.add_error(&format!("traefik.http.routers.{}.priority", route.name), text, &route.name);
+        }
         for (label, text) in apply_default_middlewares(&mut route.middlewares, swarm) {
             route.is_open = false;
             parsed.add_error(&label, text, &route.name);

@@ -3,7 +3,7 @@
 use crate::key::{LabelKey, local_name};
 use crate::limits::parse_networks;
 use crate::parsed::Labels;
-use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list};
+use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list, without_value};
 use crate::{
     Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange,
     Rate, Redirect, Rewrite, normal_path,
@@ -209,6 +209,9 @@ impl<'a> MiddlewareScope<'a> {
         if middleware.kind == "basicauth" && middleware.step.is_none() {
             return fail(format!("middleware `{name}` has no users: set `basicauth.users`"));
         }
+        if matches!(middleware.kind.as_str(), "ipallowlist" | "ipwhitelist") && middleware.step.is_none() {
+            return fail(format!("middleware `{name}` has no networks: set `{}.sourcerange`", middleware.kind));
+        }
         if middleware.auth.as_ref().is_some_and(|auth| auth.service.host.is_empty()) {
             return fail(format!("middleware `{name}` has no auth service: set `forwardauth.address`"));
         }
@@ -291,6 +294,7 @@ impl Middleware {
             self.set_option(kind, option, value)
         };
         if let Err(text) = known {
+            let text = if label.contains("@file.") { without_value(&text) } else { text };
             self.errors.push((label.to_owned(), text));
         }
     }
@@ -348,6 +352,9 @@ impl Middleware {
             ("circuitbreaker", _) => {}
             // The swarm's trusted proxies determine the client's address.
             ("ratelimit", "sourcecriterion.ipstrategy.depth" | "sourcecriterion.ipstrategy.excludedips") => {}
+            // These are Traefik's defaults.
+            ("ipallowlist" | "ipwhitelist", "ipstrategy.depth") if value == "0" => {}
+            ("ipallowlist" | "ipwhitelist", "ipstrategy" | "ipstrategy.excludedips") if value.is_empty() => {}
             ("ipallowlist" | "ipwhitelist", "ipstrategy.depth" | "ipstrategy.excludedips") => {
                 return Err(
                     "remove this label, and name the proxies with `swarm update --route-trusted-proxies`".to_owned()
@@ -427,10 +434,12 @@ impl Middleware {
             ("contentsecuritypolicyreportonly", _) => ("Content-Security-Policy-Report-Only", value),
             _ => return Err("this label is not supported".to_owned()),
         };
+        // Long policies are often YAML block scalars. Traefik sends their line breaks as spaces.
+        let value = value.trim().replace('\n', " ");
         if value.contains(|character: char| character.is_control()) {
             return Err("a header value must be a single line".to_owned());
         }
-        self.response_headers.insert(name.to_owned(), value.to_owned());
+        self.response_headers.insert(name.to_owned(), value);
         Ok(())
     }
 

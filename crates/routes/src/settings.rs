@@ -6,6 +6,7 @@ use crate::values::{parse_bool, split_list};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// The internal label of a service that can scale to zero, and that a request wakes.
 pub const WAKE_LABEL: &str = "swarmlite.route.wake";
@@ -20,7 +21,7 @@ const FILE_PREFIX: &str = "swarmlite.route.file.";
 const GUARDED_PREFIX: &str = "swarmlite.route.guarded.";
 
 /// The swarm settings that affect how labels become routes.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteSettings {
     /// Whether Traefik labels count only on services with `traefik.enable=true`.
@@ -109,6 +110,19 @@ impl RouteSettings {
             }
             labels.append(&mut shared);
         }
+    }
+}
+
+/// Omits the dynamic configuration, which can contain credentials.
+impl fmt::Debug for RouteSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RouteSettings")
+            .field("is_opt_in", &self.is_opt_in)
+            .field("config", &self.config)
+            .field("middlewares", &self.middlewares)
+            .field("entry_points", &self.entry_points)
+            .field("allows_any_host", &self.allows_any_host)
+            .finish_non_exhaustive()
     }
 }
 

@@ -195,3 +195,79 @@ fn compression_honors_content_types() {
     let types = ["text/html", "Text/CSV; charset=utf-8", "application/grpc+proto"];
     assert_eq!((zip.min_bytes, types.map(|name| zip.applies_to(name))), (10, [true, false, false]));
 }
+
+#[test]
+fn errors_and_debug_omit_the_values_of_the_file() {
+    let tcp =
+        "traefik.tcp.routers.a.rule=HostSNI(`a.org`)\ntraefik.tcp.routers.a.tls=true\ntraefik.tcp.routers.a.middlewares=m@file";
+    for option in [
+        "basicAuth.user",
+        "basicAuth.users",
+        "digestAuth.users",
+        "errors.query",
+        "errors.status",
+        "forwardAuth.address",
+        "forwardAuth.authRequestHeaders",
+        "forwardAuth.tls.key",
+        "headers.customRequestHeader.X-Key",
+        "ipAllowList.sourceRange",
+        "rateLimit.period",
+        "rateLimit.redis.password",
+        "stripPrefixRegex.regex",
+    ] {
+        for (protocol, service, defaults) in [("http", SITE, &["m@file"][..]), ("tcp", tcp, &[])] {
+            let settings = settings(&format!("{protocol}.middlewares.m.{option} = '(hunter2 ` hunter2'"), defaults);
+            let errors = parse(&settings, service).errors;
+            let text = format!("{errors:?} {settings:?}");
+            assert!(!errors.is_empty() && !text.contains("hunter2"), "{option}: {text}");
+        }
+    }
+}
+
+#[test]
+fn file_routers_are_ignored_only_if_they_serve_and_block_nothing() {
+    let file = |router: &str| {
+        format!(
+            "[http]
+            services.none.loadBalancer.servers = []
+            services.nas.loadBalancer.servers = [{{url = 'http://nas'}}]
+            routers.dashboard = {{rule = 'Host(`t.org`)', service = 'api@internal'}}
+            routers.other = {{{router}}}"
+        )
+    };
+    let fallback = "rule = 'PathPrefix(`/`)', service = 'noop@internal', priority = 2";
+    for (router, is_ignored) in [
+        (fallback, true),
+        ("rule = 'PathPrefix(`/`)', service = 'none@file', priority = 1", true),
+        ("rule = 'Host(`t.org`)', service = 'noop@internal'", true),
+        ("rule = 'Host(`t.org`)', service = 'nas', priority = 1", false),
+        ("rule = 'Path(`/admin`)', service = 'noop@internal'", false),
+        ("rule = 'Path(`/admin`)', service = 'noop@internal', priority = 0", false),
+        ("rule = 'Path(`/admin`)', service = 'none', priority = 100", false),
+    ] {
+        assert_eq!(parse_dynamic_config(&file(router)).is_ok(), is_ignored, "{router}");
+    }
+    let settings = settings(&file(fallback), &[]);
+    let is_open =
+        |priority| parse(&settings, &format!("{SITE}\ntraefik.http.routers.site.priority={priority}")).routes[0].is_open;
+    assert_eq!([0, 1, 2, 3].map(is_open), [true, false, false, true]);
+}
+
+#[test]
+fn allow_list_accepts_only_the_default_strategy() {
+    for (options, is_open) in [
+        ("sourceRange = ['::1']\nipStrategy.depth = 0", true),
+        ("sourceRange = ['::1']\nipStrategy.depth = 1", false),
+        ("ipStrategy.depth = 0", false),
+    ] {
+        let settings = settings(&format!("[http.middlewares.m.ipAllowList]\n{options}"), &["m@file"]);
+        assert_eq!(parse(&settings, SITE).routes[0].is_open, is_open, "{options}");
+    }
+}
+
+#[test]
+fn policy_header_can_span_lines() {
+    let settings = settings(r#"http.middlewares.m.headers.contentSecurityPolicy = "a;\nb;\n""#, &["m@file"]);
+    let expected = MiddlewareStep::ResponseHeaders(labels("Content-Security-Policy=a; b;"));
+    assert_eq!(parse(&settings, SITE).routes[0].middlewares.steps, [expected]);
+}

@@ -6,7 +6,7 @@ use crate::middleware::MAX_PER_ROUTER;
 use crate::parsed::{Labels, ParsedLabels};
 use crate::settings::SharedSettings;
 use crate::tls::TlsLabels;
-use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_port, split_list};
+use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_port, split_list, without_value};
 use crate::{RouteTls, Rule, TcpRoute};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -27,6 +27,7 @@ impl TcpMiddlewares {
         for (name, options) in all.into_iter().filter(|(name, _)| name.contains('@') == is_file) {
             let ranges = options.get("ipallowlist.sourcerange").or(options.get("ipwhitelist.sourcerange"));
             let networks = match ranges.filter(|_| options.len() == 1) {
+                Some((_, value)) if is_file => parse_networks(value).map_err(|text| without_value(&text)),
                 Some((_, value)) => parse_networks(value),
                 None => Err(format!("TCP middleware `{name}` is not supported: use only `ipallowlist.sourcerange`")),
             };

@@ -5,6 +5,15 @@ use crate::{EntryPoints, Protocol};
 /// A label key and an error message.
 pub(crate) type LabelProblem = (String, String);
 
+/// Removes the quoted value from the start of an error message. Viewers see the errors of the dynamic configuration,
+/// but only administrators may read its values, which can be credentials.
+pub(crate) fn without_value(message: &str) -> String {
+    match message.rsplit_once('`') {
+        Some((_, reason)) if message.starts_with('`') => format!("the value{reason}"),
+        _ => message.to_owned(),
+    }
+}
+
 /// Parses a boolean as Go's `strconv.ParseBool` does.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text {
