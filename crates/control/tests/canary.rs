@@ -198,6 +198,20 @@ fn unpromoted_spec_is_never_a_rollback_target() {
 }
 
 #[test]
+fn stopping_canaries_receive_no_requests() {
+    for rollback in [false, true] {
+        let mut web = Fixture::deployed();
+        let stopping = web.ids("v2");
+        web.world.apply(&web.request(rollback, |spec| container(spec).image = "v3".into()).unwrap()).unwrap();
+        web.world.control();
+        assert!(web.service().progress.canary.unwrap().tasks.is_superset(&stopping));
+        assert_eq!(traffic_percent(&web.service()), 0);
+        web.world.settle();
+        assert!(web.service().progress.canary.is_none_or(|canary| canary.tasks.is_disjoint(&stopping)));
+    }
+}
+
+#[test]
 fn redeploying_the_stable_spec_stops_canaries() {
     let mut web = Fixture::deployed();
     let old = web.ids("v1");
@@ -218,6 +232,17 @@ fn disabling_canaries_starts_a_rolling_update() {
 }
 
 #[test]
+fn skipping_canaries_promotes_nothing() {
+    for (mut web, images) in [(Fixture::new(1, |_| {}), "v0 v0 v0"), (Fixture::deployed(), "v0 v1 v1 v1")] {
+        let (service, snapshot) = (web.service(), web.world.snapshot());
+        let mut request = ServiceUpdate { version: service.meta.version, spec: service.spec.clone(), rollback: false };
+        container(&mut request.spec).image = "v0".into();
+        web.apply(&change::service::update_without_canaries(&snapshot, &service, request, web.world.now).unwrap());
+        assert_eq!(web.images(), images);
+    }
+}
+
+#[test]
 fn scaling_starts_no_canaries() {
     let mut web = Fixture::new(1, |_| {});
     web.update(|spec| spec.mode = Mode::Replicated { replicas: 2 });
@@ -230,7 +255,12 @@ fn failed_canary_pauses_or_rolls_back() {
     let rolls_back: SpecChange = |spec| {
         spec.update = Some(UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
     };
-    let cases: [(SpecChange, UpdateState); 3] = [
+    let continues_automatically: SpecChange = |spec| {
+        spec.update = Some(UpdateConfig { failure_action: FailureAction::Continue, ..UpdateConfig::default() });
+        label(spec, AUTO_PROMOTE_LABEL, AUTOMATIC);
+    };
+    let cases: [(SpecChange, UpdateState); 4] = [
+        (continues_automatically, UpdateState::RollbackCompleted),
         (|_| {}, UpdateState::Paused),
         (rolls_back, UpdateState::RollbackCompleted),
         (|spec| label(spec, AUTO_PROMOTE_LABEL, AUTOMATIC), UpdateState::RollbackCompleted),
@@ -247,6 +277,18 @@ fn failed_canary_pauses_or_rolls_back() {
             assert_eq!(web.images(), "v1 v1 v1 v3 v3");
         }
     }
+}
+
+#[test]
+fn resuming_a_promoted_update_keeps_its_rollback_target() {
+    let mut web = Fixture::deployed();
+    web.world.apply(&web.promotion().unwrap()).unwrap();
+    web.world.edit_service(&web.id, |service| service.update_status.as_mut().unwrap().state = UpdateState::Paused);
+    web.world.settle();
+    web.update(|spec| Arc::make_mut(&mut spec.task).force_update += 1);
+    assert_eq!(web.images(), "v2 v2 v2");
+    web.roll_back();
+    assert_eq!(web.images(), "v1 v1 v1");
 }
 
 #[test]
@@ -323,6 +365,19 @@ fn secret_rotation_uses_canaries() {
 }
 
 #[test]
+fn restarted_canaries_use_the_corrected_secret() {
+    let mut web = with_secret("roll");
+    web.deploy("v2");
+    web.ids("v2").iter().for_each(|task| web.world.set_status(task, TaskState::Failed));
+    web.world.settle();
+    rotate(&mut web, "two");
+    web.update(|spec| Arc::make_mut(&mut spec.task).force_update += 1);
+    assert_eq!(versions(&web), [1, 1, 1, 2]);
+    web.roll_back();
+    assert_eq!((web.images(), versions(&web)), ("v1 v1 v1".into(), vec![1, 1, 1]));
+}
+
+#[test]
 fn signaled_secret_reaches_both_versions() {
     let mut web = with_secret("signal:HUP");
     web.deploy("v2");
@@ -366,6 +421,29 @@ fn second_update_restarts_the_analysis() {
     web.serve(&mut load, 0);
     web.apply(&web.decision(&load).unwrap());
     assert_eq!(web.images(), "v3 v3 v3");
+}
+
+#[test]
+fn time_without_replicas_is_not_analyzed() {
+    let (mut web, mut load) = analyzed();
+    web.serve(&mut load, 0);
+    web.update(|spec| spec.mode = Mode::Replicated { replicas: 0 });
+    web.deploy("v3");
+    web.world.pass(3600 * SECOND);
+    web.update(|spec| spec.mode = Mode::Replicated { replicas: 1 });
+    assert_eq!((web.images(), web.decision(&load)), ("v1 v3".into(), None));
+}
+
+#[test]
+fn canaries_that_serve_nothing_are_not_promoted() {
+    let ((mut web, mut load), mut report) = (analyzed(), UsageReport::default());
+    let traffic = report.traffic.services.entry(web.id.clone()).or_default();
+    traffic.tasks.entry(web.ids("v1").pop_first().unwrap()).or_default().requests = 200;
+    report.traffic.interval_micros = 1_000_000;
+    load.record(&web.world.snapshot(), &web.world.node_ids()[0], &report, web.world.now);
+    web.world.pass(3600 * SECOND);
+    web.apply(&web.decision(&load).unwrap());
+    assert!(rollback_reason(&web.service()).unwrap().contains("served none of 200 requests"));
 }
 
 #[test]

@@ -23,6 +23,11 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             )));
         }
     };
+    let build = match request.query.get("canary") {
+        "" => service::update,
+        "skip" => service::update_without_canaries,
+        other => return Err(Failure::bad_request(format_args!("unrecognized canary option {other:?}: use skip"))),
+    };
     let sent_auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;
     let replicas = sent.mode.replicated.as_ref().and_then(|mode| mode.replicas);
@@ -40,7 +45,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             }
             let update = ServiceUpdate { version, spec, rollback };
             autoscaling_warning = service::autoscaling_warning(service, &update, replicas);
-            Ok(service::update(state, service, update, now)?)
+            Ok(build(state, service, update, now)?)
         })
         .await;
     api.explain_local_network(updated).await?;

@@ -249,7 +249,7 @@ fn format_outcome(ends: &str) -> String {
         "" => "This is a plan; nothing was changed.\n".to_owned(),
         "settled" => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
         "waiting" => {
-            "Some tasks would still be waiting for a node or for a delay to expire. This is a plan; nothing was changed.\n"
+            "Some tasks would still be waiting for a node, a delay or a promotion. This is a plan; nothing was changed.\n"
                 .to_owned()
         }
         other => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
@@ -301,7 +301,7 @@ NODE      TASKS IN THE END
 host1     -
 host2     1 agent, 3 web
 
-Some tasks would still be waiting for a node or for a delay to expire. This is a plan; nothing was changed.
+Some tasks would still be waiting for a node, a delay or a promotion. This is a plan; nothing was changed.
 
 Note: health checks are taken to pass
 ";

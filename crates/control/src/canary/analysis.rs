@@ -70,6 +70,22 @@ pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Dur
     }
 }
 
+/// Prevents a promotion if the canaries served nothing although their share of `percent` amounts to many requests. The
+/// proxies skip a task that does not listen on the route's port, so such a release causes no errors until it is promoted.
+pub(crate) fn check_served(
+    policy: &AutoPromotion,
+    traffic: &TrafficComparison,
+    percent: u8,
+    elapsed: Duration,
+) -> Option<AnalysisResult> {
+    let total = traffic.stable.requests;
+    if traffic.canary.requests > 0 || total.saturating_mul(percent.into()) / 100 < SIGNIFICANT_REQUESTS_MIN {
+        return None;
+    }
+    let reason = format!("the canaries served none of {total} requests; check that they listen on the route's port");
+    Some(if elapsed >= policy.timeout { AnalysisResult::RollBack(reason) } else { AnalysisResult::Continue(reason) })
+}
+
 /// Counts slow requests instead of comparing two percentiles, which would be unstable for a service where about 5% of
 /// the requests are much slower than the rest.
 fn latency_regression(traffic: &TrafficComparison, percent: u32) -> Option<Regression> {

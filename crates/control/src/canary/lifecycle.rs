@@ -89,7 +89,8 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
         return;
     }
     let continues = is_same_release(&new.spec.task, &old.spec.task);
-    canary.running_since = canary.running_since.filter(|_| continues);
+    // Time without replicas does not count toward the analysis.
+    canary.running_since = canary.running_since.filter(|_| continues && old.spec.replicas() != Some(0));
     new.spec_version = new.spec_version.max(canary.stable_version + 1);
     new.previous_spec = Some(ServiceSpec { mode: new.spec.mode.clone(), ..canary.stable.clone() });
     if let Some(PendingChange { before: Some(earlier) }) = &mut new.progress.waits {

@@ -9,6 +9,7 @@ mod policy;
 mod status;
 mod traffic;
 
+pub(crate) use analysis::check_served;
 pub use analysis::{AnalysisResult, analyze};
 pub use lifecycle::rollback_reason;
 pub use policy::{

@@ -119,6 +119,29 @@ pub fn update(
     request: ServiceUpdate,
     now: Timestamp,
 ) -> Result<Transaction, Rejection> {
+    build_update(state, service, request, true, now)
+}
+
+/// Like [`update`], but starts no canary deployment. One that is in progress continues.
+///
+/// # Errors
+/// Fails in the same cases as [`update`].
+pub fn update_without_canaries(
+    state: &Snapshot,
+    service: &Service,
+    request: ServiceUpdate,
+    now: Timestamp,
+) -> Result<Transaction, Rejection> {
+    build_update(state, service, request, false, now)
+}
+
+fn build_update(
+    state: &Snapshot,
+    service: &Service,
+    request: ServiceUpdate,
+    may_start_canaries: bool,
+    now: Timestamp,
+) -> Result<Transaction, Rejection> {
     let ServiceUpdate { version, spec, rollback } = request;
     if !spec.mode.is_same_kind(&service.spec.mode) {
         return Err(Rejection::ModeChange);
@@ -145,7 +168,8 @@ pub fn update(
     // If this request only resumes a paused update, keep the rollback target, which is the spec from before the paused
     // update.
     let is_paused = service.current_update().is_some_and(|u| u.state == UpdateState::Paused);
-    if is_paused && is_same_ignoring_force(&new.spec, &service.spec) {
+    let resumes = is_paused && is_same_ignoring_force(&new.spec, &service.spec);
+    if resumes {
         new.previous_spec.clone_from(&service.previous_spec);
     }
     // A change that replaces no tasks, such as scaling, continues the update in progress. Keep that update's rollback
@@ -176,7 +200,10 @@ pub fn update(
         begin_rollback(&mut new, MANUAL_ROLLBACK.into(), now);
     } else {
         depends_on::defer_change(Some(service), &mut new);
-        canary::on_update(service, &mut new, now);
+        // An update that paused after its promotion resumes without canaries, or the failed spec would count as stable.
+        if may_start_canaries && !resumes || service.progress.canary.is_some() {
+            canary::on_update(service, &mut new, now);
+        }
         canary::check_reachable(&new).map_err(Rejection::Canary)?;
     }
     release_unused_ports(&mut new);

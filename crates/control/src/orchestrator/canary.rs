@@ -12,7 +12,12 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::{self, Slot, SlotTask, Slots, StopMode};
 use model::{CanaryDeployment, FailureAction, Service, ServiceSpec, SlotKey, TaskState, Timestamp, UpdateState};
 use std::collections::BTreeSet;
+use std::time::Duration;
 use store::Snapshot;
+
+/// How long a stopping canary remains listed at most. Its endpoint reaches the proxies separately from the list, and they
+/// would treat an unlisted task as a stable one.
+const ENDPOINT_REMOVAL_TIME: Duration = Duration::from_secs(5);
 
 /// Runs one pass. Returns whether the work exceeded the budget, and the service if it changed.
 pub(crate) fn reconcile(
@@ -33,7 +38,11 @@ pub(crate) fn reconcile(
     let is_paused = service.current_update().is_some_and(|update| update.state == UpdateState::Paused);
     let may_run = !canary.is_withdrawn && !is_paused && service.progress.waits.is_none();
     let policy = CanaryPolicy::of(&service.spec).filter(|_| may_run);
-    let action = service.spec.update.as_ref().map(|config| config.failure_action).unwrap_or_default();
+    let action = if policy.as_ref().is_some_and(|policy| policy.auto_promotion.is_some()) {
+        FailureAction::Rollback
+    } else {
+        service.spec.update.as_ref().map(|config| config.failure_action).unwrap_or_default()
+    };
     let failure = first_failure(context, &canaries).filter(|_| action != FailureAction::Continue);
     let count = policy.as_ref().filter(|_| failure.is_none()).map_or(0, |policy| policy.count);
     maintain_canaries(context, &mut canaries, slots, usize::try_from(count).unwrap_or(usize::MAX));
@@ -60,9 +69,13 @@ pub(crate) fn reconcile(
         let message = lifecycle::progress_message(policy, &canary);
         lifecycle::set_status(&mut changed, UpdateState::Updating, message.into(), now);
     }
-    changed.progress.canary = (!is_over).then(|| Box::new(canary));
-    if let (Some(policy), Some(reason)) = (policy, failure) {
-        if action == FailureAction::Rollback || policy.auto_promotion.is_some() {
+    if canary.is_withdrawn || canary.running_since.is_none() || failure.is_some() {
+        let stopping = canaries.values().flat_map(Slot::present).filter(|i| may_have_endpoint(context, i));
+        canary.tasks.extend(stopping.map(|i| i.task.id.clone()));
+    }
+    changed.progress.canary = (!is_over || !canary.tasks.is_empty()).then(|| Box::new(canary));
+    if let Some(reason) = failure.filter(|_| policy.is_some()) {
+        if action == FailureAction::Rollback {
             changed = roll_back(snapshot, &changed, &reason, now);
         } else {
             lifecycle::pause(&mut changed, &reason, now);
@@ -82,6 +95,12 @@ pub(crate) fn roll_back(snapshot: &Snapshot, service: &Service, reason: &str, no
         lifecycle::pause(&mut paused, reason, now);
         paused
     })
+}
+
+fn may_have_endpoint(context: &mut ServiceContext<'_>, item: &SlotTask) -> bool {
+    let snapshot = context.snapshot;
+    let stored = snapshot.task(&item.task.id).filter(|task| task.status.state == TaskState::Running);
+    stored.is_some_and(|task| task.should_run() || !context.has_elapsed(task.meta.updated_at, ENDPOINT_REMOVAL_TIME))
 }
 
 fn split_off_canaries(service: &Service, slots: &mut Slots) -> Slots {

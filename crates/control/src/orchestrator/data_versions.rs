@@ -105,6 +105,8 @@ fn rollout_timing(snapshot: &Snapshot, service: &Service, slots: &Slots) -> Roll
         {
             RolloutTiming::Merged
         }
+        // Canaries start with the current data, like the tasks of any other update.
+        Some(Updating) if service.active_canary().is_some_and(|c| c.running_since.is_none()) => RolloutTiming::Merged,
         Some(Updating) => RolloutTiming::Later,
         None if slots.values().any(|s| s.is_occupied() && s.newest().is_some_and(is_outdated)) => RolloutTiming::Merged,
         None => RolloutTiming::Now,

@@ -1,7 +1,7 @@
 //! Ends a canary deployment, at a user's request or as the result of its analysis.
 
 use crate::canary::lifecycle::set_status;
-use crate::canary::{AnalysisResult, CanaryError, CanaryPhase, CanaryPolicy, CanaryStatus, analyze};
+use crate::canary::{AnalysisResult, CanaryError, CanaryPhase, CanaryPolicy, CanaryStatus, analyze, check_served};
 use crate::load::Load;
 use crate::orchestrator::{canary, data_versions};
 use model::{Service, Timestamp, UpdateState};
@@ -45,7 +45,8 @@ pub fn evaluate(service: &Service, load: &Load, now: Timestamp) -> Option<Analys
     let auto = policy.auto_promotion.filter(|_| policy.count > 0)?;
     // A manager that restarted has missed the earlier requests, so it observes a full period of its own.
     let since = running_since.max(load.started_at().unwrap_or(now));
-    Some(analyze(&auto, &load.canaries.of(service), now.since(since)))
+    let (traffic, elapsed) = (load.canaries.of(service), now.since(since));
+    check_served(&auto, &traffic, policy.traffic_percent, elapsed).or_else(|| Some(analyze(&auto, &traffic, elapsed)))
 }
 
 /// Returns the next automatic promotion or rollback that is due, with a description for the log.

@@ -108,6 +108,8 @@ struct Deployment<'a> {
     to_remove: BTreeSet<String>,
     resolve_image: ResolveImage,
     with_registry_auth: bool,
+    /// Whether this is a `stack rollback`, which must not wait for canaries to be promoted.
+    is_rollback: bool,
     /// The images to push before any service changes.
     built: Vec<ExportedImage>,
     /// The stack's existing services, by name.
@@ -191,7 +193,7 @@ pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), C
     // Remove only the services that the last deployment added.
     let to_remove = &names(&record.now.services) - &names(&before.services);
     let new = Deployment::new(ctx, &args.stack, &args.flags).await?;
-    Deployment { to_remove, ..new }.run(before.into()).await
+    Deployment { to_remove, is_rollback: true, ..new }.run(before.into()).await
 }
 
 fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
@@ -272,6 +274,7 @@ impl<'a> Deployment<'a> {
             to_remove: BTreeSet::new(),
             resolve_image: ResolveImage::Never,
             with_registry_auth: false,
+            is_rollback: false,
             built: Vec::new(),
             existing: existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect(),
             ids: BTreeMap::new(),
@@ -638,7 +641,8 @@ impl<'a> Deployment<'a> {
     }
 
     fn query(&self, auth: &[(&'static str, String)]) -> Vec<(&'static str, &'static str)> {
-        if auth.is_empty() { vec![("registryAuthFrom", "spec")] } else { Vec::new() }
+        let auth_from = auth.is_empty().then_some(("registryAuthFrom", "spec"));
+        auth_from.into_iter().chain(self.is_rollback.then_some(("canary", "skip"))).collect()
     }
 
     /// Resolves a service's references and image. Fields that a Compose file cannot set keep their current values.

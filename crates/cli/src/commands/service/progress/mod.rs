@@ -76,6 +76,8 @@ struct ProgressWatcher {
     rolling_back: bool,
     /// Whether the update was seen in its canary phase.
     had_canaries: bool,
+    /// When the canaries were first seen waiting for a promotion.
+    canaries_running_at: Option<Duration>,
     converged_at: Option<Duration>,
     /// When the service reached a final state: a task failed permanently, or all tasks exited successfully.
     finished_at: Option<Duration>,
@@ -170,7 +172,9 @@ impl ProgressWatcher {
             self.lines.set("schedule", format!("scheduled for {schedule:?} ({zone}); not running now"), None);
             return Outcome::Converged;
         }
-        if let Some(outcome) = self.observe_canaries(service) {
+        let monitor = service.spec.update_config.as_ref().and_then(|c| c.monitor.to_std()).filter(|m| !m.is_zero());
+        let monitor = monitor.unwrap_or(DEFAULT_MONITOR);
+        if let Some(outcome) = self.observe_canaries(service, monitor) {
             return outcome;
         }
         let finished = modes::finished_tasks(service, tasks, nodes);
@@ -187,8 +191,6 @@ impl ProgressWatcher {
             .as_ref()
             .is_some_and(|u| ["updating", "rollback_started"].contains(&u.state.as_str()));
         let lost = finished.failed.filter(|_| !is_updating);
-        let monitor = service.spec.update_config.as_ref().and_then(|c| c.monitor.to_std()).filter(|m| !m.is_zero());
-        let monitor = monitor.unwrap_or(DEFAULT_MONITOR);
         if lost.is_none() && self.converged_at.is_some_and(|at| now.saturating_sub(at) >= monitor) {
             self.lines.set("verify", format!("Service {} converged", service.id), None);
             if let Some(message) = self.rollback_message.take() {
@@ -230,7 +232,7 @@ impl ProgressWatcher {
     }
 
     /// Follows a canary deployment. Returns `None` if the ordinary progress applies.
-    fn observe_canaries(&mut self, service: &Service) -> Option<Outcome> {
+    fn observe_canaries(&mut self, service: &Service, monitor: Duration) -> Option<Outcome> {
         let (status, name) = (service.update_status.as_ref()?, &service.spec.name);
         // `stack deploy` also watches services that it did not change, whose rollback may be an old one.
         let is_own_update = self.had_canaries || !self.require_all_running;
@@ -244,11 +246,19 @@ impl ProgressWatcher {
             return None;
         };
         (self.had_canaries, self.converged_at) = (true, None);
-        self.lines.set("canary", phase.to_owned(), None);
         if phase != CANARY_WAITING {
+            self.canaries_running_at = None;
+            self.lines.set("canary", phase.to_owned(), None);
             return Some(Outcome::InProgress);
         }
         self.explain(None);
+        // A task without a health check counts as running even if it exits a moment later.
+        if self.now.saturating_sub(*self.canaries_running_at.get_or_insert(self.now)) < monitor {
+            self.last_progress_at = self.now;
+            self.lines.set("canary", "verifying that the new tasks are stable".to_owned(), None);
+            return Some(Outcome::InProgress);
+        }
+        self.lines.set("canary", phase.to_owned(), None);
         let next = format!("Run `swarmlite service promote {name}` or `swarmlite service rollback {name}`.");
         self.lines.set("", next, None);
         Some(Outcome::Converged)

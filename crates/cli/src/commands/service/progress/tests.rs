@@ -102,7 +102,9 @@ fn canary_phase_determines_outcome() {
     let poll = |state: &str, message: &str| {
         (replicated(1, json!({"State": state, "Message": message})), vec![task(1, "running", "")])
     };
-    let (text, outcome) = replay(&[poll("updating", "canary: waiting for promotion")]);
+    let waiting = poll("updating", "canary: waiting for promotion");
+    assert!(matches!(replay(&[waiting.clone(), poll("paused", "canary failed: exited")]).1, Outcome::Failed(_)));
+    let (text, outcome) = replay(&vec![waiting; 10]);
     assert!(text.contains("swarmlite service promote"), "{text}");
     assert_eq!(outcome, Outcome::Converged);
 
