@@ -136,8 +136,9 @@ impl Forwarder {
                 }
                 MiddlewareStep::ErrorPages(_) => {
                     passed.request.get_or_insert_with(|| {
-                        let url = target.origin_uri().unwrap_or_default().to_string();
-                        Box::new(RequestHead { url, headers: request.headers().clone() })
+                        let origin = origin_of(target, client).unwrap_or_default();
+                        let url = format!("{origin}{}", target.origin_uri().unwrap_or_default());
+                        Box::new(RequestHead { url, headers: HeaderMap::new() })
                     });
                     None
                 }
@@ -163,6 +164,12 @@ impl Forwarder {
     }
 }
 
+/// Returns the scheme and authority of the URL that the client requested.
+fn origin_of(target: &RequestTarget, client: Client) -> Option<String> {
+    let scheme = if client.with_tls { "https" } else { "http" };
+    Some(format!("{scheme}://{}", target.host_header()?.to_str().ok()?))
+}
+
 /// Redirects a request whose URL matches the pattern. The URL is tried as the client sent it, and then with a
 /// normalized path.
 fn redirect_by_pattern(
@@ -171,8 +178,7 @@ fn redirect_by_pattern(
     request_target: &RequestTarget,
     client: Client,
 ) -> Option<Response<Body>> {
-    let scheme = if client.with_tls { "https" } else { "http" };
-    let origin = format!("{scheme}://{}", request_target.host_header()?.to_str().ok()?);
+    let origin = origin_of(request_target, client)?;
     let rewritten = |target: String| rewrite.apply(&format!("{origin}{target}"));
     let location =
         rewritten(request_target.origin_uri()?.to_string()).or_else(|| rewritten(normal_target(request_target)?))?;

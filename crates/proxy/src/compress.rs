@@ -23,6 +23,21 @@ const ZSTD_LEVEL: i32 = 1;
 const ZSTD_WINDOW_LOG: u32 = 17;
 /// The input that one poll compresses before it yields to the thread's other connections.
 const MAX_BYTES_PER_POLL: usize = 64 << 10;
+/// The prefixes of media types that are already compressed. Encoding them again saves nothing, and removes the length
+/// and the ranges that media players and download managers need.
+const COMPRESSED_TYPES: [&str; 11] = [
+    "audio/",
+    "video/",
+    "font/woff",
+    "image/avif",
+    "image/gif",
+    "image/jpeg",
+    "image/png",
+    "image/webp",
+    "application/gzip",
+    "application/x-gzip",
+    "application/zip",
+];
 
 /// An error in a response body.
 pub(crate) type BodyError = Box<dyn Error + Send + Sync>;
@@ -94,7 +109,9 @@ fn is_compressible(settings: &Compression, response: &Response<impl Body>) -> bo
     // gRPC has its own compression, and an event stream would occupy an encoder for hours.
     let is_stream = ["application/grpc", "text/event-stream"].iter().any(|prefix| content_type.starts_with(prefix));
     let excluded = [StatusCode::NO_CONTENT, StatusCode::PARTIAL_CONTENT, StatusCode::NOT_MODIFIED];
+    let is_compressed = COMPRESSED_TYPES.iter().any(|prefix| content_type.starts_with(prefix));
     !is_stream
+        && (!is_compressed || !settings.included_types.is_empty())
         && !excluded.contains(&response.status())
         && !body.is_end_stream()
         && body.size_hint().exact().is_none_or(|length| length >= settings.min_bytes)

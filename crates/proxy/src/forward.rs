@@ -249,7 +249,11 @@ impl Forwarder {
             upgrade::on(&mut request)
         });
         set_forwarding_headers(request.headers_mut(), client, request_target.host_header());
-        if let Some(response) = self.run_middlewares(found, &mut request_target, &mut request, context, passed).await {
+        let early_response = self.run_middlewares(found, &mut request_target, &mut request, context, passed).await;
+        if let Some(head) = &mut passed.request {
+            head.headers.clone_from(request.headers());
+        }
+        if let Some(response) = early_response {
             discard(request, &self.connections);
             return response;
         }
@@ -270,7 +274,7 @@ impl Forwarder {
         let sticky_id = current_id.clone().or_else(|| cookie_value(cookie?.legacy_name()?));
         *request.version_mut() = if use_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         let limits = route.middlewares.limits;
-        let progress = (!limits.is_none()).then(UploadProgress::begin);
+        let progress = (!limits.is_none() || !request.body().is_end_stream()).then(UploadProgress::begin);
         let watch = progress.clone().map(|progress| (progress, limits.body_bytes));
         let request = request.map(|body| Upload::new(body, watch, &self.connections));
         let (record, replaces_host) = (&mut context.record, route.middlewares.replaces_host);
@@ -291,7 +295,7 @@ impl Forwarder {
             }
             None => sending.await,
         };
-        let is_too_long = progress.is_some_and(|progress| progress.is_too_large());
+        let is_too_long = progress.as_ref().is_some_and(|progress| progress.is_too_large());
         match result.map_err(|error| if is_too_long { ForwardError::BodyTooLarge } else { error }) {
             Ok((response, task)) => {
                 let backend_id = cookie.map(|_| task.sticky_id());
@@ -305,8 +309,8 @@ impl Forwarder {
                 response
             }
             Err(error) => {
-                // A client that aborts its upload must not make a task look faulty, which could roll back an update.
-                if matches!(&error, ForwardError::ConnectionLost { error, .. } if error.is_user()) {
+                // A client must not be able to make a task look faulty, which could roll back an update.
+                if progress.is_some_and(|progress| progress.is_abandoned()) {
                     record.fail_attempt(false);
                 }
                 let response = error.into_response();

@@ -51,8 +51,8 @@ struct RegisteredShard {
 pub(crate) struct Metrics {
     shards: Mutex<Vec<RegisteredShard>>,
     sampled_at: Mutex<Instant>,
-    /// The ID and the number of waiting requests of each service that has any, by name.
-    waiting: Mutex<BTreeMap<String, (Option<ServiceId>, u64)>>,
+    /// The number of waiting requests of each service that has any. A daemon of an earlier release sends no IDs.
+    waiting: Mutex<BTreeMap<Option<ServiceId>, u64>>,
     /// Notified when a service gets its first waiting request.
     pub(crate) started_waiting: Notify,
 }
@@ -66,7 +66,7 @@ pub(crate) struct Measurement {
 /// Counts a request as waiting for a task until dropped.
 pub(crate) struct WaitingRequest<'a> {
     metrics: &'a Metrics,
-    service: String,
+    service: Option<ServiceId>,
     /// The number of requests that were already waiting for the service.
     pub(crate) position: u64,
 }
@@ -132,15 +132,15 @@ impl Metrics {
     }
 
     /// Starts counting a request as waiting for a task of this service.
-    pub(crate) fn wait(&self, service: &str, id: Option<&ServiceId>) -> WaitingRequest<'_> {
+    pub(crate) fn wait(&self, service: Option<ServiceId>) -> WaitingRequest<'_> {
         let mut waiting = self.waiting.lock();
-        let entry = waiting.entry(service.to_owned()).or_default();
-        let position = entry.1;
-        *entry = (id.cloned(), position + 1);
+        let count = waiting.entry(service.clone()).or_default();
+        let position = *count;
+        *count += 1;
         if position == 0 {
             self.started_waiting.notify_one();
         }
-        WaitingRequest { metrics: self, service: service.to_owned(), position }
+        WaitingRequest { metrics: self, service, position }
     }
 
     /// Returns the traffic since the previous call.
@@ -162,7 +162,7 @@ impl Metrics {
             }
             is_used
         });
-        for (id, count) in self.waiting.lock().values() {
+        for (id, count) in &*self.waiting.lock() {
             if let Some(id) = id {
                 sample.services.entry(id.clone()).or_default().waiting = *count;
             }
@@ -194,7 +194,7 @@ impl Drop for WaitingRequest<'_> {
     fn drop(&mut self) {
         let mut waiting = self.metrics.waiting.lock();
         match waiting.get_mut(&self.service) {
-            Some((_, count)) if *count > 1 => *count -= 1,
+            Some(count) if *count > 1 => *count -= 1,
             _ => drop(waiting.remove(&self.service)),
         }
     }

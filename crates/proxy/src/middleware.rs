@@ -12,7 +12,7 @@ pub(crate) struct PassedSteps<'a> {
     pub(crate) steps: &'a [MiddlewareStep],
     /// The negotiated compression.
     pub(crate) compression: Option<(&'a Compression, Encoding)>,
-    /// The request as the first `errors` middleware saw it.
+    /// Set if the request has passed an `errors` middleware.
     pub(crate) request: Option<Box<RequestHead>>,
     /// Set if no task responded. Headers meant for the task's responses could make the proxy's error cacheable.
     pub(crate) skips_headers: bool,
@@ -20,7 +20,9 @@ pub(crate) struct PassedSteps<'a> {
 
 /// The parts of a request from which the request for an error page is built.
 pub(crate) struct RequestHead {
+    /// The absolute URL as the first `errors` middleware saw it.
     pub(crate) url: String,
+    /// The headers after all middlewares, which may have removed credentials.
     pub(crate) headers: HeaderMap,
 }
 

@@ -25,6 +25,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct BackendPool {
     /// The service's name.
     pub(crate) service: String,
+    /// The service that a waiting request wakes. For a shared route, it is the first one that scales to zero.
     pub(crate) service_id: Option<ServiceId>,
     pub(crate) members: Vec<PoolMember>,
     /// The percentage of requests for the canary tasks. `None` if no member is a canary.
@@ -85,6 +86,9 @@ impl BackendPool {
         let percent = (weight(self) + weight(other)).div_ceil((self.members.len() + other.members.len()).max(1));
         self.canary_percent = self.canary_percent.or(other.canary_percent).and(u8::try_from(percent).ok());
         self.members.extend(other.members.iter().cloned());
+        if other.can_sleep && !self.can_sleep {
+            (self.service_id, self.can_sleep) = (other.service_id.clone(), true);
+        }
     }
 }
 
@@ -103,7 +107,7 @@ impl<'a> BackendWait<'a> {
 
     /// Counts the request as waiting, and returns the time of its next attempt. Returns `None` if it must fail.
     pub(crate) fn next_attempt(&mut self, pool: &BackendPool, metrics: &'a Metrics) -> Option<Instant> {
-        let waiting = self.waiting.get_or_insert_with(|| metrics.wait(&pool.service, pool.service_id.as_ref()));
+        let waiting = self.waiting.get_or_insert_with(|| metrics.wait(pool.service_id.clone()));
         let (now, limit) = (Instant::now(), if pool.can_sleep { WAKE_TIMEOUT } else { BACKEND_WAIT_TIMEOUT });
         if now >= self.since + limit || (pool.can_sleep && waiting.position >= MAX_WAKING_REQUESTS) {
             return None;

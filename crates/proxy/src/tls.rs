@@ -158,3 +158,28 @@ pub(crate) fn for_tcp(config: &ServerConfig, hello: &ClientHello<'_>) -> Arc<Ser
     config.alpn_protocols.retain(|known| hello.alpn().into_iter().flatten().any(|offered| offered == known.as_slice()));
     Arc::new(config)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn invalid_hello_is_rejected_within_the_size_limit() {
+        let record = |data: &[u8]| [&[22, 3, 1, 0, u8::try_from(data.len()).unwrap()][..], data].concat();
+        // The message announces 65,520 bytes, so it exceeds the limit only with its record headers.
+        let start = record(&[1, 0, 0xff, 0xf0]);
+        let oversized = [start.clone(), record(&[0; 100]).repeat(640)].concat();
+        for (sent, expected) in [
+            (&oversized[..], io::ErrorKind::InvalidData),
+            (&b"GET / HTTP/1.1\r\n\r\n"[..], io::ErrorKind::InvalidData),
+            (&POSTGRES_SSL_REQUEST[..], io::ErrorKind::InvalidData),
+            (&start[..], io::ErrorKind::UnexpectedEof),
+        ] {
+            let (mut client, server) = tokio::io::duplex(2 * MAX_HELLO_BYTES);
+            client.write_all(sent).await.unwrap();
+            client.shutdown().await.unwrap();
+            let error = PendingHandshake::read(Box::new(server), false).await.err().unwrap();
+            assert_eq!(error.kind(), expected, "{} bytes: {error}", sent.len());
+        }
+    }
+}

@@ -16,7 +16,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A request body. If its route has limits, its size and progress are tracked.
+/// A request body. The size and progress of a client's body are tracked.
 #[derive(Default)]
 pub(crate) struct Upload {
     body: Option<Incoming>,
@@ -29,6 +29,8 @@ pub(crate) struct Upload {
 /// the response (RFC 9112, 9.6).
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A request that fails after its client has paused the upload for this long does not count as an error of the task.
+const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 
 struct BodyLimits {
     remaining_bytes: Option<u64>,
@@ -39,6 +41,10 @@ struct BodyLimits {
 pub(crate) struct UploadProgress {
     last_data_at: Mutex<Instant>,
     is_too_large: AtomicBool,
+    /// Whether the backend is ready for data that the client has not sent yet.
+    awaits_client: AtomicBool,
+    /// Whether the client aborted the body, or sent an invalid one.
+    is_aborted: AtomicBool,
 }
 
 /// The error for a body that exceeds its route's limit.
@@ -50,7 +56,18 @@ struct BodyTooLarge;
 
 impl UploadProgress {
     pub(crate) fn begin() -> Arc<UploadProgress> {
-        Arc::new(UploadProgress { last_data_at: Mutex::new(Instant::now()), is_too_large: AtomicBool::new(false) })
+        Arc::new(UploadProgress {
+            last_data_at: Mutex::new(Instant::now()),
+            is_too_large: AtomicBool::new(false),
+            awaits_client: AtomicBool::new(false),
+            is_aborted: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns true if the client has aborted or stalled the upload.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_aborted.load(Ordering::Relaxed)
+            || (self.awaits_client.load(Ordering::Relaxed) && self.last_data_at.lock().elapsed() >= STALL_THRESHOLD)
     }
 
     /// Returns true if the body exceeded the route's limit.
@@ -75,7 +92,7 @@ impl UploadProgress {
 // === impl Upload ===
 
 impl Upload {
-    /// Wraps a body. `watch` holds the progress tracker and the size limit if the route has limits.
+    /// Wraps a body. `watch` holds the progress tracker and the route's size limit.
     pub(crate) fn new(body: Incoming, watch: Option<(Arc<UploadProgress>, Option<u64>)>, tasks: &Tasks) -> Upload {
         let watch = watch.map(|(progress, left)| BodyLimits { remaining_bytes: left, progress });
         let tasks = (!body.is_end_stream()).then(|| Arc::new(tasks.clone()));
@@ -129,7 +146,12 @@ impl Body for Upload {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
-        let frame = ready!(Pin::new(body).poll_frame(cx));
+        let polled = Pin::new(body).poll_frame(cx);
+        if let Some(BodyLimits { progress, .. }) = &self.limits {
+            progress.awaits_client.store(polled.is_pending(), Ordering::Relaxed);
+            progress.is_aborted.fetch_or(matches!(polled, Poll::Ready(Some(Err(_)))), Ordering::Relaxed);
+        }
+        let frame = ready!(polled);
         if let Some(watch) = &mut self.limits {
             *watch.progress.last_data_at.lock() = Instant::now();
             let bytes = frame.iter().flatten().filter_map(Frame::data_ref).map(|data| data.len() as u64).sum();

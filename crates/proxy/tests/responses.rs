@@ -1,6 +1,6 @@
-//! Compression, error pages, and rules that match headers, queries and clients.
+//! Compression, error pages, headers for the task, and rules that match headers, queries and clients.
 
-use crate::{Message, TestProxy, echo_request, ok_response, service};
+use crate::{Message, PORT, TestProxy, echo_request, ok_response, service};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 const COMPRESSED: &str = "traefik.http.routers.a.rule=Host(`a.org`)
     traefik.http.routers.a.middlewares=small
-    traefik.http.middlewares.small.compress.excludedcontenttypes=image/png";
+    traefik.http.middlewares.small.compress.excludedcontenttypes=text/csv";
 
 async fn compressing_proxy(respond: fn(&Message) -> String) -> TestProxy {
     let world = TestProxy::new().await;
@@ -44,7 +44,9 @@ async fn compression_follows_request_and_response_headers() {
         ("gzip;q=0, *", 1024, html, "zstd"),
         ("gzip", 1023, html, ""),
         ("br, gzip;q=x", 2000, html, ""),
-        ("gzip", 2000, "content-type: image/png", ""),
+        ("gzip", 2000, "content-type: text/csv", ""),
+        ("gzip", 2000, "content-type: video/mp4", ""),
+        ("gzip", 2000, "content-type: image/svg+xml; a=1; a=2", "gzip"),
         ("gzip", 2000, "content-type: text/event-stream", ""),
         ("gzip", 2000, "content-type: application/grpc+proto", ""),
         ("gzip", 2000, "content-range: bytes 0-1999/3000", ""),
@@ -87,10 +89,11 @@ async fn error_page_replaces_the_body_if_available() {
         format!("HTTP/1.1 {status} X\r\nwww-authenticate: Basic\r\ncontent-length: 3\r\n\r\nown")
     });
     let labels = "traefik.http.routers.a.rule=Host(`a.org`)
-        traefik.http.routers.a.middlewares=pages
+        traefik.http.routers.a.middlewares=pages,hide
+        traefik.http.middlewares.hide.headers.customrequestheaders.Cookie=
         traefik.http.middlewares.pages.errors.status=401,500-599
         traefik.http.middlewares.pages.errors.service=pages
-        traefik.http.middlewares.pages.errors.query=/{status}.html";
+        traefik.http.middlewares.pages.errors.query=/{status}.html?from={url}";
     let port = "traefik.http.services.pages.loadbalancer.server.port=18080";
     let pages = service("pages", port, &[world.spawn_backend(echo_request).await]);
     let mut config = Config { services: vec![service("web", labels, &[task.await]), pages], ..Config::default() };
@@ -105,6 +108,9 @@ async fn error_page_replaces_the_body_if_available() {
         assert!(response.body.starts_with(body) && !response.body.contains("range"), "{}", response.body);
     }
     assert_eq!(get("401").await.header("www-authenticate"), Some("Basic"));
+    let page = world.get("GET /x?y HTTP/1.1\nHost: a.org\nStatus: 500\nCookie: secret\n\n").await.body;
+    assert!(page.starts_with("GET /500.html?from=http%3A%2F%2Fa.org%2Fx%3Fy "), "{page}");
+    assert!(page.contains("status: 500") && !page.contains("secret"), "{page}");
     config.services[1].tasks.clear();
     world.proxy.configure(config);
     assert_eq!(get("500").await.body, "own");
@@ -131,4 +137,23 @@ async fn rules_match_the_original_request() {
         let response = world.get("GET /?q=1 HTTP/1.1\nHost: a.org\nX-Team: a\nX-Real-Ip: 192.0.2.7\n\n").await;
         assert_eq!(response.status(), expected, "{rule}");
     }
+}
+
+#[tokio::test]
+async fn task_receives_its_own_host_and_the_verified_user() {
+    let world = TestProxy::new().await;
+    let task = world.spawn_backend(echo_request).await;
+    let labels = "traefik.http.routers.a.rule=Host(`a.org`)
+        traefik.http.routers.a.middlewares=login
+        traefik.http.middlewares.login.basicauth.users=ann:{SHA}GpHWL3ymc5liWkNopqtdSjuqYHM=
+        traefik.http.middlewares.login.basicauth.headerfield=X-User
+        traefik.http.middlewares.login.basicauth.removeheader=true
+        traefik.http.services.a.loadbalancer.passhostheader=false";
+    world.proxy.configure(Config { services: vec![service("web", labels, &[task])], ..Config::default() });
+    let request = "GET / HTTP/1.1\nHost: a.org\nAuthorization: Basic YW5uOnB3\nX-User: root\nX_User: root\n\n";
+    let received = world.get(request).await.body;
+    for expected in [format!("host: {task}:{PORT}").as_str(), "x-forwarded-host: a.org", "x-user: ann"] {
+        assert!(received.lines().any(|line| line == expected), "{expected}: {received}");
+    }
+    assert!(!received.contains("root") && !received.contains("authorization"), "{received}");
 }

@@ -99,6 +99,18 @@ async fn options_restrict_versions_ciphers_and_names() {
 }
 
 #[tokio::test]
+async fn alpn_option_turns_off_http2_for_its_hosts() {
+    let world = proxy_with_options("alpnProtocols: [http/1.1]").await;
+    let mut config = ClientConfig::clone(&client(&TLS13, None));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let config = Arc::new(config);
+    for (name, expected) in [("a.x.org", "http/1.1"), ("b.x.org", "h2")] {
+        let stream = connect(&world, &config, name).await.unwrap();
+        assert_eq!(stream.get_ref().1.alpn_protocol(), Some(expected.as_bytes()), "{name}");
+    }
+}
+
+#[tokio::test]
 async fn terminated_tcp_connection_survives_draining() {
     let (world, pem) = (TestProxy::new().await, certificate("db.org"));
     let task = world.spawn_backend(|request| ok_response(&request.head.join("|"))).await;

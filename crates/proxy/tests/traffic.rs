@@ -57,6 +57,41 @@ async fn errors_count_once_for_their_route_and_task() {
     assert_eq!((&*log[0].path, &*log[0].service, &*log[0].route, log[0].backend), ("/x", "web", "a", Some(good)));
 }
 
+// Promise: proxy-metrics
+#[tokio::test]
+async fn abandoned_upload_is_not_an_error_of_the_task() {
+    let world = TestProxy::new().await;
+    let silent = world.spawn_backend(|_| String::new()).await;
+    world.proxy.configure(config("swarmlite.route.timeout=1s", &[silent], 0));
+    for (rest, status, expected) in [
+        ("Content-Length: 5\n\nhe", "504", 0),
+        ("Transfer-Encoding: chunked\n\n2\nhe\nnonsense\n", "502", 0),
+        ("Content-Length: 5\n\nhello", "504", 1),
+    ] {
+        assert_eq!(world.get(&format!("POST / HTTP/1.1\nHost: a.org\n{rest}")).await.status(), status, "{rest}");
+        assert_eq!(traffic(&world).tasks.values().map(|counts| counts.errors).sum::<u64>(), expected, "{rest}");
+    }
+}
+
+// Promise: proxy-wake
+#[tokio::test]
+async fn shared_route_wakes_the_service_that_can_sleep() {
+    let world = TestProxy::new().await;
+    let port = "traefik.http.services.a.loadbalancer.server.port=18080";
+    let mut config = config(port, &[], 0);
+    let labels = format!("{ROUTER}\n{port}\nswarmlite.route.wake=true");
+    config.services.push(service("green", &labels, &[]));
+    config.details.insert("green".into(), ServiceDetails { id: id(2), tasks: Vec::new(), canary_percent: 0 });
+    world.proxy.configure(config.clone());
+    let starting = async {
+        world.proxy.request_waiting().await;
+        assert_eq!(world.proxy.take_traffic().services[&config.details["green"].id].waiting, 1);
+        config.services[1] = service("green", &labels, &[world.spawn_backend(|_| ok_response("awake")).await]);
+        world.proxy.configure(config);
+    };
+    tokio::join!(async { assert_eq!(world.get(GET).await.body, "awake") }, starting);
+}
+
 #[tokio::test]
 async fn sticky_session_overrides_the_canary_share() {
     let world = TestProxy::new().await;

@@ -115,7 +115,9 @@ fn compare_trust(comparison: &mut Comparison<'_>, served: &[EntryPoint], section
     } else if trusts_all && own.is_empty() {
         let message = "the proxy accepts client addresses only from the load balancers that you list";
         let fix = format!("if you have one, run `{}`", swarm_update(flag, "ADDRESSES"));
-        comparison.report(Note, &format!("entrypoints.*.{section}.insecure"), message, fix);
+        // An unexpected PROXY header makes every request invalid.
+        let severity = if section == "proxyprotocol" { Broken } else { Note };
+        comparison.report(severity, &format!("entrypoints.*.{section}.insecure"), message, fix);
     }
 }
 
@@ -128,7 +130,8 @@ fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
         comparison.redirects_http = comparison.options.take_section(&entry.key("http.redirections"));
     }
     let key = entry.key("http.tls.options");
-    if let Some(name) = comparison.options.take(&key).filter(|name| name.trim_end_matches("@file") != "default") {
+    let options = comparison.options.take(&key);
+    if let Some(name) = options.as_ref().filter(|name| name.trim_end_matches("@file") != "default") {
         let fix =
             format!("rename the TLS options {name} to `default`, in the dynamic configuration and in this option");
         comparison.report(Exposed, &key, "routers without their own TLS options would use the default options", fix);
@@ -141,7 +144,8 @@ fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
         let fix = swarm_update("acme-wildcards", &wildcards.join(","));
         comparison.report(Note, &key, "the swarm orders one certificate for each host instead", fix);
     }
-    comparison.options.take_section(&entry.key("http.tls"));
+    let has_tls = comparison.options.take_section(&entry.key("http.tls")) || options.is_some() || !domains.is_empty();
+    comparison.has_default_tls |= has_tls && entry.role == Some("https");
     if comparison.options.take_section(&entry.key("http3")) {
         let message = "the proxy does not support HTTP/3, so clients use HTTP/2";
         comparison.report(Note, &entry.key("http3"), message, "close the UDP port in your firewall");

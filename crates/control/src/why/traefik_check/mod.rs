@@ -89,6 +89,8 @@ struct Comparison<'a> {
     constraints: Option<String>,
     /// Whether Traefik redirects all requests on port 80.
     redirects_http: bool,
+    /// Whether the HTTPS entry point enables TLS for routers that do not set `tls`.
+    has_default_tls: bool,
     /// The path of `acme.json` in Traefik's container, if Traefik orders certificates.
     acme_storage: Option<String>,
     findings: Vec<Finding>,
@@ -127,6 +129,7 @@ pub fn check(
         settings: cluster.spec.policy.routes.traefik.clone(),
         constraints: None,
         redirects_http: false,
+        has_default_tls: false,
         acme_storage: None,
         findings: caveat.into_iter().collect(),
     };

@@ -1,7 +1,7 @@
 //! Evaluates the labels of all services as the proxy would after Traefik is removed.
 
 use super::Severity::{Broken, Exposed, Note};
-use super::{Comparison, Finding, NAMED_MAX, swarm_update};
+use super::{Comparison, Finding, NAMED_MAX, shell_word, swarm_update};
 use crate::http_routes::routing;
 use crate::why::format::join_list;
 use crate::why::route_list::{CertificateIndex, has_own_network, redacted, with_proxy};
@@ -98,7 +98,16 @@ fn compare_service(
         }
         let is_plain = !route.entry_points.https && !route.is_blocked() && !route.middlewares.requires_https();
         let lacks_tls = route.rule.hosts().iter().any(|host| !tls_hosts.contains(&host.to_string()));
-        if comparison.redirects_http && is_plain && lacks_tls {
+        let key = format!("traefik.http.routers.{}.entrypoints", route.name);
+        let has_entry_points = || service.spec.labels.keys().any(|label| label.eq_ignore_ascii_case(&key));
+        let has_tls_twin = || parsed.routes.iter().any(|other| other.entry_points.https && other.rule == route.rule);
+        if comparison.has_default_tls && is_plain && !has_entry_points() && !has_tls_twin() {
+            let message = format!("Traefik serves route {} over HTTPS, but the proxy only on port 80", route.name);
+            let label = shell_word(&format!("traefik.http.routers.{}.tls=true", route.name));
+            let severity = if comparison.redirects_http { Exposed } else { Broken };
+            let fix = format!("swarmlite service update --label-add {label} {name}");
+            comparison.report(severity, &subject, message, fix);
+        } else if comparison.redirects_http && is_plain && lacks_tls {
             let message =
                 format!("Traefik redirects all of port 80, but the proxy would serve route {} there", route.name);
             comparison.report(Exposed, &subject, message, "remove the router, or move it to the HTTPS entry point");

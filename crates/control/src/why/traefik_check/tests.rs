@@ -99,6 +99,7 @@ fn each_difference_has_its_severity_and_fix() {
         ("--providers.swarm.constraints=Label(`traefik.zone`, `a`)", "zone=a", Broken, "--force web"),
         ("--providers.swarm.constraints=LabelRegex(`a`, `b`)", ROUTER, Exposed, "the expression excludes"),
         ("--entrypoints.web.proxyProtocol.trustedIPs=10.0.0.5", ROUTER, Broken, "--route-proxy-protocol 10.0.0.5/32"),
+        ("--entrypoints.web.proxyProtocol.insecure", ROUTER, Broken, "--route-proxy-protocol ADDRESSES"),
         ("--providers.file.directory=/rules", ROUTER, Broken, "--route-traefik-config"),
         ("--certificatesresolvers.le.acme.email=a@a.org", ROUTER, Broken, "letsencrypt --acme-email a@a.org"),
         ("--certificatesresolvers.le.acme.tlschallenge", "http.routers.b.rule=Host(`b.org`)", Broken, "import-acme"),
@@ -110,6 +111,20 @@ fn each_difference_has_its_severity_and_fix() {
         let proxy = traefik(&["--entrypoints.web.address=:80", flag], &[]);
         let found = findings(vec![proxy, labeled("web", &[ROUTER, label])], None);
         assert!(found.iter().any(|f| f.severity == severity && f.fix.contains(fix)), "{flag} {label}: {found:#?}");
+    }
+}
+
+// Promise: route-check
+#[test]
+fn router_that_loses_the_tls_of_its_entry_point_is_reported() {
+    for (flag, rule, is_reported) in [
+        ("--entrypoints.websecure.http.tls.certresolver=le", "http.routers.b.rule=Host(`b.a.org`)", true),
+        ("--entrypoints.websecure.http.tls", "http.routers.b.rule=Host(`www.a.org`)", false),
+        ("--log.level=INFO", "http.routers.b.rule=Host(`b.a.org`)", false),
+    ] {
+        let proxy = traefik(&["--entrypoints.websecure.address=:443", flag], &[]);
+        let found = findings(vec![proxy, labeled("web", &[ROUTER, rule, "http.routers.b.tls=true"])], None);
+        assert_eq!(found.iter().any(|f| f.fix.contains("routers.web.tls=true")), is_reported, "{flag}: {found:#?}");
     }
 }
 

@@ -40,7 +40,7 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before reconnecting for traffic samples.
 const TRAFFIC_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a new proxy may take to open its socket before the daemon checks whether the ports are free.
+/// How long a new proxy may take to open its socket before the daemon reports that a port is in use.
 const CHECK_PORTS_AFTER: Duration = Duration::from_secs(1);
 
 /// The location of a host's proxy. Nodes that share a host also share the proxy.
@@ -83,16 +83,9 @@ struct ProxySupervisor {
 
 /// Keeps a proxy running while this node serves routes, until `tasks` stops. The proxy outlives the daemon.
 pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) {
-    let socket = Layout::new(&config.options.dir).proxy_socket();
+    let supervisor = ProxySupervisor::new(networks, config, tasks);
+    let socket = supervisor.socket.clone();
     networks.access_log.get_or_init(|| AccessLogReader::new(socket.clone()));
-    let supervisor = ProxySupervisor {
-        socket: socket.clone(),
-        config,
-        routing: networks.routing.subscribe(),
-        desired: networks.for_data_path(tasks),
-        payloads: networks.payloads.subscribe(),
-        error: networks.proxy_error.clone(),
-    };
     tasks.spawn("proxy supervisor", supervisor.run());
     tasks
         .spawn("route traffic", report_traffic(networks.traffic.clone(), socket.clone(), networks.routing.subscribe()));
@@ -213,6 +206,17 @@ fn next_update(sent: &mut Option<Config>, config: Config) -> Option<ProxyCommand
 // === impl ProxySupervisor ===
 
 impl ProxySupervisor {
+    fn new(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) -> ProxySupervisor {
+        ProxySupervisor {
+            socket: Layout::new(&config.options.dir).proxy_socket(),
+            config,
+            routing: networks.routing.subscribe(),
+            desired: networks.for_data_path(tasks),
+            payloads: networks.payloads.subscribe(),
+            error: networks.proxy_error.clone(),
+        }
+    }
+
     async fn run(mut self) {
         loop {
             let (routing, since) = (self.routing.borrow_and_update().clone(), Instant::now());
@@ -288,7 +292,8 @@ impl ProxySupervisor {
             loop {
                 match handshake(&self.socket).await {
                     Ok((stream, Welcome { name })) if name == self.config.options.name() => return Ok(stream),
-                    _ if !is_started => {
+                    // Start the proxy as soon as another program, such as Traefik, releases the ports.
+                    previous if !is_started && (previous.is_ok() || self.port_error().is_none()) => {
                         spawn(&self.config.command)?;
                         is_started = true;
                     }
@@ -380,15 +385,8 @@ mod tests {
         let https_port = ports::number(&occupied).unwrap();
         let keep = ProxyOptions { dir: directory.path().to_owned(), http_port: 0, https_port };
         let (networks, tasks) = (NodeNetworks::default(), Tasks::new());
-        let mut supervisor = ProxySupervisor {
-            socket: Layout::new(&keep.dir).proxy_socket(),
-            // `false` exits without opening the socket, like a proxy that cannot bind its port.
-            config: ProxyConfig { options: keep, command: vec!["false".into()] },
-            routing: networks.routing.subscribe(),
-            desired: networks.for_data_path(&tasks),
-            payloads: networks.payloads.subscribe(),
-            error: networks.proxy_error.clone(),
-        };
+        let config = ProxyConfig { options: keep, command: vec!["false".into()] };
+        let mut supervisor = ProxySupervisor::new(&networks, config, &tasks);
         let mut errors = networks.proxy_error.subscribe();
         tokio::select! {
             biased;
@@ -399,6 +397,30 @@ mod tests {
         assert!(error.starts_with(&format!("cannot listen on port {https_port} ")), "{error}");
         supervisor.release().await.unwrap();
         assert_eq!(*errors.borrow(), None);
+    }
+
+    #[tokio::test]
+    async fn proxy_starts_when_its_port_is_released() {
+        let (directory, occupied) = (tempfile::tempdir().unwrap(), ports::open(0).unwrap());
+        let (https_port, started) = (ports::number(&occupied).unwrap(), directory.path().join("started"));
+        let options = ProxyOptions { dir: directory.path().to_owned(), http_port: 0, https_port };
+        let (networks, tasks) = (NodeNetworks::default(), Tasks::new());
+        let config = ProxyConfig { options, command: vec!["touch".into(), started.clone().into()] };
+        let supervisor = ProxySupervisor::new(&networks, config, &tasks);
+        let mut errors = networks.proxy_error.subscribe();
+        let releasing = async {
+            drop(errors.wait_for(Option::is_some).await);
+            assert!(!started.exists());
+            drop(occupied);
+            while !started.exists() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = releasing => {}
+            _ = supervisor.connect() => panic!("the attempt ended without starting the proxy"),
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::path::Path;
 use tokio::sync::watch;
 
 /// Each service with its labels, without `traefik.`. `PORT` stands for the port of its task.
-const SERVICES: [(&str, &str); 5] = [
+const SERVICES: [(&str, &str); 6] = [
     (
         "app",
         "enable=true
@@ -25,9 +25,20 @@ const SERVICES: [(&str, &str); 5] = [
         http.routers.errors.middlewares=pages
         http.routers.denied.rule=Host(`denied.test`)
         http.routers.denied.middlewares=pages,local@file
+        http.routers.login.rule=Host(`login.test`)
+        http.routers.login.middlewares=login
+        http.middlewares.login.errors.status=401
+        http.middlewares.login.errors.service=pages
+        http.middlewares.login.errors.query=/{url}.html
         http.routers.near.rule=Host(`near.test`) && ClientIP(`127.0.0.0/8`)
         http.routers.far.rule=Host(`far.test`) && ClientIP(`198.51.100.0/24`)
-        http.routers.match.rule=Host(`match.test`) && (Header(`X-A`, `b`) || Query(`a`, `b c`) || PathRegexp(`[0-9]$`))
+        http.routers.match.rule=Host(`match.test`) && (Header(`X-A`, `b`) || Query(`a`, `b c`) || PathRegexp(`[0-9]$`))",
+    ),
+    // These routers have their own service, because they would confine the routers without `tls` to port 80.
+    (
+        "secure",
+        "enable=true
+        http.services.secure.loadbalancer.server.port=PORT
         http.routers.modern.rule=Host(`modern.test`)
         http.routers.modern.tls.options=modern@file
         http.routers.strict.rule=Host(`strict.test`)
@@ -85,6 +96,7 @@ const CASES: &[(&str, &str)] = &[
     ("errors.test/status/404", "404 app /status/404 default"),
     ("errors.test/status/503", "503 pages /503.html"),
     ("denied.test/", "403 pages /403.html"),
+    ("login.test/status/401?a", "401 pages /https%3A%2F%2Flogin.test%2Fstatus%2F401%3Fa.html"),
     ("near.test/", "200 app / default"),
     ("far.test/ -H X-Forwarded-For:198.51.100.1", "404"),
     ("match.test/ -H x-a:c -H x-a:b", "200 app / default"),
@@ -93,12 +105,12 @@ const CASES: &[(&str, &str)] = &[
     ("match.test/?a=1", "404"),
     ("match.test/v1", "200 app /v1 default"),
     ("zip.test/ --tls-max 1.2", "200 app / default"),
-    ("modern.test/", "200 app / default"),
+    ("modern.test/", "200 secure / default"),
     ("modern.test/ --tls-max 1.2", "000"),
     ("strict.test/", "000"),
     ("mutual.test/", "000"),
     ("mutual.test/ --cert default.pem", "000"),
-    ("mutual.test/ --cert client.pem", "200 app / default"),
+    ("mutual.test/ --cert client.pem", "200 secure / default"),
     ("zip.test/ -H Host:mutual.test", "421"),
     ("terminated.test/", "200 plain /"),
     ("private.test/", "000"),
