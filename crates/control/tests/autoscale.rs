@@ -73,6 +73,25 @@ impl Fixture {
         counts
     }
 
+    /// Reports each CPU usage in turn for the tasks of `web:1`, and zero for others. Returns the count after each.
+    fn report_cpu(&mut self, percentages: &[u64]) -> Vec<u64> {
+        let (mut load, mut counts) = (Load::default(), Vec::new());
+        for percent in percentages {
+            let (snapshot, now, mut report) = (self.world.snapshot(), self.world.now, UsageReport::default());
+            for task in self.world.running(&self.id) {
+                let nano_cpus = if task.spec.container().unwrap().image == "web:1" { percent * 10_000_000 } else { 0 };
+                report.tasks.insert(task.id.clone(), ResourceSample { nano_cpus, ..Default::default() });
+            }
+            load.record(&snapshot, &self.world.node_ids()[0], &report, now);
+            for step in self.autoscaler.evaluate(&snapshot, &load, now) {
+                self.world.apply(&step).unwrap();
+            }
+            counts.push(self.replicas());
+            self.world.run_for(2 * SECOND);
+        }
+        counts
+    }
+
     fn send(&mut self, update: ServiceUpdate) {
         let transaction = service::update(&self.world.snapshot(), &self.service(), update, self.world.now).unwrap();
         self.world.apply(&transaction).unwrap();
@@ -103,8 +122,9 @@ fn scales_up_quickly_and_down_slowly() {
 #[test]
 fn highest_metric_wins_and_missing_one_holds() {
     let task = Arc::new(with_reservation(image("web:1"), 0, 100 << 20));
-    let mut web = Fixture::new(ServiceSpec { task, ..spec("max=9,cpu=50,memory=40") });
+    let mut web = Fixture::new(ServiceSpec { task, ..spec("max=9,cpu=50,memory=40,down-after=10s") });
     assert_eq!(web.run(2, Some(0.1), None), [1, 3]);
+    assert_eq!(web.report_cpu(&[0; 15]), [3; 15], "the kernel does not measure memory");
 
     let mut web = Fixture::new(routed("max=9,cpu=50,requests=10,down-after=10s"));
     assert_eq!(web.run(2, None, Some(35.0)), [1, 4]);
@@ -180,12 +200,50 @@ fn service_sleeps_only_if_requests_can_wake_it() {
     assert_eq!(web.run(14, None, Some(0.0)), [1, 0]);
     web.send(web.update(original.clone()));
     assert!(web.why().starts_with("it is asleep"));
+    assert!(!web.why().contains("lower load"), "down-after= has no effect with max=1");
     assert_eq!(web.run(14, None, Some(1.0)), [0, 1]);
     assert_eq!(web.run(14, None, Some(0.0)), [1, 0]);
     web.send(web.update(ServiceSpec { task: Arc::new(image("web:2")), ..original }));
     assert_eq!(web.run(14, None, Some(0.0)), [1, 0], "a release wakes it");
     web.world.change_cluster(|cluster| cluster.spec.policy.route_nodes = None);
     assert_eq!(web.run(20, None, Some(0.0)), [0, 1]);
+}
+
+#[test]
+fn idle_time_begins_when_a_task_runs() {
+    let mut web = Fixture::new(routed("min=0,max=1,idle=10s"));
+    assert_eq!(web.run(14, None, Some(0.0)), [1, 0]);
+    let node = web.world.node_ids()[0].clone();
+    web.world.set_availability(&node, Availability::Pause);
+    assert_eq!(web.run(2, None, Some(1.0)), [0, 1]);
+    assert_eq!(web.run(20, None, Some(0.0)), [1]);
+    web.world.set_availability(&node, Availability::Active);
+    assert_eq!(web.run(6, None, Some(0.0)), [1]);
+    assert_eq!(web.run(14, None, Some(0.0)), [1, 0]);
+}
+
+#[test]
+fn short_cpu_burst_adds_no_tasks() {
+    let mut web = Fixture::new(spec("max=9,cpu=50"));
+    assert_eq!(web.report_cpu(&[20, 20, 20, 150, 20, 20, 20, 150, 150]), [1, 1, 1, 1, 1, 1, 1, 1, 2]);
+}
+
+#[test]
+fn idle_canary_does_not_hide_an_overload() {
+    let mut original = routed("max=9,cpu=50");
+    original.labels.insert("swarmlite.update.canary".into(), "1".into());
+    let mut web = Fixture::new(original.clone());
+    web.send(web.update(ServiceSpec { task: Arc::new(image("web:2")), ..original }));
+    assert_eq!(web.report_cpu(&[100]), [2]);
+}
+
+#[test]
+fn count_holds_while_every_proxy_node_is_down() {
+    let mut web = Fixture::new(routed("max=9,requests=10,down-after=10s"));
+    assert_eq!(web.run(2, None, Some(40.0)), [1, 4]);
+    let node = web.world.node_ids()[0].clone();
+    web.world.node_down(&node);
+    assert_eq!(web.run(20, None, None), [4]);
 }
 
 #[test]

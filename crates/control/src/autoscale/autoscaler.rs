@@ -28,7 +28,7 @@ pub struct Autoscaler {
 struct LoadHistory {
     /// The recommendations that no later one has reached, so the first is both the oldest and the highest.
     peaks: Vec<(Timestamp, u64)>,
-    /// The last time that the service had, or may have had, a request.
+    /// The last time that the service was starting, or may have had a request.
     active_at: Timestamp,
 }
 
@@ -150,7 +150,11 @@ impl LoadHistory {
         let peak = self.record(needed, now, policy.down_after);
 
         let demand = observation.load.demand(&service.id, now);
-        let is_active = demand.in_flight > 0.0 || demand.waiting > 0 || !observation.sees_all_requests(service);
+        // The time to start is not idle time. Otherwise a task with a slow pull would be stopped before it ever runs.
+        let is_active = demand.in_flight > 0.0
+            || demand.waiting > 0
+            || !observation.sees_all_requests(service)
+            || observation.is_starting(service);
         let last_request = if is_active { now } else { demand.last_request.unwrap_or_default() };
         self.active_at = self.active_at.max(last_request);
         let should_sleep = policy.min == 0

@@ -95,13 +95,22 @@ impl<'a> Observation<'a> {
         self.has_all_traffic && self.coverage.covers(service)
     }
 
+    /// Returns true if the service has no running task, but one that is still to start.
+    pub(super) fn is_starting(&self, service: &Service) -> bool {
+        let tasks = self.snapshot.tasks_of_service(&service.id).filter(|task| task.is_active());
+        tasks.map(|task| task.status.state).max().is_some_and(|state| state < TaskState::Running)
+    }
+
     /// Returns a recommendation for each target of a service that is awake. A metric without data recommends the
     /// current count, and thereby prevents a scale-down.
     pub(super) fn recommend(&self, service: &Service, policy: &AutoscalePolicy) -> Vec<Recommendation> {
         let spec = &service.spec;
-        let cpu = policy.cpu.map(|target| self.by_usage(service, "CPU", target, Baseline::cpu(spec), |s| s.nano_cpus));
+        let nano_cpus = |sample: ResourceSample| Some(sample.nano_cpus);
+        // A kernel without the memory controller reports 0 bytes.
+        let bytes = |sample: ResourceSample| (sample.memory_bytes > 0).then_some(sample.memory_bytes);
+        let cpu = policy.cpu.map(|target| self.by_usage(service, "CPU", target, Baseline::cpu(spec), nano_cpus));
         let memory = policy.memory.zip(Baseline::memory(spec));
-        let memory = memory.map(|(target, of)| self.by_usage(service, "memory", target, of, |s| s.memory_bytes));
+        let memory = memory.map(|(target, of)| self.by_usage(service, "memory", target, of, bytes));
         let requests = policy.requests.map(|target| self.by_requests(service, target));
         [cpu, memory, requests].into_iter().flatten().collect()
     }
@@ -112,14 +121,15 @@ impl<'a> Observation<'a> {
         resource: &str,
         target: u64,
         baseline: Baseline,
-        amount: fn(ResourceSample) -> u64,
+        amount: fn(ResourceSample) -> Option<u64>,
     ) -> Recommendation {
         let current = service.spec.replicas().unwrap_or(0);
         let (mut used, mut measured, mut unmeasured) = (0.0, 0_u64, 0_u64);
-        let tasks = self.snapshot.tasks_of_service(&service.id);
+        // Canaries can receive little traffic, which would hide an overload of the stable tasks.
+        let tasks = self.snapshot.tasks_of_service(&service.id).filter(|task| !service.is_canary(task));
         for task in tasks.filter(|task| task.should_run() && task.status.state == TaskState::Running) {
-            match self.usage(task) {
-                Some(sample) => (used, measured) = (used + amount(sample) as f64, measured + 1),
+            match self.usage(task).and_then(amount) {
+                Some(amount) => (used, measured) = (used + amount as f64, measured + 1),
                 None => unmeasured += 1,
             }
         }
@@ -135,9 +145,19 @@ impl<'a> Observation<'a> {
         Recommendation { replicas: proportional(current, percent / target as f64, measured, unmeasured), reason }
     }
 
+    /// Returns the usage of a task that has warmed up. CPU usage is averaged, so that a short burst adds no tasks.
     fn usage(&self, task: &Task) -> Option<ResourceSample> {
-        let is_warm = self.now.since(task.status.running_at.unwrap_or(task.status.at)) >= WARM_UP;
-        self.load.task_usage(&task.id, self.now).filter(|_| is_warm)
+        // The status has the node's time, which can differ from the leader's.
+        let reported = task.status.running_at.unwrap_or(task.status.at);
+        let started_at = reported.max(task.meta.created_at).min(task.meta.updated_at);
+        let is_warm = |at: Timestamp| at.since(started_at) >= WARM_UP;
+        let latest = self.load.task_usage(&task.id, self.now).filter(|_| is_warm(self.now))?;
+        // An older sample could include load that has since moved to a new task, which would then count twice.
+        let earlier = self.load.task(&task.id)?.earlier_cpu.iter().flatten();
+        let (sum, count) = earlier
+            .filter(|sample| is_warm(sample.at) && self.now.since(sample.at) < WARM_UP)
+            .fold((latest.nano_cpus, 1), |(sum, count), sample| (sum.saturating_add(sample.value), count + 1));
+        Some(ResourceSample { nano_cpus: sum / count, ..latest })
     }
 
     fn by_requests(&self, service: &Service, target: u64) -> Recommendation {
@@ -172,7 +192,7 @@ mod tests {
             ("missing samples dampen a scale-down", 4, 0.2, 2, 2, 3),
             ("pending tasks will take the load", 8, 8.0, 2, 0, 8),
             ("pending tasks are not needed", 8, 0.5, 2, 0, 1),
-            ("canaries add no load", 2, 4.0, 4, 0, 2),
+            ("an update's extra tasks add no load", 2, 4.0, 4, 0, 2),
             ("an absurd sample saturates", 1, f64::INFINITY, 1, 0, u64::MAX),
         ] {
             assert_eq!(proportional(current, total, measured, unmeasured), expected, "{case}");

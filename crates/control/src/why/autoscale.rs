@@ -9,9 +9,12 @@ use store::Snapshot;
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Vec<String> {
     let Some(policy) = AutoscalePolicy::of(&service.spec) else { return Vec::new() };
     let (min, max, delay) = (policy.min, policy.max, format_duration(policy.down_after));
-    let mut lines = vec![format!("autoscaling: {min} to {max} tasks; it scales down after {delay} of lower load")];
-    if service.spec.replicas() == Some(max) && max > min.max(1) {
-        lines.push("it is at its maximum: raise max= to let it grow".into());
+    let mut lines = vec![format!("autoscaling: {min} to {max} tasks")];
+    if max > min.max(1) {
+        lines[0] += &format!("; it scales down after {delay} of lower load");
+        if service.spec.replicas() == Some(max) {
+            lines.push("it is at its maximum: raise max= to let it grow".into());
+        }
     }
     if min == 0 {
         lines.push(match sleep_obstacle(ProxyCoverage::new(snapshot), service) {
