@@ -125,9 +125,12 @@ fn both_services_are_warned_of_an_overriding_router() {
 
 /// Creates the config `dynamic`, and names it in the swarm's settings.
 fn use_config(world: &mut World, text: &str, defaults: &[&str]) -> Result<Dependency, String> {
-    world.commit(|tx| _ = tx.create(testing::config("dynamic")));
+    world.commit(|tx| {
+        let config = testing::config("dynamic");
+        tx.create(testing::payload(config.payload_id(), text.as_bytes()));
+        tx.create(config);
+    });
     let config = world.snapshot().named(Kind::Config, "dynamic").unwrap().dependency().unwrap();
-    world.commit(|tx| _ = tx.create(testing::payload(config.payload_id(), text.as_bytes())));
     let (state, mut tx) = (world.snapshot(), Transaction::new(world.now));
     let mut cluster = Cluster::clone(state.cluster().unwrap());
     cluster.spec.policy.routes.traefik.config = Some("dynamic".into());
