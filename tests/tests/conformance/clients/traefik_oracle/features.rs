@@ -32,7 +32,8 @@ const SERVICES: [(&str, &str); 6] = [
         http.middlewares.login.errors.query=/{url}.html
         http.routers.near.rule=Host(`near.test`) && ClientIP(`127.0.0.0/8`)
         http.routers.far.rule=Host(`far.test`) && ClientIP(`198.51.100.0/24`)
-        http.routers.match.rule=Host(`match.test`) && (Header(`X-A`, `b`) || Query(`a`, `b c`) || PathRegexp(`[0-9]$`))",
+        http.routers.match.rule=Host(`match.test`) && (Header(`X-A`, `b`) || Query(`a`, `b c`) || PathRegexp(`[0-9]$`))
+        ",
     ),
     // These routers have their own service, because they would confine the routers without `tls` to port 80.
     (
