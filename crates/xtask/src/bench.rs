@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const USAGE: &str = "\
-cargo xtask bench [OPTION…]     measure speed and size, and compare them with Docker Swarm
+cargo xtask bench [OPTION…]     measure speed and size, and compare them with Docker Swarm and Nomad
 
 --rows 1,2,…       run only these rows:
-                    1 leader killed → next write              6 committed writes per second
+                    1 leader killed or silent → next write    6 committed writes per second
                     2 leader stopped or demoted → next write  7 GET /services per second
                     3 worker killed → replicas rescheduled    8 the scheduler, in memory
                     4 tasks restarted by a leader change      9 an idle manager's memory and CPU
@@ -23,14 +23,17 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     24 downtime of a migration               25 a load step until tasks are assigned
                     26 first request to a sleeping service   27 cost of collecting usage
                     28 cost of request metrics
---quick            run fewer rounds
---no-swarm         measure only Swarmlite
---no-lite          measure only Docker Swarm
+--quick            run fewer rounds, in one pass
+--passes N         let the products take turns N times, each time on a new cluster (default: 3)
+--no-swarm         skip Docker Swarm
+--no-nomad         skip Nomad, which runs rows 1, 3, 5 and 9 with default and with tuned heartbeats
+--no-lite          skip Swarmlite
+--report DIR       also write a table, a chart and all samples to DIR/results.md, .svg and .json
 --format FORMAT    `table` (default) or `json`
 --binary PATH      measure this binary instead of building one
 
-Docker Swarm, and rows 3 to 5, 12, 13, 15, 16 and 18 to 27, require root: they start temporary engines in
-network namespaces. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
+Docker Swarm, Nomad, and rows 3 to 5, 9, 12, 13, 15, 16 and 18 to 27, require root: they start temporary engines in
+network namespaces. Without root, rows 3 to 5, 9, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
 
 /// The variable that passes the output of the scheduler benchmark to the harness.

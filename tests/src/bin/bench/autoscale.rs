@@ -1,6 +1,7 @@
 //! Benchmarks autoscaling: the reaction to a load step (row 25), and the first request to a sleeping service (row 26).
 
 use crate::plan::BenchPlan;
+use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -31,6 +32,7 @@ pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
 
 async fn load_step(cluster: &Cluster, rounds: usize, table: &mut ResultTable) -> Outcome<()> {
     create(cluster, "max=3,requests=8,down-after=10s", 200).await?;
+    settle().await;
     let (base, mut times) = (Hey::start(cluster, 0, HOST, 2)?, Vec::new());
     for _ in 0..rounds {
         wait_assigned(cluster, |count| count == 1).await?;
@@ -49,6 +51,7 @@ async fn wake(cluster: &Cluster, rounds: usize, table: &mut ResultTable) -> Outc
     let (mut wakes, mut starts) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         wait_assigned(cluster, |count| count == 0).await?;
+        settle().await;
         starts.push(container_start(cluster).await?);
         let started = Instant::now();
         request(cluster).await?;
@@ -56,7 +59,8 @@ async fn wake(cluster: &Cluster, rounds: usize, table: &mut ResultTable) -> Outc
     }
     let (wake, start) = (Measurement::median(&wakes), Measurement::median(&starts));
     let detail = format!("request {:.0} ms, container start {:.0} ms", wake.value * 1e3, start.value * 1e3);
-    table.put(Product::Lite, "autoscale-wake", Measurement::with_detail((wake.value - start.value).max(0.0), detail));
+    let extra: Vec<Duration> = wakes.iter().zip(&starts).map(|(wake, start)| wake.saturating_sub(*start)).collect();
+    table.put(Product::Lite, "autoscale-wake", Measurement::median(&extra).detail(detail));
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 
 use crate::failover::LeaderLoss;
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};
+use crate::settle::settle;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -37,13 +38,13 @@ pub(crate) async fn measure_worker_failover<H: BenchCluster>(hosts: &mut H, roun
         hosts.restart(victim).await?;
         hosts.wait_ready().await?;
     }
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     Ok(times)
 }
 
 async fn worker_with_replicas<H: BenchCluster>(hosts: &H) -> Outcome<usize> {
     for _ in 0..3 {
-        let tasks = hosts::running_tasks(hosts, SERVICE).await?;
+        let tasks = hosts.running_tasks(SERVICE).await?;
         let has_tasks = |host: &usize| tasks.iter().any(|task| task["NodeID"] == hosts.node_id(*host).as_str());
         if let Some(host) = (MANAGERS..hosts.len()).rev().find(has_tasks) {
             return Ok(host);
@@ -77,14 +78,14 @@ pub(crate) async fn count_restarts<H: BenchCluster>(hosts: &mut H, rounds: usize
         let after = running_containers(hosts, &excluded_node).await?;
         restarted += before.iter().filter(|(task, container)| after.get(*task) != Some(container)).count();
     }
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     Ok(restarted)
 }
 
 /// Maps each running task to its container, skipping the tasks of one node.
 async fn running_containers<H: BenchCluster>(hosts: &H, excluded_node: &str) -> Outcome<BTreeMap<String, String>> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    let tasks = hosts::running_tasks(hosts, SERVICE).await?;
+    let tasks = hosts.running_tasks(SERVICE).await?;
     Ok(tasks
         .iter()
         .filter(|task| task["NodeID"] != excluded_node)
@@ -94,16 +95,18 @@ async fn running_containers<H: BenchCluster>(hosts: &H, excluded_node: &str) -> 
 
 /// Measures the time from `service create` until all replicas run, then removes the service.
 pub(crate) async fn measure_create<H: BenchCluster>(hosts: &H, replicas: usize) -> Outcome<Duration> {
+    settle().await;
     let started = Instant::now();
     hosts::create(hosts, SERVICE, replicas).await?;
     hosts::wait_running(hosts, SERVICE, replicas, |_| true).await?;
     let elapsed = started.elapsed();
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     Ok(elapsed)
 }
 
 /// Measures concurrent `docker run -d` commands, spread over the engines.
 pub(crate) async fn docker_run(engines: &[String], containers: usize) -> Outcome<Duration> {
+    settle().await;
     let started = Instant::now();
     let mut runs = tokio::task::JoinSet::new();
     for engine in engines.iter().cycle().take(containers) {
@@ -127,6 +130,7 @@ pub(crate) async fn docker_run(engines: &[String], containers: usize) -> Outcome
 /// Like [`docker_run`], but calls the `create` and `start` endpoints without the CLI.
 pub(crate) async fn api_run(engines: &[String], containers: usize) -> Outcome<Duration> {
     let create = json!({ "Image": image::WEB_1, "Labels": { LABEL: "" } });
+    settle().await;
     let started = Instant::now();
     let runs = engines.iter().cycle().take(containers).map(|engine| async {
         let engine = api(engine);

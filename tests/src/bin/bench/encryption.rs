@@ -63,9 +63,8 @@ fn median(pauses: &[Duration]) -> f64 {
     Measurement::median(pauses).value
 }
 
-fn median_rate(mut rates: Vec<f64>) -> f64 {
-    rates.sort_by(f64::total_cmp);
-    rates.get(rates.len() / 2).copied().unwrap_or_default()
+fn median_rate(rates: Vec<f64>) -> f64 {
+    Measurement::median_of(rates).value
 }
 
 // === impl BuildSamples ===

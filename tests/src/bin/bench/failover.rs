@@ -1,10 +1,10 @@
 //! Benchmarks how long writes pause when the leader is lost (rows 1 and 2 of the results table).
 
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};
+use rustix::process::Signal;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use swarmlite_tests::cluster::service_spec;
-use swarmlite_tests::{ApiClient, ApiError, Outcome, image, wait};
+use swarmlite_tests::{ApiClient, ApiError, Outcome, wait};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
@@ -19,6 +19,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 pub(crate) enum LeaderLoss {
     /// The host or the process is killed.
     Killed,
+    /// The process is suspended, so its connections stay open and nothing responds.
+    Silent,
     /// The leader shuts down gracefully.
     Stopped,
     /// The leader is demoted to a worker.
@@ -39,7 +41,7 @@ pub(crate) async fn measure_pauses<H: BenchCluster>(
         hosts.wait_ready().await?;
         tokio::time::sleep(SETTLE_TIME).await;
     }
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     Ok(pauses)
 }
 
@@ -51,19 +53,24 @@ async fn measure_pause<H: BenchCluster>(hosts: &mut H, loss: LeaderLoss) -> Outc
     let lost = Instant::now();
     match loss {
         LeaderLoss::Killed => hosts.kill(leader).await?,
+        LeaderLoss::Silent => hosts::signal(hosts.pid(leader)?, Signal::STOP)?,
         LeaderLoss::Stopped => hosts.request_stop(leader)?,
         LeaderLoss::Demoted => {}
     }
     let (report, mut reports) = tokio::sync::mpsc::unbounded_channel();
     let mut writers = tokio::task::JoinSet::new();
     for probe in 0..WRITERS {
-        writers.spawn(write_continuously(others[probe % others.len()].clone(), report.clone()));
+        writers.spawn(write_continuously::<H>(others[probe % others.len()].clone(), report.clone()));
+    }
+    if loss == LeaderLoss::Silent {
+        writers.spawn(write_without_waiting::<H>(others.clone(), report.clone()));
     }
     drop(report);
     let observed = tokio::time::timeout(TIMEOUT, async {
         let gone = async {
             match loss {
                 LeaderLoss::Demoted => demote(hosts, leader, &others[0]).await?,
+                LeaderLoss::Silent => wait_suspended(hosts.pid(leader)?).await?,
                 LeaderLoss::Killed | LeaderLoss::Stopped => hosts.wait_stopped(leader).await?,
             }
             Outcome::Ok(Instant::now())
@@ -93,35 +100,62 @@ async fn measure_pause<H: BenchCluster>(hosts: &mut H, loss: LeaderLoss) -> Outc
             wait_demoted(&hosts.api(leader)).await?;
             set_role(&others[0], &hosts.node_id(leader), "manager").await?;
         }
+        LeaderLoss::Silent => {
+            hosts.kill(leader).await?;
+            hosts.wait_stopped(leader).await?;
+            hosts.restart(leader).await?;
+        }
         LeaderLoss::Killed | LeaderLoss::Stopped => hosts.restart(leader).await?,
     }
     Ok(pause)
 }
 
-/// Creates and removes services in a loop. Reports the send time and the acknowledgment time of each successful write.
-async fn write_continuously(api: ApiClient, report: UnboundedSender<(Instant, Instant)>) {
-    static NUMBER: AtomicU64 = AtomicU64::new(0);
+async fn write_continuously<H: BenchCluster>(api: ApiClient, report: UnboundedSender<(Instant, Instant)>) {
     loop {
-        let name = format!("probe-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
-        let mut sent = Instant::now();
-        if api.post("/services/create", &service_spec(&name, image::WEB_1, 0)).await.is_ok() {
-            if report.send((sent, Instant::now())).is_err() {
-                return;
-            }
-            sent = Instant::now();
-            if api.delete(&format!("/services/{name}")).await.is_ok() && report.send((sent, Instant::now())).is_err() {
-                return;
-            }
-        }
+        write::<H>(api.clone(), report.clone()).await;
         tokio::time::sleep(WRITE_INTERVAL).await;
     }
+}
+
+/// Starts new writes while earlier ones are pending. A write that was forwarded to a silent leader can hang for much
+/// longer than the election takes.
+async fn write_without_waiting<H: BenchCluster>(apis: Vec<ApiClient>, report: UnboundedSender<(Instant, Instant)>) {
+    let (started, mut writes) = (Instant::now(), tokio::task::JoinSet::new());
+    for api in apis.into_iter().cycle() {
+        writes.spawn(write::<H>(api, report.clone()));
+        // The growing interval limits the number of pending writes, and adds at most 5% to a long pause.
+        tokio::time::sleep(WRITE_INTERVAL.max(started.elapsed() / 20)).await;
+    }
+}
+
+/// Creates and removes a service. Reports the send time and the acknowledgment time of each successful write.
+async fn write<H: BenchCluster>(api: ApiClient, report: UnboundedSender<(Instant, Instant)>) {
+    static NUMBER: AtomicU64 = AtomicU64::new(0);
+    let name = format!("probe-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
+    let (path, body) = H::create_request(&name, 0);
+    let sent = Instant::now();
+    if api.post(path, &body).await.is_ok() {
+        let created = Instant::now();
+        let _ = report.send((sent, created));
+        if api.delete(&H::removal_path(&name)).await.is_ok() {
+            let _ = report.send((created, Instant::now()));
+        }
+    }
+}
+
+async fn wait_suspended(pid: u32) -> Outcome<()> {
+    wait::until_sync("the leader is suspended", TIMEOUT, || {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).map_err(|error| error.to_string())?;
+        if status.contains("State:\tT") { Ok(()) } else { Err("it is still running".into()) }
+    })
+    .await
 }
 
 /// Demotes the leader, and waits until another manager leads.
 async fn demote<H: BenchCluster>(hosts: &H, leader: usize, api: &ApiClient) -> Outcome<()> {
     set_role(api, &hosts.node_id(leader), "worker").await?;
     wait::until("another manager leads", TIMEOUT, || async {
-        let now = hosts::leader_seen_by(hosts, api).await?;
+        let now = hosts.leader_seen_by(api).await?;
         if now == leader { Err("the old leader still leads".to_string()) } else { Ok(()) }
     })
     .await

@@ -35,7 +35,7 @@ pub(crate) async fn measure_idle<H: BenchCluster>(hosts: &H, time: Duration) -> 
         usage.anonymous_bytes = usage.anonymous_bytes.max(memory(*pid, "RssAnon:")?);
         usage.cpu = usage.cpu.max((cpu_ticks(*pid)? - before) / TICKS_PER_SECOND / time.as_secs_f64());
     }
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     Ok(usage)
 }
 

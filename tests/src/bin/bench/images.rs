@@ -6,6 +6,7 @@
 
 use crate::hosts::TIMEOUT;
 use crate::plan::BenchPlan;
+use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
 use serde_json::Value;
 use std::path::Path;
@@ -51,6 +52,7 @@ pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     if rows.is_empty() {
         return;
     }
+    settle().await;
     eprintln!("{}: rows {rows:?} …", Product::Lite);
     let engine_args = vec![insecure_registry_args(); NODES];
     let options = ClusterOptions {

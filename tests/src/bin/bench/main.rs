@@ -1,10 +1,11 @@
-//! `cargo xtask bench`: benchmarks Swarmlite and Docker Swarm in the same run on the same host.
+//! `cargo xtask bench`: benchmarks Swarmlite, Docker Swarm and Nomad in the same run on the same host.
 //!
 //! Benchmarks are grouped into numbered rows: row N measures requirement `bench-N` in
 //! `docs/internals/specification.md`.
 //!
-//! `--rows 1,2` selects rows, `--quick` runs fewer rounds, `--no-swarm` and `--no-lite` skip one product, and `--format
-//! json` prints JSON. Progress goes to standard error and the results to standard output.
+//! The products take turns in several passes, each on a new cluster, so that only one of them runs at a time.
+//!
+//! `cargo xtask bench --help` lists the options. Progress goes to standard error and the results to standard output.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
@@ -20,10 +21,13 @@ mod images;
 mod lines;
 mod lite;
 mod networks;
+mod nomad;
 mod plan;
 mod proxies;
 mod rates;
+mod report;
 mod rolling;
+mod settle;
 mod ssh;
 mod stack;
 mod swarm;
@@ -34,6 +38,7 @@ mod volumes;
 use failover::LeaderLoss;
 use hosts::{BenchCluster, MANAGERS};
 use lite::SwarmliteCluster;
+use nomad::NomadCluster;
 use plan::{BenchPlan, Format, Rounds};
 use rates::ManagerRole;
 use std::process::ExitCode;
@@ -43,15 +48,17 @@ use swarmlite_tests::Outcome;
 use table::{Measurement, Product, ResultTable};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The rows that can use the embedded engine. The idle benchmark comes first, so that earlier load does not affect it.
-const EMBEDDED_ROWS: &[u8] = &[9, 6, 7, 1, 2];
-/// Rows that need containers.
-const DOCKER_ROWS: &[u8] = &[5, 12, 13, 3, 4];
+/// The rows that can use the embedded engine.
+const EMBEDDED_ROWS: &[u8] = &[6, 7, 1, 2];
+/// Rows that need containers. The idle benchmark comes first, so that earlier load does not affect it.
+const DOCKER_ROWS: &[u8] = &[9, 5, 12, 13, 3, 4];
 /// The rows for Docker Swarm, which uses one cluster for all of them. The disruptive rows come last.
-const SWARM_ROWS: &[u8] = &[5, 9, 12, 13, 6, 7, 3, 4, 1, 2];
+const SWARM_ROWS: &[u8] = &[9, 6, 7, 5, 12, 13, 3, 4, 1, 2];
+/// The rows for Nomad. Row 1 comes last, because a new leader waits five minutes for each node's first heartbeat.
+const NOMAD_ROWS: &[u8] = &[9, 5, 3, 1];
 const WORKERS: usize = 2;
 /// The timeout for one row. Docker Swarm needs up to 30 s per round.
-const ROW_TIMEOUT: Duration = Duration::from_secs(300);
+const ROW_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -75,6 +82,11 @@ fn fail(error: &str) -> ExitCode {
 
 /// Runs the benchmarks until they finish or a signal arrives, and cleans up in both cases.
 async fn run_until_interrupted(plan: BenchPlan) -> ExitCode {
+    if let Some(dir) = &plan.report
+        && let Err(error) = std::fs::create_dir_all(dir)
+    {
+        return fail(&format!("failed to create {}: {error}", dir.display()));
+    }
     let mut table = ResultTable::new();
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
@@ -91,6 +103,11 @@ async fn run_until_interrupted(plan: BenchPlan) -> ExitCode {
         Format::Table => print!("{}", table.render()),
         Format::Json => println!("{:#}", table.json()),
     }
+    if let Some(dir) = &plan.report
+        && let Err(error) = report::write(&table, dir)
+    {
+        return fail(&error);
+    }
     if finished {
         ExitCode::SUCCESS
     } else {
@@ -101,16 +118,8 @@ async fn run_until_interrupted(plan: BenchPlan) -> ExitCode {
 
 async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     external::measure(plan, table);
-    if plan.lite {
-        let rounds = plan.lite_rounds();
-        measure_rows(Product::Lite, &plan.selected(EMBEDDED_ROWS), &rounds, table, || {
-            SwarmliteCluster::embedded(WORKERS)
-        })
-        .await;
-        measure_rows(Product::Lite, &plan.selected(DOCKER_ROWS), &rounds, table, || {
-            SwarmliteCluster::on_docker(WORKERS)
-        })
-        .await;
+    for product in plan.turns() {
+        measure_pass(product, plan, table).await;
     }
     if plan.lite && plan.rows.contains(&encryption::ROW) {
         encryption::measure(&plan.lite_rounds(), table).await;
@@ -136,14 +145,28 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
         ssh::measure(table).await;
     }
     if plan.lite && plan.rows.contains(&usage::ROW) {
-        usage::measure(table).await;
+        usage::measure(&plan.lite_rounds(), table).await;
     }
-    if plan.swarm {
-        let rounds = plan.swarm_rounds();
-        measure_rows(Product::Swarm, &plan.selected(SWARM_ROWS), &rounds, table, || {
-            DockerSwarm::start(MANAGERS, WORKERS)
-        })
-        .await;
+}
+
+/// Measures one product's rows that use a cluster of three managers and two workers.
+async fn measure_pass(product: Product, plan: &BenchPlan, table: &mut ResultTable) {
+    let rounds = plan.rounds_per_pass(product);
+    match product {
+        Product::Lite => {
+            let (embedded, docker) = (plan.selected(EMBEDDED_ROWS), plan.selected(DOCKER_ROWS));
+            measure_rows(product, &embedded, &rounds, table, || SwarmliteCluster::embedded(WORKERS)).await;
+            measure_rows(product, &docker, &rounds, table, || SwarmliteCluster::on_docker(WORKERS)).await;
+        }
+        Product::Swarm => {
+            let rows = plan.selected(SWARM_ROWS);
+            measure_rows(product, &rows, &rounds, table, || DockerSwarm::start(MANAGERS, WORKERS)).await;
+        }
+        Product::Nomad | Product::NomadTuned => {
+            let rows = plan.selected(NOMAD_ROWS);
+            let settings: &[&str] = if product == Product::NomadTuned { &nomad::TUNED_HEARTBEATS } else { &[] };
+            measure_rows(product, &rows, &rounds, table, || NomadCluster::start(WORKERS, settings)).await;
+        }
     }
 }
 
@@ -167,6 +190,7 @@ async fn measure_rows<H: BenchCluster>(
                 }
             },
         };
+        settle::settle().await;
         eprintln!("{column}: row {number} (load average {:.1}) …", table::load_average());
         let measured = tokio::time::timeout(ROW_TIMEOUT, measure_row(*number, &mut hosts, column, rounds, table)).await;
         match measured.unwrap_or_else(|_| Err(format!("timed out after {} s", ROW_TIMEOUT.as_secs()))) {
@@ -202,6 +226,9 @@ async fn measure_row<H: BenchCluster>(
             let pauses = failover::measure_pauses(hosts, LeaderLoss::Killed, rounds.kills).await?;
             table.put(column, "killed", Measurement::median(&pauses));
             table.put(column, "killed-worst", Measurement::worst(&pauses));
+            let pauses = failover::measure_pauses(hosts, LeaderLoss::Silent, rounds.kills).await?;
+            table.put(column, "silent", Measurement::median(&pauses));
+            table.put(column, "silent-worst", Measurement::worst(&pauses));
         }
         2 => {
             let pauses = failover::measure_pauses(hosts, LeaderLoss::Stopped, rounds.stops).await?;
@@ -218,7 +245,7 @@ async fn measure_row<H: BenchCluster>(
         4 => {
             let restarted = containers::count_restarts(hosts, rounds.leader_changes).await?;
             let detail = format!("in {} leader changes", rounds.leader_changes);
-            table.put(column, "restarted", Measurement::with_detail(restarted as f64, detail));
+            table.put(column, "restarted", Measurement::faults(restarted as f64).detail(detail));
         }
         5 => measure_creation(hosts, column, rounds, table).await?,
         6 => {
@@ -231,7 +258,7 @@ async fn measure_row<H: BenchCluster>(
             for (role, clients, id) in cases(["reads-1", "reads-16", "reads-1-follower", "reads-16-follower"]) {
                 table.put(column, id, Measurement::new(rates::reads(hosts, role, clients, seconds).await?));
             }
-            hosts::remove_all(hosts).await?;
+            hosts.remove_all().await?;
         }
         9 => {
             let idle = idle::measure_idle(hosts, Duration::from_secs(rounds.idle_seconds)).await?;
@@ -251,7 +278,7 @@ async fn measure_row<H: BenchCluster>(
             table.put(
                 column,
                 "update-missing",
-                Measurement::with_detail(missing as f64, format!("in {samples} samples")),
+                Measurement::faults(missing as f64).detail(format!("in {samples} samples")),
             );
         }
         13 => {
@@ -267,7 +294,7 @@ async fn measure_row<H: BenchCluster>(
             table.put(column, "run-50", run);
             table.put(column, "scale-ratio", Measurement::new(ratio));
         }
-        run_time => return Err(format!("row {run_time} does not use a cluster")),
+        _ => return Err(format!("row {number} does not use a cluster")),
     }
     Ok(())
 }
@@ -289,6 +316,10 @@ async fn measure_creation<H: BenchCluster>(
     table.put(column, "create-3", Measurement::median(&three));
     let hundred = containers::measure_create(hosts, 100).await?.as_secs_f64();
     table.put(column, "create-100", Measurement::new(hundred));
+    if matches!(column, Product::Nomad | Product::NomadTuned) {
+        // Nomad's engines are set up like Docker Swarm's, so their baseline is the same.
+        return Ok(());
+    }
     let bare = containers::api_run(&engines, 100).await?.as_secs_f64();
     let run = containers::docker_run(&engines, 100).await?.as_secs_f64();
     table.put(column, "run-100", Measurement::with_detail(run, format!("{bare:.1} s with direct API calls")));

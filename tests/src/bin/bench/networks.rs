@@ -3,6 +3,7 @@
 
 use crate::hosts::TIMEOUT;
 use crate::plan::BenchPlan;
+use crate::settle::settle;
 use crate::swarm::DockerSwarm;
 use crate::table::{Measurement, Product, ResultTable};
 use serde_json::{Value, json};
@@ -45,15 +46,16 @@ pub(crate) trait HostPair {
     fn cut_power(&mut self, host: usize);
 }
 
-/// Measures both products, one after the other.
+/// Measures Swarmlite and Docker Swarm in turns.
 pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
-    let seconds = plan.lite_rounds().seconds;
-    if plan.lite {
+    for product in plan.turns() {
+        let seconds = plan.lite_rounds().seconds;
         let options = ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() };
-        measure_product(Product::Lite, Cluster::start(options).await, seconds, table).await;
-    }
-    if plan.swarm {
-        measure_product(Product::Swarm, DockerSwarm::start(1, 1).await, seconds, table).await;
+        match product {
+            Product::Lite => measure_product(product, Cluster::start(options).await, seconds, table).await,
+            Product::Swarm => measure_product(product, DockerSwarm::start(1, 1).await, seconds, table).await,
+            Product::Nomad | Product::NomadTuned => {}
+        }
     }
 }
 
@@ -110,6 +112,7 @@ impl LoadGenerator {
     ) -> Outcome<()> {
         let (manager, seconds) = (hosts.manager(), seconds.to_string());
         let server = deploy_pair(&manager, "plain", &json!({})).await?;
+        settle().await;
         let plain = self.measure_tasks(column, &server, &seconds, table).await?;
         let mut outcome = self.measure_service(column, &server, table).await;
         outcome = outcome.and(self.measure_mesh(column, hosts.network(), &seconds, table).await);

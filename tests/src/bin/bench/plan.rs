@@ -1,6 +1,8 @@
 //! The benchmark's command line: which rows to run, and how many rounds.
 
+use crate::table::Product;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use swarmlite_tests::Outcome;
 
 /// The output format.
@@ -22,9 +24,15 @@ pub(crate) struct BenchPlan {
     pub(crate) swarm: bool,
     /// Whether Swarmlite is measured.
     pub(crate) lite: bool,
+    /// Whether Nomad is measured.
+    nomad: bool,
+    /// The value of `--passes`.
+    passes: Option<usize>,
+    /// The directory for the generated table and chart.
+    pub(crate) report: Option<PathBuf>,
 }
 
-/// The number of rounds for one product. Docker Swarm gets fewer, because its failover is slow.
+/// The number of rounds for one product. Docker Swarm and Nomad get fewer, because their failover is slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rounds {
     pub(crate) kills: usize,
@@ -35,16 +43,25 @@ pub(crate) struct Rounds {
     pub(crate) creates: usize,
     /// The duration of each throughput measurement.
     pub(crate) seconds: u64,
-    /// The duration of the idle measurement.
+    /// The duration of the idle measurement: a multiple of the 10 s between a node's usage samples.
     pub(crate) idle_seconds: u64,
 }
 
 // === impl BenchPlan ===
 
 impl BenchPlan {
-    /// Parses `--rows 1,2 --format json --quick --no-swarm --no-lite`.
+    /// Parses `--rows 1,2 --format json --quick --no-swarm --no-lite --no-nomad --passes 3 --report DIR`.
     pub(crate) fn parse(args: &[String]) -> Outcome<Self> {
-        let mut plan = Self { rows: (1..=28).collect(), format: Format::Table, quick: false, swarm: true, lite: true };
+        let mut plan = Self {
+            rows: (1..=28).collect(),
+            format: Format::Table,
+            quick: false,
+            swarm: true,
+            lite: true,
+            nomad: true,
+            passes: None,
+            report: None,
+        };
         let mut rest = args.iter();
         while let Some(arg) = rest.next() {
             let (name, attached) =
@@ -54,6 +71,12 @@ impl BenchPlan {
                 "--quick" => plan.quick = true,
                 "--no-swarm" => plan.swarm = false,
                 "--no-lite" => plan.lite = false,
+                "--no-nomad" => plan.nomad = false,
+                "--passes" => plan.passes = Some(parse_passes(&value())?),
+                "--report" => match value().as_str() {
+                    "" => return Err("--report takes a directory".into()),
+                    dir => plan.report = Some(dir.into()),
+                },
                 "--rows" => plan.rows = parse_rows(&value())?,
                 "--format" => {
                     plan.format = match value().as_str() {
@@ -73,6 +96,43 @@ impl BenchPlan {
         rows.iter().copied().filter(|row| self.rows.contains(row)).collect()
     }
 
+    /// Returns the order in which the products are measured. Each pass reverses the previous one, so that a change in
+    /// the host's speed affects all products alike.
+    pub(crate) fn turns(&self) -> Vec<Product> {
+        let mut products = Product::ALL.to_vec();
+        products.retain(|product| match product {
+            Product::Lite => self.lite,
+            Product::Swarm => self.swarm,
+            Product::Nomad | Product::NomadTuned => self.nomad,
+        });
+        let mut turns = Vec::new();
+        for _ in 0..self.passes() {
+            turns.extend_from_slice(&products);
+            products.reverse();
+        }
+        turns
+    }
+
+    fn passes(&self) -> usize {
+        self.passes.unwrap_or(if self.quick { 1 } else { 3 })
+    }
+
+    /// Divides a product's rounds among the passes, rounding up.
+    pub(crate) fn rounds_per_pass(&self, product: Product) -> Rounds {
+        let total = if product == Product::Lite { self.lite_rounds() } else { self.peer_rounds() };
+        let share = |rounds: usize| rounds.div_ceil(self.passes());
+        Rounds {
+            kills: share(total.kills),
+            stops: share(total.stops),
+            demotions: share(total.demotions),
+            worker_kills: share(total.worker_kills),
+            // Every second leader change is a graceful stop.
+            leader_changes: share(total.leader_changes).max(total.leader_changes.min(2)),
+            creates: share(total.creates),
+            ..total
+        }
+    }
+
     pub(crate) fn lite_rounds(&self) -> Rounds {
         if self.quick {
             Rounds {
@@ -83,7 +143,7 @@ impl BenchPlan {
                 leader_changes: 1,
                 creates: 1,
                 seconds: 2,
-                idle_seconds: 8,
+                idle_seconds: 10,
             }
         } else {
             Rounds {
@@ -94,17 +154,24 @@ impl BenchPlan {
                 leader_changes: 4,
                 creates: 3,
                 seconds: 4,
-                idle_seconds: 15,
+                idle_seconds: 20,
             }
         }
     }
 
-    pub(crate) fn swarm_rounds(&self) -> Rounds {
+    fn peer_rounds(&self) -> Rounds {
         if self.quick {
             Rounds { kills: 1, stops: 1, demotions: 1, ..self.lite_rounds() }
         } else {
             Rounds { kills: 5, stops: 4, demotions: 2, worker_kills: 3, leader_changes: 2, ..self.lite_rounds() }
         }
+    }
+}
+
+fn parse_passes(text: &str) -> Outcome<usize> {
+    match text.parse() {
+        Ok(passes @ 1..=100) => Ok(passes),
+        _ => Err(format!("--passes takes a number from 1 to 100, not `{text}`")),
     }
 }
 
@@ -134,11 +201,21 @@ mod tests {
     }
 
     #[test]
+    fn products_alternate_and_share_their_rounds() {
+        let plan = parse("--no-nomad --passes 2").expect("valid arguments");
+        assert_eq!(plan.turns(), [Product::Lite, Product::Swarm, Product::Swarm, Product::Lite]);
+        assert_eq!([Product::Lite, Product::Swarm].map(|product| plan.rounds_per_pass(product).kills), [10, 3]);
+        assert_eq!(parse("--quick").expect("valid arguments").turns(), Product::ALL);
+    }
+
+    #[test]
     fn rejects_invalid_arguments() {
         for (line, expected) in [
             ("--rows 0", "--rows takes comma-separated numbers from 1 to 28, not `0`"),
             ("--rows", "--rows takes comma-separated numbers from 1 to 28, not ``"),
             ("--format xml", "--format takes `table` or `json`, not `xml`"),
+            ("--passes 0", "--passes takes a number from 1 to 100, not `0`"),
+            ("--report", "--report takes a directory"),
             ("--fast", "unknown argument `--fast`"),
         ] {
             assert_eq!(parse(line), Err(expected.into()), "{line}");

@@ -3,6 +3,7 @@
 
 use crate::idle::memory;
 use crate::plan::Rounds;
+use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
 use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject as _;
@@ -106,7 +107,8 @@ async fn compare(rounds: &Rounds, table: &mut ResultTable) -> Outcome<()> {
         let ours = values["swarmlite"];
         let is_time = id == "https-slowest";
         let (scale, unit) = if is_time { (1e3, " ms") } else { (1.0, " /s") };
-        table.put(Product::Lite, id, Measurement::with_detail(ours, others(&values, scale, unit)));
+        let measurement = Measurement::median_of(select(&all["swarmlite"]).clone());
+        table.put(Product::Lite, id, measurement.detail(others(&values, scale, unit)));
         for (name, id) in against {
             let ratio = values.get(name).map(|theirs| if is_time { ours / theirs } else { theirs / ours });
             ratio.into_iter().for_each(|ratio| table.put(Product::Lite, id, Measurement::new(ratio)));
@@ -135,6 +137,7 @@ async fn metrics_ratio(rounds: &Rounds) -> Outcome<Measurement> {
     let mut backend = tokio::task::JoinSet::new();
     backend.spawn(serve(TcpListener::bind(("127.0.0.1", BACKEND_PORT)).await.map_err(to_message)?));
     let _running = start_swarmlite(dir)?;
+    settle().await;
     let mut rates = [Vec::new(), Vec::new()];
     for _ in 0..3 * rounds.seconds {
         for side in [0, 1, 1, 0] {
@@ -148,7 +151,7 @@ async fn metrics_ratio(rounds: &Rounds) -> Outcome<Measurement> {
     }
     let ratios: Vec<f64> = rates[0].iter().zip(&rates[1]).map(|(with, without)| with / without).collect();
     let detail = format!("{:.0} /s with, {:.0} /s without", median(&rates[0]), median(&rates[1]));
-    Ok(Measurement::with_detail(median(&ratios), detail))
+    Ok(Measurement::median_of(ratios).detail(detail))
 }
 
 fn to_message(error: impl ToString) -> String {
@@ -156,9 +159,7 @@ fn to_message(error: impl ToString) -> String {
 }
 
 fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    Measurement::median_of(values.to_vec()).value
 }
 
 /// Measures one proxy. Returns requests per second, new connections per second, and the 99.9th percentile latency.
@@ -168,6 +169,7 @@ async fn measure_proxy(name: &str, dir: &Path, tls: &TlsConnector, seconds: u64)
         wait::until(name, START_TIMEOUT, || async { send_request(&mut connect(tls).await?).await.map_err(to_message) })
             .await;
     up.map_err(|error| format!("{error}\n{}", running.log_tail()))?;
+    settle().await;
     let until = Duration::from_secs(seconds);
     let (keep_alive, _) = load(tls, until, true).await?;
     let (new, mut elapsed) = load(tls, until, false).await?;

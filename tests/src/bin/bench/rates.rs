@@ -1,6 +1,7 @@
 //! Benchmarks a manager's write and read throughput (rows 6 and 7 of the results table).
 
 use crate::hosts::{self, BenchCluster, MANAGERS};
+use crate::settle::settle;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub(crate) async fn writes<H: BenchCluster>(
     })
     .await?;
     // Each client may have left one service behind.
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     Ok(rate)
 }
 
@@ -57,7 +58,7 @@ pub(crate) async fn reads<H: BenchCluster>(
 
 /// Creates services without replicas.
 pub(crate) async fn create_services<H: BenchCluster>(hosts: &H, services: usize) -> Outcome<()> {
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     for number in 0..services {
         hosts::create(hosts, &format!("read-{number}"), 0).await?;
     }
@@ -77,6 +78,7 @@ async fn run_clients<N>(api: &ApiClient, clients: usize, time: Duration, next: i
 where
     N: FnMut() -> RawRequest + Send + 'static,
 {
+    settle().await;
     let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let mut workers = tokio::task::JoinSet::new();
     for client in 0..clients {

@@ -40,7 +40,7 @@ pub(crate) async fn update<H: BenchCluster>(hosts: &H) -> Outcome<UpdateResult> 
     update_service(&api, SERVICE, new).await.map_err(|error| error.to_string())?;
     let (mut missing, mut samples) = (0, 0);
     while !completed(&api).await? {
-        let running = hosts::running_tasks(hosts, SERVICE).await?.len();
+        let running = hosts.running_tasks(SERVICE).await?.len();
         missing = missing.max(REPLICAS.saturating_sub(running));
         samples += 1;
         if started.elapsed() > TIMEOUT {
@@ -49,11 +49,11 @@ pub(crate) async fn update<H: BenchCluster>(hosts: &H) -> Outcome<UpdateResult> 
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let elapsed = started.elapsed();
-    let old = hosts::running_tasks(hosts, SERVICE).await?;
+    let old = hosts.running_tasks(SERVICE).await?;
     if old.len() != REPLICAS || old.iter().any(|task| task["Spec"]["ContainerSpec"]["Image"] != image::WEB_2) {
         return Err("the update is completed, but not all replicas run the new image".into());
     }
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     Ok(UpdateResult { elapsed, missing, samples })
 }
 
@@ -74,6 +74,6 @@ pub(crate) async fn scale_up<H: BenchCluster>(hosts: &H) -> Outcome<(Duration, D
     let started = Instant::now();
     hosts::scale(hosts, SERVICE, TO).await?;
     let scaled = started.elapsed();
-    hosts::remove_all(hosts).await?;
+    hosts.remove_all().await?;
     Ok((scaled, containers::docker_run(&hosts.engines(), TO - FROM).await?))
 }

@@ -1,5 +1,6 @@
 //! Benchmarks `service ls` over SSH, compared with one SSH login that runs `true` (row 21).
 
+use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
 use std::time::Instant;
 use swarmlite_tests::network::NetworkKind;
@@ -12,6 +13,7 @@ const ROUNDS: usize = 11;
 
 /// Measures the row on a swarm of one node.
 pub(crate) async fn measure(table: &mut ResultTable) {
+    settle().await;
     eprintln!("{}: row {ROW} …", Product::Lite);
     let network = NetworkKind::Loopback;
     let options = ClusterOptions { managers: 1, workers: 0, embedded: true, network, ..ClusterOptions::default() };

@@ -4,6 +4,7 @@
 use crate::hosts::TIMEOUT;
 use crate::networks::{HostPair, docker};
 use crate::plan::BenchPlan;
+use crate::settle::settle;
 use crate::swarm::DockerSwarm;
 use crate::table::{Measurement, Product, ResultTable};
 use std::fmt::Write as _;
@@ -15,14 +16,16 @@ pub(crate) const ROW: u8 = 16;
 const SERVICES: usize = 50;
 const STACK: &str = "bench";
 
-/// Measures both products, one after the other.
+/// Measures Swarmlite and Docker Swarm in turns.
 pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
-    if plan.lite {
+    for product in plan.turns() {
+        let rounds = plan.rounds_per_pass(product).creates;
         let options = ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() };
-        measure_product(Product::Lite, Cluster::start(options).await, plan.lite_rounds().creates, table).await;
-    }
-    if plan.swarm {
-        measure_product(Product::Swarm, DockerSwarm::start(1, 1).await, plan.swarm_rounds().creates, table).await;
+        match product {
+            Product::Lite => measure_product(product, Cluster::start(options).await, rounds, table).await,
+            Product::Swarm => measure_product(product, DockerSwarm::start(1, 1).await, rounds, table).await,
+            Product::Nomad | Product::NomadTuned => {}
+        }
     }
 }
 
@@ -32,6 +35,7 @@ async fn measure_product<M: HostPair>(column: Product, hosts: Outcome<M>, rounds
         eprintln!("{column}: row {ROW} …");
         let (mut deployed, mut again) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
+            settle().await;
             let (first, second) = deploy(&hosts).await?;
             deployed.push(first);
             again.push(second);

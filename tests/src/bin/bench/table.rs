@@ -1,6 +1,6 @@
-//! The results table: one line per benchmark, with Docker Swarm's result and the target.
+//! The results table: one line per benchmark, with each product's result and the target.
 
-use crate::lines::{BENCHMARKS, Benchmark};
+use crate::lines::{BENCHMARKS, Benchmark, Unit};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,8 +11,18 @@ use std::time::Duration;
 pub(crate) struct Measurement {
     /// The value, in the benchmark's unit.
     pub(crate) value: f64,
-    /// Additional text, such as the worst case and the number of rounds.
-    pub(crate) detail: String,
+    /// Additional text, such as the parts of a ratio.
+    detail: String,
+    /// The results of all rounds, in ascending order.
+    samples: Vec<f64>,
+    statistic: Statistic,
+}
+
+/// How a value is derived from its samples.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Statistic {
+    Median,
+    Maximum,
 }
 
 /// The content of a table cell.
@@ -28,6 +38,9 @@ pub(crate) enum Cell {
 pub(crate) enum Product {
     Lite,
     Swarm,
+    Nomad,
+    /// Nomad with short heartbeats.
+    NomadTuned,
 }
 
 /// All results of a run.
@@ -37,6 +50,8 @@ pub(crate) struct ResultTable {
     /// The host's load average when each row was measured.
     loads: BTreeMap<(Product, u8), f64>,
     initial_load: f64,
+    /// The rows that failed. A cell does not show a failure if another pass succeeded.
+    failures: Vec<String>,
 }
 
 /// Returns the one-minute load average.
@@ -49,26 +64,69 @@ pub(crate) fn load_average() -> f64 {
 
 impl Measurement {
     pub(crate) fn new(value: f64) -> Self {
-        Self { value, detail: String::new() }
+        Self::median_of(vec![value])
     }
 
     pub(crate) fn with_detail(value: f64, detail: impl Into<String>) -> Self {
-        Self { value, detail: detail.into() }
+        Self::new(value).detail(detail)
     }
 
-    /// Returns the median of `times` in seconds, with the maximum as detail.
+    /// Returns the median of `times` in seconds.
     pub(crate) fn median(times: &[Duration]) -> Self {
-        let mut sorted = times.to_vec();
-        sorted.sort_unstable();
-        let median = sorted.get(sorted.len() / 2).copied().unwrap_or_default().as_secs_f64();
-        let worst = sorted.last().copied().unwrap_or_default().as_secs_f64();
-        Self { value: median, detail: format!("median of {}, worst {worst:.2} s", sorted.len()) }
+        Self::median_of(times.iter().map(Duration::as_secs_f64).collect())
+    }
+
+    pub(crate) fn median_of(samples: Vec<f64>) -> Self {
+        Self::summarize(samples, Statistic::Median)
     }
 
     /// Returns the maximum of `times` in seconds.
     pub(crate) fn worst(times: &[Duration]) -> Self {
-        let worst = times.iter().max().copied().unwrap_or_default();
-        Self { value: worst.as_secs_f64(), detail: format!("of {}", times.len()) }
+        Self::summarize(times.iter().map(Duration::as_secs_f64).collect(), Statistic::Maximum)
+    }
+
+    /// Returns a number of faults. The table shows the worst pass, because a median would hide rare faults.
+    pub(crate) fn faults(count: f64) -> Self {
+        Self::summarize(vec![count], Statistic::Maximum)
+    }
+
+    /// Sets the additional text.
+    pub(crate) fn detail(self, detail: impl Into<String>) -> Self {
+        Self { detail: detail.into(), ..self }
+    }
+
+    /// Returns the smallest and the largest sample.
+    pub(crate) fn range(&self) -> (f64, f64) {
+        (self.samples.first().copied().unwrap_or_default(), self.samples.last().copied().unwrap_or_default())
+    }
+
+    fn summarize(mut samples: Vec<f64>, statistic: Statistic) -> Self {
+        samples.sort_by(f64::total_cmp);
+        let at = |index: usize| samples.get(index).copied().unwrap_or_default();
+        let last = samples.len().saturating_sub(1);
+        let value = match statistic {
+            Statistic::Median => f64::midpoint(at(last / 2), at(samples.len() / 2)),
+            Statistic::Maximum => at(last),
+        };
+        Self { value, detail: String::new(), samples, statistic }
+    }
+
+    /// Adds the samples of earlier passes.
+    fn merge(mut self, earlier: &Self) -> Self {
+        self.samples.extend(&earlier.samples);
+        let prefix = if self.detail == earlier.detail { "" } else { "last pass: " };
+        Self::summarize(self.samples, self.statistic).detail(format!("{prefix}{}", self.detail))
+    }
+
+    /// Returns the number and the range of the samples, followed by the additional text.
+    fn describe(&self, unit: Unit) -> String {
+        let (count, (min, max)) = (self.samples.len(), self.range());
+        let samples = match self.statistic {
+            _ if count < 2 => return self.detail.clone(),
+            Statistic::Median => format!("median of {count}, {} to {}", unit.format(min), unit.format(max)),
+            Statistic::Maximum => format!("worst of {count}"),
+        };
+        if self.detail.is_empty() { samples } else { format!("{samples}; {}", self.detail) }
     }
 }
 
@@ -80,16 +138,19 @@ impl ResultTable {
         Self { initial_load: load_average(), ..Self::default() }
     }
 
-    /// Fills a cell.
-    pub(crate) fn put(&mut self, column: Product, id: &str, measurement: Measurement) {
+    /// Adds the result of one pass to a cell.
+    pub(crate) fn put(&mut self, column: Product, id: &str, mut measurement: Measurement) {
         let line = find_benchmark(id);
         eprintln!(
             "  {column}: {} {}: {} {}",
             line.row,
             line.description,
             line.unit.format(measurement.value),
-            measurement.detail
+            measurement.describe(line.unit)
         );
+        if let Some(earlier) = self.measurement(column, line.id) {
+            measurement = measurement.merge(earlier);
+        }
         self.loads.insert((column, line.row), load_average());
         self.cells.insert((column, line.id), Cell::Measured(measurement));
     }
@@ -98,16 +159,33 @@ impl ResultTable {
     pub(crate) fn mark_missing(&mut self, column: Product, row: u8, reason: &str) {
         eprintln!("  {column}: {row} NOT MEASURED: {reason}");
         let reason = reason.lines().next().unwrap_or_default();
+        self.failures.push(format!("{column}, row {row}: {reason}"));
         for line in BENCHMARKS.iter().filter(|line| line.row == row) {
             self.cells.entry((column, line.id)).or_insert_with(|| Cell::Missing(reason.to_string()));
         }
     }
 
-    fn value(&self, column: Product, id: &'static str) -> Option<f64> {
+    pub(crate) fn measurement(&self, column: Product, id: &'static str) -> Option<&Measurement> {
         match self.cells.get(&(column, id)) {
-            Some(Cell::Measured(measurement)) => Some(measurement.value),
+            Some(Cell::Measured(measurement)) => Some(measurement),
             _ => None,
         }
+    }
+
+    fn value(&self, column: Product, id: &'static str) -> Option<f64> {
+        self.measurement(column, id).map(|measurement| measurement.value)
+    }
+
+    pub(crate) fn has_column(&self, column: Product) -> bool {
+        self.cells.keys().any(|(product, _)| *product == column)
+    }
+
+    /// Renders the failures as a Markdown list, or returns an empty string.
+    pub(crate) fn failure_list(&self) -> String {
+        if self.failures.is_empty() {
+            return String::new();
+        }
+        format!("\nNot measured in at least one pass:\n\n- {}\n", self.failures.join("\n- "))
     }
 
     /// Returns the factor by which Swarmlite's result is better than Docker Swarm's.
@@ -118,25 +196,28 @@ impl ResultTable {
     }
 
     /// Returns whether the target is met, or `None` if there is no target or no result.
-    fn meets_target(&self, line: &Benchmark) -> Option<bool> {
+    pub(crate) fn meets_target(&self, line: &Benchmark) -> Option<bool> {
         line.target.is_met(self.value(Product::Lite, line.id)?, self.advantage(line))
     }
 
     /// Returns the benchmarks that have at least one cell.
-    fn requested(&self) -> impl Iterator<Item = &'static Benchmark> {
+    pub(crate) fn requested(&self) -> impl Iterator<Item = &'static Benchmark> {
         BENCHMARKS.iter().filter(|line| self.cells.keys().any(|(_, id)| *id == line.id))
     }
 
     /// Renders the table as Markdown.
     pub(crate) fn render(&self) -> String {
-        let mut text = String::from(
-            "\n| row | what | Docker Swarm | Swarmlite | × | to reach | reached | load (Swarm · ours) |\n|---|---|---|---|---|---|---|---|\n",
-        );
+        let extra: Vec<Product> =
+            [Product::Nomad, Product::NomadTuned].into_iter().filter(|product| self.has_column(*product)).collect();
+        let mut text =
+            String::from("\n| row | what | Docker Swarm | Swarmlite | × | to reach | reached | load (Swarm · ours) |");
+        text.extend(extra.iter().map(|product| format!(" {product} |")));
+        text.push_str(&format!("\n|{}\n", "---|".repeat(8 + extra.len())));
         for line in self.requested() {
             let times = self.advantage(line).map_or_else(String::new, |times| format!("{times:.1}"));
             let reached = self.meets_target(line).map_or("", |reached| if reached { "yes" } else { "NO" });
             text.push_str(&format!(
-                "| {} | {} | {} | {} | {times} | {} | {reached} | {} · {} |\n",
+                "| {} | {} | {} | {} | {times} | {} | {reached} | {} · {} |",
                 line.row,
                 line.description,
                 self.cell(Product::Swarm, line),
@@ -145,6 +226,8 @@ impl ResultTable {
                 self.load(Product::Swarm, line.row),
                 self.load(Product::Lite, line.row),
             ));
+            text.extend(extra.iter().map(|product| format!(" {} |", self.cell(*product, line))));
+            text.push('\n');
         }
         text.push_str(&format!(
             "\n× is how many times as good Swarmlite is as Docker Swarm in the same run. {} cores; load average {:.1} at the start, {:.1} at the end.\n",
@@ -152,18 +235,18 @@ impl ResultTable {
             self.initial_load,
             load_average()
         ));
-        text
+        text + &self.failure_list()
     }
 
     fn load(&self, column: Product, row: u8) -> String {
         self.loads.get(&(column, row)).map_or_else(|| "–".into(), |load| format!("{load:.1}"))
     }
 
-    fn cell(&self, column: Product, line: &Benchmark) -> String {
+    pub(crate) fn cell(&self, column: Product, line: &Benchmark) -> String {
         match self.cells.get(&(column, line.id)) {
-            Some(Cell::Measured(measurement)) if measurement.detail.is_empty() => line.unit.format(measurement.value),
             Some(Cell::Measured(measurement)) => {
-                format!("{} ({})", line.unit.format(measurement.value), measurement.detail)
+                let (value, detail) = (line.unit.format(measurement.value), measurement.describe(line.unit));
+                if detail.is_empty() { value } else { format!("{value} ({detail})") }
             }
             Some(Cell::Missing(reason)) => format!("not measured: {}", reason.replace('|', "/")),
             None => "–".into(),
@@ -174,7 +257,14 @@ impl ResultTable {
     pub(crate) fn json(&self) -> Value {
         let cell = |column, line: &Benchmark| match self.cells.get(&(column, line.id)) {
             Some(Cell::Measured(measurement)) => {
-                json!({ "value": measurement.value, "detail": measurement.detail, "load_average": self.loads.get(&(column, line.row)) })
+                json!({
+                    "value": measurement.value,
+                    "min": measurement.range().0,
+                    "max": measurement.range().1,
+                    "samples": measurement.samples,
+                    "detail": measurement.describe(line.unit),
+                    "load_average": self.loads.get(&(column, line.row)),
+                })
             }
             Some(Cell::Missing(reason)) => json!({ "missing": reason }),
             None => Value::Null,
@@ -189,6 +279,8 @@ impl ResultTable {
                     "unit": line.unit.name(),
                     "docker_swarm": cell(Product::Swarm, line),
                     "swarmlite": cell(Product::Lite, line),
+                    "nomad": cell(Product::Nomad, line),
+                    "nomad_tuned": cell(Product::NomadTuned, line),
                     "times_as_good": self.advantage(line),
                     "target": line.target.to_string(),
                     "reached": self.meets_target(line),
@@ -199,20 +291,29 @@ impl ResultTable {
             "cores": cores(),
             "load_average": { "start": self.initial_load, "end": load_average() },
             "rows": rows,
+            "failures": self.failures,
         })
     }
+}
+
+// === impl Product ===
+
+impl Product {
+    pub(crate) const ALL: [Self; 4] = [Self::Lite, Self::Swarm, Self::Nomad, Self::NomadTuned];
 }
 
 impl fmt::Display for Product {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Lite => "swarmlite",
-            Self::Swarm => "docker swarm",
+            Self::Lite => "Swarmlite",
+            Self::Swarm => "Docker Swarm",
+            Self::Nomad => "Nomad",
+            Self::NomadTuned => "Nomad (tuned)",
         })
     }
 }
 
-fn cores() -> usize {
+pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
@@ -227,8 +328,23 @@ mod tests {
     #[test]
     fn median_and_worst_describe_the_samples() {
         let times = [3, 1, 2].map(Duration::from_secs);
-        assert_eq!(Measurement::median(&times), Measurement::with_detail(2.0, "median of 3, worst 3.00 s"));
-        assert_eq!(Measurement::worst(&times), Measurement::with_detail(3.0, "of 3"));
+        let (median, worst) = (Measurement::median(&times), Measurement::worst(&times));
+        assert_eq!((median.value, worst.value), (2.0, 3.0));
+        assert_eq!(median.describe(Unit::Seconds), "median of 3, 1.00 s to 3.00 s");
+        assert_eq!(worst.describe(Unit::Seconds), "worst of 3");
+    }
+
+    #[test]
+    fn passes_are_merged_without_hiding_faults() {
+        let mut table = ResultTable::new();
+        for (seconds, restarts) in [(9.0, 0.0), (1.0, 1.0), (2.0, 0.0), (3.0, 0.0)] {
+            table.put(Product::Lite, "worker", Measurement::new(seconds));
+            table.put(Product::Lite, "restarted", Measurement::faults(restarts));
+        }
+        table.mark_missing(Product::Lite, 3, "timed out");
+        assert_eq!(table.value(Product::Lite, "worker"), Some(2.5));
+        assert_eq!(table.value(Product::Lite, "restarted"), Some(1.0));
+        assert!(table.render().ends_with("- Swarmlite, row 3: timed out\n"));
     }
 
     #[test]
@@ -237,7 +353,7 @@ mod tests {
         table.put(Product::Swarm, "writes-16", Measurement::new(400.0));
         table.put(Product::Lite, "writes-16", Measurement::new(3000.0));
         let text = table.render();
-        assert!(text.contains("| 400 /s | 3000 /s | 7.5 | ≥ 10 × Swarm's | NO |"), "{text}");
+        assert!(text.contains("| 400 /s | 3000 /s | 7.5 | ≥ 12 × Swarm's | NO |"), "{text}");
         assert_eq!(table.json()["rows"][0]["reached"], false);
     }
 
@@ -247,7 +363,7 @@ mod tests {
         table.put(Product::Lite, "binary", Measurement::new(12.0));
         table.mark_missing(Product::Swarm, 10, "no dockerd\nmore");
         let text = table.render();
-        assert!(text.contains("| not measured: no dockerd | 12.0 MB |  | ≤ 30.0 MB | yes |"), "{text}");
+        assert!(text.contains("| not measured: no dockerd | 12.0 MB |  | ≤ 35.0 MB | yes |"), "{text}");
         assert_eq!(table.json()["rows"][0]["docker_swarm"]["missing"], "no dockerd");
     }
 }

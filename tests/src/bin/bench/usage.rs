@@ -1,9 +1,10 @@
 //! Benchmarks the cost of collecting the usage of 100 tasks on a worker (row 27).
 //!
-//! Collection cannot be turned off, so the result is an upper bound: all that the daemon uses with 100 idle tasks beyond
-//! what it uses with none.
+//! Collection cannot be turned off, so the result is an upper bound: all that the daemon uses with 100 idle tasks
+//! beyond what it uses with none.
 
 use crate::idle::{TICKS_PER_SECOND, cpu_ticks, memory};
+use crate::plan::Rounds;
 use crate::table::{Measurement, Product, ResultTable};
 use serde_json::json;
 use std::time::Duration;
@@ -15,14 +16,14 @@ pub(crate) const ROW: u8 = 27;
 const TASKS: u64 = 100;
 /// One sampling interval, after which the worker knows its schedule.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
-const MEASURE_TIME: Duration = Duration::from_secs(40);
 
 /// Measures the row on a swarm of a manager and a worker.
-pub(crate) async fn measure(table: &mut ResultTable) {
+pub(crate) async fn measure(rounds: &Rounds, table: &mut ResultTable) {
+    let time = Duration::from_secs(2 * rounds.idle_seconds);
     eprintln!("{}: row {ROW} …", Product::Lite);
     let options = ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() };
     let measured = match Cluster::start(options).await {
-        Ok(cluster) => cluster.run_scenario(async |cluster| compare(cluster, table).await).await,
+        Ok(cluster) => cluster.run_scenario(async |cluster| compare(cluster, time, table).await).await,
         Err(reason) => Err(reason),
     };
     if let Err(reason) = measured {
@@ -30,10 +31,10 @@ pub(crate) async fn measure(table: &mut ResultTable) {
     }
 }
 
-async fn compare(cluster: &Cluster, table: &mut ResultTable) -> Outcome<()> {
+async fn compare(cluster: &Cluster, time: Duration, table: &mut ResultTable) -> Outcome<()> {
     let api = cluster.nodes[0].api();
     let daemon = cluster.nodes[1].pid().ok_or("the worker is not running")?;
-    let (base_cpu, base_memory) = (cpu_percent(daemon).await?, memory(daemon, "RssAnon:")?);
+    let (base_cpu, base_memory) = (cpu_percent(daemon, time).await?, memory(daemon, "RssAnon:")?);
     let mut spec = service_spec("hundred", image::WEB_1, TASKS);
     spec["TaskTemplate"]["Placement"] = json!({"Constraints": ["node.role==worker"]});
     spec["TaskTemplate"]["Resources"] = json!({"Reservations": {"NanoCPUs": 5_000_000}});
@@ -44,18 +45,18 @@ async fn compare(cluster: &Cluster, table: &mut ResultTable) -> Outcome<()> {
     })
     .await?;
     let increase = |cpu: f64| Measurement::with_detail((cpu - base_cpu).max(0.0), format!("{cpu:.2} % in total"));
-    table.put(Product::Lite, "usage-cpu", increase(cpu_percent(daemon).await?));
+    table.put(Product::Lite, "usage-cpu", increase(cpu_percent(daemon, time).await?));
     let bytes = memory(daemon, "RssAnon:")?.saturating_sub(base_memory);
     table.put(Product::Lite, "usage-memory", Measurement::new(bytes as f64 / 1e6));
     let policy = format!("min={TASKS},max={},cpu=90", TASKS + 1);
     update_service(&api, "hundred", |spec| spec["Labels"]["swarmlite.autoscale"] = policy.as_str().into()).await?;
-    table.put(Product::Lite, "usage-cpu-autoscaled", increase(cpu_percent(daemon).await?));
+    table.put(Product::Lite, "usage-cpu-autoscaled", increase(cpu_percent(daemon, time).await?));
     Ok(())
 }
 
-async fn cpu_percent(pid: u32) -> Outcome<f64> {
+async fn cpu_percent(pid: u32, time: Duration) -> Outcome<f64> {
     tokio::time::sleep(SETTLE_TIME).await;
     let before = cpu_ticks(pid)?;
-    tokio::time::sleep(MEASURE_TIME).await;
-    Ok((cpu_ticks(pid)? - before) / TICKS_PER_SECOND / MEASURE_TIME.as_secs_f64() * 100.0)
+    tokio::time::sleep(time).await;
+    Ok((cpu_ticks(pid)? - before) / TICKS_PER_SECOND / time.as_secs_f64() * 100.0)
 }

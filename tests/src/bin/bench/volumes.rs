@@ -3,6 +3,7 @@
 
 use crate::idle::memory;
 use crate::plan::BenchPlan;
+use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -49,6 +50,7 @@ pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     if rows.is_empty() {
         return;
     }
+    settle().await;
     eprintln!("{}: rows {rows:?} …", Product::Lite);
     let options = ClusterOptions { managers: 1, workers: 2, private_engines: true, ..ClusterOptions::default() };
     let measured = match Cluster::start(options).await {
