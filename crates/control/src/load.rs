@@ -9,22 +9,27 @@ mod shared;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 pub use counters::{RequestMeter, RestartCounter, TrafficRates};
 pub use history::{Gauges, HistoryPoint, HistoryRange, Subject};
 pub use shared::SharedLoad;
+pub use transfer::HistoryRecord;
 
 use history::History;
 use model::{
     HostSample, NodeId, NodeState, RequestCounts, ResourceSample, Service, ServiceId, ServiceTraffic, Task, TaskId,
     TaskState, Timestamp, UpdateState, UsageReport,
 };
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{Object, Snapshot};
 
 /// A sample is stale after this many sampling intervals.
 const STALE_AFTER_INTERVALS: u32 = 3;
+/// The number of CPU samples kept for each task, in addition to the latest one.
+const EARLIER_CPU_SAMPLES: usize = 3;
 /// All intervals grow by their base value for each this many nodes, or tasks.
 const NODES_PER_PACE: usize = 500;
 const TASKS_PER_PACE: usize = 10_000;
@@ -76,6 +81,8 @@ pub struct Sampled<T> {
 pub struct TaskLoad {
     /// The latest sample, which may be stale.
     pub usage: Option<Sampled<ResourceSample>>,
+    /// The CPU usage of the preceding samples, newest first.
+    pub earlier_cpu: [Option<Sampled<u64>>; EARLIER_CPU_SAMPLES],
     /// The requests from all proxies since this manager started.
     pub requests: RequestCounts,
 }
@@ -96,7 +103,7 @@ pub struct ServiceLoad {
 }
 
 /// The creation of a service, or a change to its task spec.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployment {
     /// The time of the change.
     pub at: Timestamp,
@@ -176,7 +183,10 @@ impl Load {
         }
         for (id, sample) in &report.tasks {
             if let Some(task) = snapshot.task(id).filter(|task| task.node_id.as_ref() == Some(node)) {
-                self.task_mut(&task.id).usage = Some(Sampled { at: now, value: *sample });
+                let load = self.task_mut(&task.id);
+                let previous = load.usage.replace(Sampled { at: now, value: *sample });
+                load.earlier_cpu.rotate_right(1);
+                load.earlier_cpu[0] = previous.map(|Sampled { at, value }| Sampled { at, value: value.nano_cpus });
             }
         }
     }
@@ -249,9 +259,10 @@ impl Load {
         match (before, after) {
             (Some(Object::Task(before)), Some(Object::Task(task))) if has_ended_unexpectedly(before, task) => {
                 let at = task.meta.updated_at;
-                self.services.entry(task.service_id.clone()).or_default().restarts.record(at);
+                let is_replayed = self.started_at.is_none_or(|started_at| at < started_at);
+                self.services.entry(task.service_id.clone()).or_default().restarts.record(at, is_replayed);
                 if let Some(node) = &task.node_id {
-                    self.nodes.entry(node.clone()).or_default().restarts.record(at);
+                    self.nodes.entry(node.clone()).or_default().restarts.record(at, is_replayed);
                 }
             }
             (Some(Object::Service(before)), Some(Object::Service(after))) if before.spec.task == after.spec.task => {}
@@ -329,13 +340,16 @@ impl Load {
     }
 
     /// Returns whether every node that serves routes and is not down has reported recently. Otherwise a service may
-    /// receive more requests than [`Load::demand`] shows.
+    /// receive more requests than [`Load::demand`] shows. At least one must report, because a proxy keeps serving while
+    /// its daemon is stopped.
     pub fn has_all_traffic(&self, snapshot: &Snapshot, now: Timestamp) -> bool {
         let Some(cluster) = snapshot.cluster() else { return false };
         snapshot
             .nodes()
             .filter(|node| node.status.state != NodeState::Down && cluster.spec.policy.is_route_node(node))
-            .all(|node| self.nodes.get(&node.id).and_then(|n| n.reported_at).is_some_and(|at| self.is_fresh(at, now)))
+            .map(|node| self.nodes.get(&node.id).and_then(|n| n.reported_at).is_some_and(|at| self.is_fresh(at, now)))
+            .reduce(|all, is_fresh| all && is_fresh)
+            .unwrap_or(false)
     }
 
     fn proxies(&self, id: &ServiceId, now: Timestamp) -> impl Iterator<Item = &ProxyDemand> {

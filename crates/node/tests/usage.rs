@@ -2,6 +2,7 @@
 
 use crate::support::{cluster, create, state, until, until_running};
 use api::Swarm as _;
+use control::load::{HistoryRange, Subject};
 use model::{ServiceTraffic, Timestamp, TrafficSample};
 use seams::Clock as _;
 use store::Transaction;
@@ -36,6 +37,27 @@ async fn every_manager_receives_usage_and_only_the_traffic_of_route_nodes() {
             assert!(demand.waiting <= 1, "the worker's traffic was accepted");
             (demand.waiting == 1 && wakes.has_changed().unwrap() && gauges.usage?.memory_bytes == 48 << 20)
                 .then_some(())
+        })
+        .await;
+    }
+    for host in &mut hosts {
+        host.halt().await;
+    }
+}
+
+// Promise: usage-stats
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_survives_restarting_each_manager_in_turn() {
+    let mut hosts = cluster(2, 0).await;
+    let subject = Subject::Service(create(&hosts[0], "web", 0).await);
+    let (snapshot, at) = (state(&hosts[1]).await, Timestamp::from_unix(hosts[1].clock.unix_now()));
+    hosts[1].node().load().unwrap().update(|load| load.advance(&snapshot, at));
+    for host in &mut hosts {
+        host.halt().await;
+        host.boot().await;
+        until("the point from before the restart", async || {
+            let shared = host.node().load()?;
+            shared.read(|load| load.history(&subject, HistoryRange::Hour, at).iter().any(|p| p.at == at)).then_some(())
         })
         .await;
     }

@@ -72,6 +72,7 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.image.v1.ImageData/ListComplete", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.usage.v1.Usage/Report", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.usage.v1.Usage/Forward", RequiredRole::Manager, RpcKind::Unary),
+    rule("/swarmlite.usage.v1.Usage/GetHistory", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/StreamAppend", RequiredRole::RaftPeer, RpcKind::Streaming),
     rule("/swarmlite.raft.v1.Raft/Vote", RequiredRole::RaftPeer, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/PreVote", RequiredRole::RaftPeer, RpcKind::Unary),

@@ -1,6 +1,7 @@
 //! Counters of requests and restarts that also provide their recent increase.
 
 use model::{RequestCounts, Timestamp};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ pub struct RequestMeter {
 }
 
 /// The traffic during some period.
-#[derive(Debug, Clone, Copy, PartialEq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct TrafficRates {
     /// Requests per second.
     pub requests: f32,
@@ -28,9 +29,9 @@ pub struct TrafficRates {
 }
 
 /// Counts the tasks that ended although they should run.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RestartCounter {
-    /// All that this manager has observed.
+    /// The restarts since this manager started.
     pub total: u64,
     by_hour: BTreeMap<u64, u64>,
 }
@@ -79,10 +80,20 @@ impl TrafficRates {
 // === impl RestartCounter ===
 
 impl RestartCounter {
-    pub(super) fn record(&mut self, at: Timestamp) {
-        self.total += 1;
+    /// Counts a restart. One that is replayed from the Raft log stays out of the total, where Prometheus would see it
+    /// as new.
+    pub(super) fn record(&mut self, at: Timestamp, is_replayed: bool) {
+        self.total += u64::from(!is_replayed);
         *self.by_hour.entry(hour_of(at)).or_default() += 1;
         self.by_hour.retain(|hour, _| hour.abs_diff(hour_of(at)) <= HOURS_PER_DAY);
+    }
+
+    /// Takes the higher count of each hour, because another manager has observed some of the same restarts.
+    pub(super) fn merge(&mut self, other: RestartCounter) {
+        for (hour, count) in other.by_hour {
+            let own = self.by_hour.entry(hour).or_default();
+            *own = count.max(*own);
+        }
     }
 
     /// Returns the count for the current hour and the 24 hours before it.

@@ -2,7 +2,9 @@
 
 use super::counters::TrafficRates;
 use model::{NodeId, RequestCounts, ResourceSample, Resources, ServiceId, Timestamp};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::time::Duration;
 
 /// The number of points of a series at each resolution. Together they take at most 32 KiB.
@@ -14,7 +16,7 @@ pub(super) const DAY_STEP: Duration = Duration::from_secs(600);
 pub(super) const MAX_SERIES: usize = 500;
 
 /// What a series describes.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Subject {
     /// All nodes and routes together.
     Swarm,
@@ -36,7 +38,7 @@ pub enum HistoryRange {
 }
 
 /// The resources of a node, a service or the swarm at one time.
-#[derive(Debug, Clone, Copy, PartialEq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Gauges {
     /// The measured usage, or `None` without a recent sample.
     pub usage: Option<ResourceSample>,
@@ -49,7 +51,7 @@ pub struct Gauges {
 }
 
 /// One point of a series.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct HistoryPoint {
     /// The end of the period that it covers.
     pub at: Timestamp,
@@ -64,8 +66,8 @@ pub(super) struct History {
     by_kind: [BTreeMap<Subject, Series>; 4],
 }
 
-#[derive(Debug, Clone, Default)]
-struct Series {
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Series {
     hour: Vec<HistoryPoint>,
     day: Vec<HistoryPoint>,
     /// The requests and the period that the last point of `day` covers so far. Percentiles cannot be averaged, so that
@@ -107,16 +109,11 @@ impl History {
         period: Duration,
         at: Timestamp,
     ) {
-        let all = &mut self.by_kind[subject.kind()];
-        if all.len() >= MAX_SERIES && !all.contains_key(&subject) {
-            return;
-        }
-        let series = all.entry(subject).or_default();
+        let Some(series) = self.series_mut(subject) else { return };
         let traffic = requests.as_ref().map(|counts| TrafficRates::of(counts, period));
         append(&mut series.hour, HistoryPoint { at, gauges, traffic }, HOUR_POINTS);
 
-        let step = Timestamp::from_unix(DAY_STEP).0;
-        let is_in_step = |point: &HistoryPoint| point.at.0 / step == at.0 / step;
+        let is_in_step = |point: &HistoryPoint| day_step(point.at) == day_step(at);
         if series.day.pop_if(|point| is_in_step(point)).is_none() {
             series.open = Default::default();
         }
@@ -129,6 +126,31 @@ impl History {
         append(&mut series.day, HistoryPoint { at, gauges: Gauges { usage, ..gauges }, traffic }, DAY_POINTS);
     }
 
+    /// Returns a subject's series, creating it unless the limit is reached.
+    fn series_mut(&mut self, subject: Subject) -> Option<&mut Series> {
+        let all = &mut self.by_kind[subject.kind()];
+        if all.len() >= MAX_SERIES && !all.contains_key(&subject) {
+            return None;
+        }
+        Some(all.entry(subject).or_default())
+    }
+
+    /// Returns the series that follows `after`, or the first one.
+    pub(super) fn next_series(&self, after: Option<&Subject>) -> Option<(&Subject, &Series)> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.by_kind.iter().find_map(|all| all.range::<Subject, _>(range).next())
+    }
+
+    /// Adds the points of another manager's series that precede this manager's own.
+    pub(super) fn backfill(&mut self, subject: Subject, other: Series) {
+        let Some(series) = self.series_mut(subject) else { return };
+        if series.day.is_empty() {
+            series.open = other.open;
+        }
+        prepend(&mut series.hour, other.hour, HOUR_POINTS, |at| at.0);
+        prepend(&mut series.day, other.day, DAY_POINTS, day_step);
+    }
+
     pub(super) fn retain(&mut self, keep: impl Fn(&Subject) -> bool) {
         self.by_kind.iter_mut().for_each(|all| all.retain(|subject, _| keep(subject)));
     }
@@ -137,6 +159,16 @@ impl History {
         let Some(series) = self.by_kind[subject.kind()].get(subject) else { return &[] };
         if range == HistoryRange::Hour { &series.hour } else { &series.day }
     }
+}
+
+fn day_step(at: Timestamp) -> u64 {
+    at.0 / Timestamp::from_unix(DAY_STEP).0
+}
+
+fn prepend(points: &mut Vec<HistoryPoint>, mut all: Vec<HistoryPoint>, limit: usize, step: fn(Timestamp) -> u64) {
+    all.retain(|point| points.first().is_none_or(|first| step(point.at) < step(first.at)));
+    all.append(points);
+    *points = all[all.len().saturating_sub(limit)..].to_vec();
 }
 
 fn append(points: &mut Vec<HistoryPoint>, point: HistoryPoint, limit: usize) {

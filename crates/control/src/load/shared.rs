@@ -4,11 +4,10 @@ use super::Load;
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::watch;
 
-/// A shared [`Load`] with change notification. Cloning is cheap.
+/// A shared [`Load`]. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct SharedLoad {
     load: Arc<RwLock<Load>>,
-    changes: watch::Sender<()>,
     wakes: watch::Sender<()>,
 }
 
@@ -20,21 +19,19 @@ impl SharedLoad {
         read(&self.load.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Changes the load and notifies the subscribers of [`SharedLoad::changes`].
+    /// Reads the load unless that would block the thread. An update can cover all tasks.
+    pub fn try_read<T>(&self, read: impl FnOnce(&Load) -> T) -> Option<T> {
+        self.load.try_read().ok().map(|load| read(&load))
+    }
+
+    /// Changes the load.
     pub fn update<T>(&self, update: impl FnOnce(&mut Load) -> T) -> T {
-        let result = update(&mut self.load.write().unwrap_or_else(PoisonError::into_inner));
-        self.changes.send_replace(());
-        result
+        update(&mut self.load.write().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Notifies the subscribers of [`SharedLoad::wakes`].
     pub fn wake(&self) {
         self.wakes.send_replace(());
-    }
-
-    /// Subscribes to all updates.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
     }
 
     /// Subscribes to the reports in which a request waits for a task.

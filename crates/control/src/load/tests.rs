@@ -151,3 +151,32 @@ fn scaling_is_not_a_deployment() {
     load.observe(Some(&before), Some(&web.clone().into()));
     assert_eq!(load.service(&web.id).unwrap().deployments.len(), 1);
 }
+
+// Promise: usage-stats
+#[test]
+fn imported_history_precedes_own_points_and_counts_nothing_twice() {
+    let (state, web) = (swarm([]), service("web").id);
+    let (mut peer, mut own, mut failed) = (Load::default(), Load::default(), task());
+    let mut created = service("web");
+    (failed.status.state, failed.meta.updated_at, created.meta.updated_at) = (TaskState::Failed, at(1), at(0));
+    peer.record(&state, &node("h1").id, &traffic("a", counts(20, 100)), at(0));
+    for (load, restarts) in [(&mut peer, 2), (&mut own, 1)] {
+        load.observe(None, Some(&created.clone().into()));
+        (0..restarts).for_each(|_| load.observe(Some(&task().into()), Some(&failed.clone().into())));
+    }
+    [30, 610, 640].into_iter().for_each(|seconds| peer.advance(&state, at(seconds)));
+    own.advance(&state, at(630));
+    for record in std::iter::successors(peer.export_history(None), |last| peer.export_history(Some(&last.subject))) {
+        own.import_history(record.clone(), at(650));
+        own.import_history(record, at(650));
+    }
+    own.advance(&state, at(660));
+
+    let times = |subject, range| own.history(&subject, range, at(660)).iter().map(|p| p.at).collect::<Vec<_>>();
+    assert_eq!(times(Subject::Swarm, HistoryRange::Hour), [30, 610, 630, 660].map(at));
+    assert_eq!(times(Subject::Swarm, HistoryRange::Day), [30, 660].map(at));
+    assert_eq!(times(Subject::Route(web.clone(), "a".into()), HistoryRange::Day), [30, 660].map(at));
+    let copy = own.service(&web).unwrap();
+    assert_eq!((copy.restarts.last_day(at(660)), copy.deployments.len()), (2, 1));
+    assert_eq!((copy.restarts.total, peer.service(&web).unwrap().restarts.total), (0, 2));
+}

@@ -40,10 +40,15 @@ const CANARIES: LeaderTask = LeaderTask {
     name: "canary analysis",
     min_interval: CANARY_INTERVAL,
     warns: false,
-    decide: |state, inputs, now| match inputs.load.read(|load| control::promotion::next_decision(state, load, now)) {
-        Some((change, result)) => TaskAction::Propose { change, done: "ended a canary analysis", step: Some(result) },
-        None if state.services().any(|service| service.active_canary().is_some()) => TaskAction::Idle(CANARY_INTERVAL),
-        None => TaskAction::Idle(IDLE_INTERVAL),
+    decide: |state, inputs, now| {
+        if state.services().all(|service| service.active_canary().is_none()) {
+            return TaskAction::Idle(IDLE_INTERVAL);
+        }
+        // Raft shares this thread, so the task must not wait for the lock.
+        match inputs.load.try_read(|load| control::promotion::next_decision(state, load, now)).flatten() {
+            Some((change, step)) => TaskAction::Propose { change, done: "ended a canary analysis", step: Some(step) },
+            None => TaskAction::Idle(CANARY_INTERVAL),
+        }
     },
 };
 

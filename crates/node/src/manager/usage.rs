@@ -1,8 +1,10 @@
 //! Receives usage reports, adds them to this manager's [`SharedLoad`], and passes them on to the other managers.
+//! A manager that starts copies the history from them.
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use control::load::{Intervals, SharedLoad};
+use control::load::{HistoryRecord, Intervals, SharedLoad, Subject};
+use futures::FutureExt as _;
 use model::{AUTOSCALE_LABEL, NodeId, Timestamp, TrafficSample, UsageReport, persisted};
 use raft::RaftView;
 use rpc::Channels;
@@ -14,6 +16,7 @@ use std::time::Duration;
 use store::{Changes, Event, Snapshot, StoreClient};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 /// The size limit for one report.
@@ -29,6 +32,11 @@ const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The minimum time between two batches. With the timeout, it bounds the batches in flight.
 const MIN_BATCH_GAP: Duration = Duration::from_millis(20);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for copying the history of one subject.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of attempts to copy the history, and the delay between them.
+const HISTORY_ATTEMPTS: u32 = 3;
+const HISTORY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The components of the usage service.
 pub(crate) struct UsageParts {
@@ -45,6 +53,8 @@ pub(crate) struct UsageParts {
 pub(crate) struct UsageService {
     store: Arc<dyn StoreClient>,
     queue: mpsc::Sender<Received>,
+    load: SharedLoad,
+    runtime: DedicatedRuntime,
 }
 
 struct Received {
@@ -58,7 +68,15 @@ struct Recorder {
     load: SharedLoad,
     store: Arc<dyn StoreClient>,
     clock: Arc<dyn Clock>,
+    peers: Peers,
     batch: watch::Sender<Batch>,
+}
+
+/// The other managers.
+#[derive(Clone)]
+struct Peers {
+    views: watch::Receiver<RaftView>,
+    channels: Channels,
 }
 
 /// The reports that the other managers have not received yet.
@@ -76,11 +94,13 @@ impl UsageService {
     pub(crate) fn start(parts: UsageParts, tasks: &Tasks) -> UsageService {
         let UsageParts { load, store, clock, views, channels, runtime } = parts;
         let (queue, received) = mpsc::channel(QUEUE_CAPACITY);
-        let recorder = Recorder { load, store: store.clone(), clock, batch: watch::Sender::default() };
-        tasks.spawn("usage forwarding", forward(recorder.batch.clone(), views, channels, tasks.clone()));
+        let service = UsageService { store: store.clone(), queue, load: load.clone(), runtime: runtime.clone() };
+        let peers = Peers { views, channels };
+        let recorder = Recorder { load, store: store.clone(), clock, peers, batch: watch::Sender::default() };
+        tasks.spawn("usage forwarding", forward(recorder.batch.clone(), recorder.peers.clone(), tasks.clone()));
         let recording = recorder.run(received, store.changes());
         tasks.spawn("usage", async move { runtime.run(recording).await });
-        UsageService { store, queue }
+        service
     }
 
     async fn enqueue(&self, received: Received) -> Result<(), Status> {
@@ -106,6 +126,15 @@ impl pb::usage_server::Usage for UsageService {
         }
         Ok(Response::new(pb::ForwardResponse {}))
     }
+
+    async fn get_history(&self, request: Request<pb::HistoryRequest>) -> Result<Response<pb::HistoryResponse>, Status> {
+        let after: Option<Subject> =
+            persisted::decode(&request.get_ref().after).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let load = self.load.clone();
+        let export = async move { rmp_serde::to_vec_named(&load.read(|load| load.export_history(after.as_ref()))) };
+        let record = self.runtime.run(export).await.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(pb::HistoryResponse { record: record.into() }))
+    }
 }
 
 fn schedule(snapshot: &Snapshot, node: &NodeId) -> pb::Schedule {
@@ -125,6 +154,7 @@ fn schedule(snapshot: &Snapshot, node: &NodeId) -> pb::Schedule {
 impl Recorder {
     async fn run(self, mut queue: mpsc::Receiver<Received>, mut changes: Changes) {
         let mut next_point = Instant::now() + Intervals::default().normal;
+        let mut restoring = self.restore_history().boxed().fuse();
         loop {
             tokio::select! {
                 biased;
@@ -140,10 +170,43 @@ impl Recorder {
                     Event::Resync => {}
                     Event::Closed => return,
                 },
+                // After the commits, so that a copied restart is not observed again.
+                () = &mut restoring => {}
                 Some(received) = queue.recv() => self.record(received),
             }
             // The control loops share this thread.
             tokio::task::yield_now().await;
+        }
+    }
+
+    /// Copies the history from all other managers, because some of them may have restarted too.
+    async fn restore_history(&self) {
+        // Until the store has caught up, it lacks managers and the objects that the history describes.
+        while self.store.current().await.is_err() {
+            sleep(HISTORY_RETRY_DELAY).await;
+        }
+        let mut copied = BTreeSet::new();
+        for _ in 0..HISTORY_ATTEMPTS {
+            let mut peers = self.peers.list();
+            peers.retain(|(node, _)| !copied.contains(node));
+            for (node, channel) in peers {
+                match self.copy_history(channel).await {
+                    Ok(()) => _ = copied.insert(node),
+                    Err(error) => tracing::debug!(%node, "failed to copy the usage history: {error}"),
+                }
+            }
+            sleep(HISTORY_RETRY_DELAY).await;
+        }
+    }
+
+    async fn copy_history(&self, channel: Channel) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let (mut client, mut after) = (rpc::usage_client(channel), None::<Subject>);
+        loop {
+            let request = pb::HistoryRequest { after: rmp_serde::to_vec_named(&after)?.into() };
+            let response = timeout(HISTORY_TIMEOUT, client.get_history(request)).await??.into_inner();
+            let Some(record) = persisted::decode::<Option<HistoryRecord>>(&response.record)? else { return Ok(()) };
+            after = Some(record.subject.clone());
+            self.load.update(|load| load.import_history(record, self.now()));
         }
     }
 
@@ -177,16 +240,29 @@ impl Recorder {
     }
 }
 
+// === impl Peers ===
+
+impl Peers {
+    fn list(&self) -> Vec<(NodeId, Channel)> {
+        let view = self.views.borrow().clone();
+        let others = view.nodes.iter().filter(|(id, _)| **id != view.raft_id);
+        others
+            .filter_map(|(_, member)| {
+                let node = member.node_id.parse::<NodeId>().ok()?;
+                let channel = self.channels.manager_node(&member.addr, &node).ok()?;
+                Some((node, channel))
+            })
+            .collect()
+    }
+}
+
 /// Sends each batch to every other manager once. An unreachable manager delays no other, and gets a gap in its history.
-async fn forward(batch: watch::Sender<Batch>, views: watch::Receiver<RaftView>, channels: Channels, tasks: Tasks) {
+async fn forward(batch: watch::Sender<Batch>, peers: Peers, tasks: Tasks) {
     let mut pending = batch.subscribe();
     while pending.wait_for(|batch| !batch.reports.is_empty()).await.is_ok() {
         let _ = timeout(BATCH_DELAY, pending.wait_for(|batch| batch.is_urgent)).await;
         let request = pb::ForwardRequest { reports: batch.send_replace(Batch::default()).reports };
-        let view = views.borrow().clone();
-        for (_, member) in view.nodes.iter().filter(|(id, _)| **id != view.raft_id) {
-            let Ok(node) = member.node_id.parse::<NodeId>() else { continue };
-            let Ok(channel) = channels.manager_node(&member.addr, &node) else { continue };
+        for (node, channel) in peers.list() {
             let request = request.clone();
             tasks.spawn("usage batch", async move {
                 if let Ok(Err(status)) = timeout(FORWARD_TIMEOUT, rpc::usage_client(channel).forward(request)).await {
