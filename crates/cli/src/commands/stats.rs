@@ -34,7 +34,6 @@ pub(crate) struct NodeStatsArgs {
     pub(super) nodes: Vec<String>,
 }
 
-const PATH: &str = "/swarmlite/stats";
 /// Shown instead of a value that was not measured.
 const UNKNOWN: &str = "-";
 
@@ -67,10 +66,10 @@ const HEADERS: &[(&str, &str)] = &[
 pub(crate) async fn services(ctx: &Context, args: &ServiceStatsArgs) -> Result<(), CliError> {
     let mut services = Vec::new();
     if args.services.is_empty() {
-        services = ctx.client.get::<Stats>(PATH, &[]).await?.services;
+        services = fetch(ctx, &[]).await?.services;
     }
     for name in &args.services {
-        services.extend(ctx.client.get::<Stats>(PATH, &[("service", name.clone())]).await?.services);
+        services.extend(fetch(ctx, &[("service", name.clone())]).await?.services);
     }
     let format = args.format.as_deref();
     if args.routes {
@@ -92,9 +91,18 @@ pub(crate) async fn services(ctx: &Context, args: &ServiceStatsArgs) -> Result<(
 
 /// Runs `node stats` for the nodes with these IDs, or for all nodes if there are none.
 pub(crate) async fn nodes(ctx: &Context, args: &NodeStatsArgs, ids: &[String]) -> Result<(), CliError> {
-    let stats: Stats = ctx.client.get(PATH, &[]).await?;
+    let stats = fetch(ctx, &[]).await?;
     let selected = stats.nodes.iter().filter(|node| ids.is_empty() || ids.contains(&node.id));
     print(ctx, NODES, selected.map(node_row).collect(), args.format.as_deref())
+}
+
+async fn fetch(ctx: &Context, query: &[(&'static str, String)]) -> Result<Stats, CliError> {
+    match ctx.client.get("/swarmlite/stats", query).await {
+        Err(error) if error.to_string().ends_with("page not found") => {
+            Err(CliError::text("the manager does not support usage metrics: upgrade the swarm first"))
+        }
+        response => Ok(response?),
+    }
 }
 
 fn print(ctx: &Context, table: &'static str, mut rows: Vec<Row>, format: Option<&str>) -> Result<(), CliError> {

@@ -46,7 +46,7 @@ impl KernelFiles {
         let groups = self.read(&process, "cgroup")?.to_owned();
         let dir = |controller| cgroup_dir(&groups, controller, &target.id);
         let mut counters = match dir("cpuacct") {
-            Some(cpu) => self.cgroup_v1(&cpu, &dir("memory")?, dir("blkio"))?,
+            Some(cpu) => self.cgroup_v1(&cpu, dir("memory"), dir("blkio"))?,
             None => self.cgroup_v2(&dir("")?)?,
         };
         // A container on the host's network has no traffic of its own, as in `docker stats`.
@@ -56,28 +56,43 @@ impl KernelFiles {
         Some(counters)
     }
 
-    fn cgroup_v1(&mut self, cpu: &str, memory: &str, block: Option<String>) -> Option<UsageCounters> {
-        let inactive = field(self.read(memory, "memory.stat")?, "total_inactive_file")?;
-        let io = block.and_then(|dir| self.read(&dir, "blkio.throttle.io_service_bytes_recursive")).unwrap_or_default();
-        let block_bytes = [" Read ", " Write "].map(|op| sum(io.lines().filter_map(|l| Some(l.split_once(op)?.1))));
-        Some(UsageCounters {
-            cpu_nanos: self.number(cpu, "cpuacct.usage")?,
-            memory_bytes: self.number(memory, "memory.usage_in_bytes")?.saturating_sub(inactive),
-            block_bytes,
-            ..UsageCounters::default()
-        })
+    fn cgroup_v1(&mut self, cpu: &str, memory: Option<String>, block: Option<String>) -> Option<UsageCounters> {
+        let memory_bytes = memory.map_or(0, |dir| self.memory(&dir, "memory.usage_in_bytes", "total_inactive_file"));
+        let file = "blkio.throttle.io_service_bytes_recursive";
+        let block_bytes = block.map_or([0; 2], |dir| self.block_bytes(&dir, file, [" Read ", " Write "]));
+        let cpu_nanos = self.number(cpu, "cpuacct.usage")?;
+        Some(UsageCounters { cpu_nanos, memory_bytes, block_bytes, ..UsageCounters::default() })
     }
 
     fn cgroup_v2(&mut self, dir: &str) -> Option<UsageCounters> {
-        let inactive = field(self.read(dir, "memory.stat")?, "inactive_file")?;
-        let io = self.read(dir, "io.stat").unwrap_or_default();
-        let block_bytes =
-            ["rbytes=", "wbytes="].map(|key| sum(io.split_ascii_whitespace().filter_map(|w| w.strip_prefix(key))));
-        Some(UsageCounters {
-            cpu_nanos: field(self.read(dir, "cpu.stat")?, "usage_usec")?.saturating_mul(1000),
-            memory_bytes: self.number(dir, "memory.current")?.saturating_sub(inactive),
-            block_bytes,
-            ..UsageCounters::default()
+        let memory_bytes = self.memory(dir, "memory.current", "inactive_file");
+        let block_bytes = self.block_bytes(dir, "io.stat", [" rbytes=", " wbytes="]);
+        let cpu_nanos = field(self.read(dir, "cpu.stat")?, "usage_usec")?.saturating_mul(1000);
+        Some(UsageCounters { cpu_nanos, memory_bytes, block_bytes, ..UsageCounters::default() })
+    }
+
+    /// Returns zero if the memory controller is disabled, as it is by default on Raspberry Pi OS.
+    fn memory(&mut self, dir: &str, usage_file: &str, inactive_key: &str) -> u64 {
+        let inactive = self.read(dir, "memory.stat").and_then(|text| field(text, inactive_key));
+        working_set(self.number(dir, usage_file), inactive)
+    }
+
+    /// Returns the bytes that a cgroup has read and written. With LVM, RAID or encryption, the kernel lists the same
+    /// bytes for each layer, so a virtual device counts only if it shows more than all hardware devices together.
+    fn block_bytes(&mut self, dir: &str, name: &str, keys: [&str; 2]) -> [u64; 2] {
+        let table = self.read(dir, name).unwrap_or_default().to_owned();
+        keys.map(|key| {
+            let (mut hardware, mut largest) = (0_u64, 0_u64);
+            for (before, after) in table.lines().filter_map(|line| line.split_once(key)) {
+                // Some kernels omit the line break after a device without statistics.
+                let device = before.rsplit(' ').find(|word| word.contains(':')).unwrap_or_default();
+                let bytes = sum(column(after, 0).into_iter());
+                largest = largest.max(bytes);
+                if bytes > 0 && Path::new(&format!("{}/sys/dev/block/{device}/device", self.root)).exists() {
+                    hardware = hardware.saturating_add(bytes);
+                }
+            }
+            hardware.max(largest)
         })
     }
 
@@ -92,8 +107,11 @@ impl KernelFiles {
         let memory = self.read("/proc", "meminfo")?;
         let used_kib = field(memory, "MemTotal:")?.saturating_sub(field(memory, "MemAvailable:")?);
         // If the host is itself a container, its uplink is a virtual device that is named like a physical one.
-        let is_uplink =
-            |name: &str| is_hardware("class/net", name) || name.strip_prefix("eth").is_some_and(|n| n.len() == 1);
+        // With Azure's accelerated networking, one hardware device includes the traffic of another, whose master it is.
+        let is_uplink = |name: &str| {
+            (is_hardware("class/net", name) || name.strip_prefix("eth").is_some_and(|n| n.len() == 1))
+                && !is_hardware("class/net", &format!("{name}/master"))
+        };
         let network_bytes = network_bytes(self.read("/proc", "net/dev").unwrap_or_default(), is_uplink);
         let disks = self.read("/proc", "diskstats").unwrap_or_default().lines();
         let disks: Vec<_> = disks.filter(|line| column(line, 2).is_some_and(|n| is_hardware("block", n))).collect();
@@ -105,6 +123,12 @@ impl KernelFiles {
             block_bytes: sectors.map(|count| count.saturating_mul(SECTOR_BYTES)),
         })
     }
+}
+
+/// Subtracts the inactive file cache, unless it exceeds the usage because the kernel updates it later. The Docker CLI
+/// does the same.
+pub(super) fn working_set(usage: Option<u64>, inactive: Option<u64>) -> u64 {
+    usage.map_or(0, |usage| usage - inactive.filter(|inactive| *inactive < usage).unwrap_or(0))
 }
 
 /// Finds a container's cgroup in `/proc/PID/cgroup`. `controller` is empty for cgroup v2.
@@ -190,6 +214,8 @@ mod tests {
             ("sys/fs/cgroup/system.slice/docker-abc.scope/memory.current", "100\n"),
             ("sys/fs/cgroup/system.slice/docker-abc.scope/memory.stat", "anon 5\ninactive_file 30\n"),
             ("sys/fs/cgroup/system.slice/docker-abc.scope/io.stat", "8:0 rbytes=1 wbytes=2\n8:16 rbytes=3 wbytes=4\n"),
+            ("sys/dev/block/8:0/device", ""),
+            ("sys/dev/block/8:16/device", ""),
         ];
         assert_eq!(with_files("v2", "own", &files, container("abc")), Some(EXPECTED));
         let on_host_network = UsageCounters { network_bytes: [0, 0], ..EXPECTED };
@@ -198,14 +224,35 @@ mod tests {
     }
 
     #[test]
+    fn logical_volume_counts_once_and_memory_controller_is_optional() {
+        let files = [
+            ("proc/7/cgroup", "0::/abc\n"),
+            ("proc/7/net/dev", NET_DEV),
+            ("sys/fs/cgroup/abc/cpu.stat", "usage_usec 7\n"),
+            ("sys/fs/cgroup/abc/io.stat", "8:0 rbytes=4 wbytes=0\n8:16 253:0 rbytes=4 wbytes=6\n"),
+            ("sys/dev/block/8:0/device", ""),
+            ("sys/dev/block/8:16/device", ""),
+        ];
+        let expected = UsageCounters { memory_bytes: 0, ..EXPECTED };
+        assert_eq!(with_files("lvm", "own", &files, container("abc")), Some(expected));
+    }
+
+    #[test]
+    fn outdated_cache_size_does_not_hide_memory_usage() {
+        assert_eq!(working_set(Some(100), Some(130)), 100);
+    }
+
+    #[test]
     fn host_counts_only_busy_time_and_hardware_devices() {
+        let interfaces = format!("{NET_DEV}  eth1: 10 0 0 0 0 0 0 0 20 0\n");
         let files = [
             ("proc/stat", "cpu  1 1 1 500 500 1 1 1 9 9\n"),
             ("proc/meminfo", "MemTotal:  10 kB\nMemFree:  1 kB\nMemAvailable:  8 kB\n"),
-            ("proc/net/dev", NET_DEV),
+            ("proc/net/dev", interfaces.as_str()),
             ("proc/diskstats", "8 0 sda 0 0 1 0 0 0 2\n8 1 sda1 0 0 1 0 0 0 2\n"),
             ("sys/block/sda/device", ""),
             ("sys/class/net/ens3/device", ""),
+            ("sys/class/net/eth1/master/device", ""),
         ];
         let expected =
             UsageCounters { cpu_nanos: 60_000_000, memory_bytes: 2048, block_bytes: [512, 1024], ..EXPECTED };

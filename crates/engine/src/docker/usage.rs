@@ -1,7 +1,7 @@
 //! Measures Docker containers: from the kernel's files if they are visible, and otherwise through the stats API.
 
 use super::exec::path_segment;
-use super::kernel_counters::KernelFiles;
+use super::kernel_counters::{KernelFiles, working_set};
 use super::raw::{RawResponse, response_error};
 use super::{DockerEngine, Endpoint, READ_TIMEOUT};
 use crate::{EngineError, Usage, UsageCounters, UsageReading, UsageTarget};
@@ -86,7 +86,7 @@ fn counters_from_stats(stats: &Value) -> Option<UsageCounters> {
     };
     Some(UsageCounters {
         cpu_nanos: stats["cpu_stats"]["cpu_usage"]["total_usage"].as_u64().filter(|nanos| *nanos > 0)?,
-        memory_bytes: memory["usage"].as_u64().unwrap_or(0).saturating_sub(inactive.unwrap_or(0)),
+        memory_bytes: working_set(memory["usage"].as_u64(), inactive),
         network_bytes: ["rx_bytes", "tx_bytes"].map(network),
         block_bytes: ["read", "write"].map(block),
     })
