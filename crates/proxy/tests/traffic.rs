@@ -43,7 +43,7 @@ async fn errors_count_once_for_their_route_and_task() {
         ("", failing, 0, "200"),
         ("", failing, 100, "500"),
         ("", invalid, 100, "502"),
-        ("swarmlite.route.timeout=1s", silent, 100, "504"),
+        ("swarmlite.route.timeout=1000ms", silent, 100, "504"),
     ] {
         world.proxy.configure(config(labels, &[good, canary], percent));
         assert_eq!(world.get(GET).await.status(), status);
@@ -62,7 +62,7 @@ async fn errors_count_once_for_their_route_and_task() {
 async fn abandoned_upload_is_not_an_error_of_the_task() {
     let world = TestProxy::new().await;
     let silent = world.spawn_backend(|_| String::new()).await;
-    world.proxy.configure(config("swarmlite.route.timeout=1s", &[silent], 0));
+    world.proxy.configure(config("swarmlite.route.timeout=1000ms", &[silent], 0));
     for (rest, status, expected) in [
         ("Content-Length: 5\n\nhe", "504", 0),
         ("Transfer-Encoding: chunked\n\n2\nhe\nnonsense\n", "502", 0),
@@ -125,7 +125,7 @@ async fn upgraded_connection_stays_in_flight() {
 async fn only_authenticated_requests_wake_a_service() {
     let world = TestProxy::new().await;
     let labels = "swarmlite.route.wake=true
-        swarmlite.route.timeout=1s
+        swarmlite.route.timeout=1000ms
         traefik.http.routers.a.middlewares=login
         traefik.http.middlewares.login.basicauth.users=ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=";
     world.proxy.configure(config(labels, &[], 0));
