@@ -152,7 +152,8 @@ mod tests {
     #[test]
     fn ntfy_lists_only_changes_with_their_priority() {
         let old = Alert { is_delivered: true, is_critical: true, ..alert("a", "old") };
-        let ended = Alert { resolved_at: Some(Timestamp(1)), is_critical: true, ..alert("b", "ended; restarts in 69 s") };
+        let ended =
+            Alert { resolved_at: Some(Timestamp(1)), is_critical: true, ..alert("b", "ended; restarts in 69 s") };
         let message = render(WebhookFormat::Ntfy, "prod", "alerts", &[old, ended, alert("c", "new")]);
         assert_eq!(message.body, "WARNING: new\nRESOLVED: ended");
         assert!(message.headers.contains(&("x-title", "Alerts of prod: 1 firing, 1 resolved, 1 still firing".into())));

@@ -120,16 +120,20 @@ async fn route_settings_select_routers() {
 // Promise: route-defaults
 #[tokio::test]
 async fn dynamic_config_is_validated_and_stays_private() {
-    let labels = json!({"traefik.http.routers.a.rule": "Host(`a.org`)", "traefik.http.routers.a.middlewares": "m@file"});
+    let labels =
+        json!({"traefik.http.routers.a.rule": "Host(`a.org`)", "traefik.http.routers.a.middlewares": "m@file"});
     let world = swarm_with_service(&[], labels).await;
-    let config = |text: &str| json!({"Name": "dynamic", "Data": base64::engine::general_purpose::STANDARD.encode(text)});
+    let config =
+        |text: &str| json!({"Name": "dynamic", "Data": base64::engine::general_purpose::STANDARD.encode(text)});
     let get = async |path: &str| world.get(path).await.ok(200).json().to_string();
     let misspelled = config("http.middlewares.m.basicAuth.user = 'a:{SHA}hunter2'");
     world.post("/configs/create", &misspelled).await.ok(201);
     set_route_setting(&world, "traefik-config", "dynamic").await.ok(200);
-    for (path, expected) in
-        [("/swarm", "dynamic"), ("/swarmlite/routes", "basicauth.user"), ("/swarmlite/services/web/why", "basicauth.user")]
-    {
+    for (path, expected) in [
+        ("/swarm", "dynamic"),
+        ("/swarmlite/routes", "basicauth.user"),
+        ("/swarmlite/services/web/why", "basicauth.user"),
+    ] {
         let text = get(path).await;
         assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
     }

@@ -76,7 +76,9 @@ fn check_routers(flat: &Labels, routers: &BTreeSet<FileRouter<'_>>) -> Result<Op
             Ok(priority) if has_no_backend && priority != 0 && priority <= MAX_FALLBACK_PRIORITY => {
                 highest = highest.max(Some(priority));
             }
-            _ => return Err(format!("it defines router `{}`: move the router to the labels of a service", router.name)),
+            _ => {
+                return Err(format!("it defines router `{}`: move the router to the labels of a service", router.name));
+            }
         }
     }
     Ok(highest)

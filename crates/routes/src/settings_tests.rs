@@ -198,8 +198,7 @@ fn compression_honors_content_types() {
 
 #[test]
 fn errors_and_debug_omit_the_values_of_the_file() {
-    let tcp =
-        "traefik.tcp.routers.a.rule=HostSNI(`a.org`)\ntraefik.tcp.routers.a.tls=true\ntraefik.tcp.routers.a.middlewares=m@file";
+    let tcp = "traefik.tcp.routers.a.rule=HostSNI(`a.org`)\ntraefik.tcp.routers.a.tls=true\ntraefik.tcp.routers.a.middlewares=m@file";
     for option in [
         "basicAuth.user",
         "basicAuth.users",
@@ -248,8 +247,9 @@ fn file_routers_are_ignored_only_if_they_serve_and_block_nothing() {
         assert_eq!(parse_dynamic_config(&file(router)).is_ok(), is_ignored, "{router}");
     }
     let settings = settings(&file(fallback), &[]);
-    let is_open =
-        |priority| parse(&settings, &format!("{SITE}\ntraefik.http.routers.site.priority={priority}")).routes[0].is_open;
+    let is_open = |priority| {
+        parse(&settings, &format!("{SITE}\ntraefik.http.routers.site.priority={priority}")).routes[0].is_open
+    };
     assert_eq!([0, 1, 2, 3].map(is_open), [true, false, false, true]);
 }
 

@@ -4,9 +4,10 @@ use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, convert, state::lookup};
 use control::canary::{self, AnalysisResult, CanaryPhase, CanaryStatus};
+use control::load::Load;
 use control::promotion;
 use docker_api::{CanaryReport, Failure, ReleaseStats};
-use model::{RequestCounts, Service, ServiceSpec};
+use model::{RequestCounts, Service, ServiceSpec, Timestamp};
 
 /// `GET /swarmlite/services/{id}/canary`
 pub(crate) async fn report(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
@@ -23,8 +24,10 @@ pub(crate) async fn report(api: &Api, request: &Request, target: &str) -> Result
         CanaryPhase::Analyzing => "analyzing",
         CanaryPhase::Paused => "paused",
     };
-    let traffic = api.deps().swarm.load().unwrap_or_default().read(|load| load.canaries.of(service));
-    let message = analysis(api, service).or_else(|| Some(service.current_update()?.message.clone()));
+    let (load, owned, now) = (api.deps().swarm.load().unwrap_or_default(), Service::clone(service), api.now());
+    let (traffic, message) =
+        api.compute(move || load.read(|load| (load.canaries.of(&owned), analysis(&owned, load, now)))).await?;
+    let message = message.or_else(|| Some(service.current_update()?.message.clone()));
     let (auto, replicas) = (status.policy.auto_promotion.as_ref(), service.spec.replicas().unwrap_or(0));
     Ok(json(&CanaryReport {
         state: state.into(),
@@ -56,21 +59,21 @@ pub(crate) async fn promote(api: &Api, request: Request, target: &str) -> Result
 }
 
 /// Returns a line for `service why` with the canaries' results so far, or the reason why they were rolled back.
-pub(crate) fn explanation(api: &Api, service: &Service) -> Option<String> {
+pub(crate) fn explanation(service: &Service, load: &Load, now: Timestamp) -> Option<String> {
     if let Some(reason) = canary::rollback_reason(service) {
         return Some(format!("the last update was rolled back because its canaries failed: {reason}"));
     }
     service.active_canary()?;
-    let summary = analysis(api, service).or_else(|| {
-        let traffic = api.deps().swarm.load()?.read(|load| load.canaries.of(service));
+    let summary = analysis(service, load, now).or_else(|| {
+        let traffic = load.canaries.of(service);
         (traffic.canary.requests > 0).then(|| traffic.to_string())
     })?;
     Some(format!("canary analysis: {summary}"))
 }
 
-fn analysis(api: &Api, service: &Service) -> Option<String> {
+fn analysis(service: &Service, load: &Load, now: Timestamp) -> Option<String> {
     let (AnalysisResult::Continue(reason) | AnalysisResult::Promote(reason) | AnalysisResult::RollBack(reason)) =
-        api.deps().swarm.load()?.read(|load| promotion::evaluate(service, load, api.now()))?;
+        promotion::evaluate(service, load, now)?;
     Some(reason)
 }
 

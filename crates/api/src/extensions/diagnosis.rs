@@ -11,13 +11,16 @@ use docker_api::{DiagnosedService, Diagnosis, Failure};
 pub(crate) async fn service(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
     let snapshot = api.read(request).await?;
     let service = lookup::service(&snapshot, target)?.clone();
-    let canary = super::canary::explanation(api, &service);
-    let now = api.now();
-    let load = api.deps().swarm.load().unwrap_or_default();
-    let load_lines = load.read(|load| control::autoscale::describe_load(&snapshot, &service, load, now));
-    let mut why = api.compute(move || why::explain_service(&snapshot, &service, now)).await?;
-    why.lines.extend(load_lines);
-    why.lines.extend(canary);
+    let (load, now) = (api.deps().swarm.load().unwrap_or_default(), api.now());
+    let explain = move || {
+        let mut why = why::explain_service(&snapshot, &service, now);
+        load.read(|load| {
+            why.lines.extend(control::autoscale::describe_load(&snapshot, &service, load, now));
+            why.lines.extend(super::canary::explanation(&service, load, now));
+        });
+        why
+    };
+    let why = api.compute(explain).await?;
     Ok(json(&convert::diagnosis(why)))
 }
 
