@@ -11,6 +11,7 @@
 //! Network membership is not an assignment, because there may be 100,000 members on 1,000 nodes. This module defines
 //! the record of each member and which node needs which network, and `networks` tracks the changes.
 
+use control::routing::is_users_file;
 use model::{
     Cluster, EndpointRecord, KeysRecord, Network, NetworkAttachment, NetworkId, NetworkTarget, Node, NodeId,
     NodeRecord, NodeState, Payload, PayloadId, PublishMode, STACK_LABEL, Secret, Service, ServiceRecord, SharedKey,
@@ -47,6 +48,9 @@ pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAs
     // A task that is stopping no longer needs its payloads.
     let payloads = tasks().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
     let payloads = payloads.chain(certificates(snapshot, node).map(|secret| secret.payload_id()));
+    let secrets = serves_routes(snapshot, node).then(|| snapshot.objects_of(Kind::Secret));
+    let users_files = secrets.into_iter().flatten().filter(is_users_file).filter_map(|object| object.dependency());
+    let payloads = payloads.chain(users_files.map(|secret| secret.payload_id()));
     let payloads = payloads.filter_map(|id| snapshot.payload(&id)).cloned().map(Assignment::Payload);
     payloads.chain(tasks().cloned().map(Assignment::Task)).map(|a| (a.id(), a)).collect()
 }
@@ -92,14 +96,15 @@ pub(crate) fn affected_nodes(delta: &Delta) -> impl Iterator<Item = &NodeId> {
     })
 }
 
-/// Returns whether a change may affect all nodes' assignments: a certificate, or the selection of nodes that serve
-/// routes.
+/// Returns whether a change may affect all nodes' assignments: a certificate, a users file, or the selection of nodes
+/// that serve routes.
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     let is_certificate = |object: &Option<Object>| matches!(object, Some(Object::Secret(s)) if s.spec.is_certificate());
     match (&delta.before, &delta.after) {
         (Some(Object::Cluster(before)), Some(Object::Cluster(after))) => {
             before.spec.policy.route_nodes != after.spec.policy.route_nodes
         }
+        (before, after) if before.iter().chain(after).any(is_users_file) => true,
         (before, after) => is_certificate(before) || is_certificate(after),
     }
 }

@@ -1,7 +1,7 @@
 //! The configuration that the daemon sends to the proxy.
 
 use ipnet::IpNet;
-use model::{ServiceId, TaskId};
+use model::{Data, DependencyId, PayloadId, ServiceId, TaskId};
 use routes::Labels;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,12 +33,20 @@ pub struct Config {
     pub balancers: Vec<IpNet>,
     /// The HTTP proxies whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
+    /// The data of the secrets for `basicauth.usersfile`, by secret ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub users_files: BTreeMap<String, UsersFile>,
 }
 
 /// A certificate with its chain and key, as [`ca::WebCertificate::parse`] reads it; never shown by `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Pem(pub String);
+
+/// The lines of an htpasswd file; never shown by `Debug`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct UsersFile(pub String);
 
 /// A service with routing labels, and its tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +89,29 @@ pub struct TaskDetails {
     pub id: TaskId,
     /// Whether the task is a canary.
     pub is_canary: bool,
+}
+
+impl UsersFile {
+    /// Returns the newest data of the secrets that the services' labels announce, by secret ID.
+    pub fn select(services: &[Service], payloads: &BTreeMap<PayloadId, Data>) -> BTreeMap<String, UsersFile> {
+        let ids: BTreeSet<String> = services.iter().take(1).flat_map(|s| routes::users_file_ids(&s.labels)).collect();
+        let mut newest = BTreeMap::new();
+        for (id, data) in payloads {
+            if let DependencyId::Secret(secret) = &id.of
+                && ids.contains(secret.as_str())
+            {
+                // The map is ordered by version, so the newest wins.
+                newest.insert(secret.to_string(), UsersFile(String::from_utf8_lossy(data.expose()).into_owned()));
+            }
+        }
+        newest
+    }
+}
+
+impl fmt::Debug for UsersFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "UsersFile({} bytes)", self.0.len())
+    }
 }
 
 impl fmt::Debug for Pem {

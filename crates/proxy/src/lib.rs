@@ -47,5 +47,5 @@ mod tls;
 mod upload;
 
 pub use access_log::{AccessLogCursor, AccessLogEntry, AccessLogPage, AccessLogQuery};
-pub use config::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails};
+pub use config::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails, UsersFile};
 pub use server::{EntryPoint, Proxy};

@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::certificates::Certificates;
-use crate::config::{Config, Service, ServiceDetails, TaskAddress};
+use crate::config::{Config, Service, ServiceDetails, TaskAddress, UsersFile};
 use crate::headers::Client;
 use crate::metrics::{Meter, MeterSubject};
 use crate::pool::{BackendPool, PoolMember};
@@ -49,6 +49,7 @@ pub(crate) struct RoutingSnapshot {
 struct Routes {
     /// The labels of each service.
     labels: Vec<Labels>,
+    users_files: BTreeMap<String, UsersFile>,
     table: RouteTable,
     /// The destinations of each service's routes.
     destinations: Vec<Vec<Destination>>,
@@ -157,14 +158,15 @@ impl BackendSetBuilder<'_> {
 
 impl Routes {
     /// Parses the labels, or reuses `previous` if they are unchanged.
-    fn update(previous: &Arc<Routes>, services: &[Service]) -> Arc<Routes> {
-        let labels = services.iter().map(|service| &service.labels);
-        if labels.clone().eq(&previous.labels) {
+    fn update(previous: &Arc<Routes>, config: &Config) -> Arc<Routes> {
+        let labels = config.services.iter().map(|service| &service.labels);
+        if labels.clone().eq(&previous.labels) && config.users_files == previous.users_files {
             return Arc::clone(previous);
         }
         let labels: Vec<Labels> = labels.cloned().collect();
+        let data: BTreeMap<&str, &str> = config.users_files.iter().map(|(id, f)| (id.as_str(), f.0.as_str())).collect();
         // The managers report label errors to users.
-        let parsed_labels = routes::read(&labels);
+        let parsed_labels = routes::read_with_users(&labels, Some(&data));
         let destinations = |parsed: &ParsedLabels| {
             let tcp = parsed.tcp_routes.iter().map(Destination::from_tcp_route);
             parsed.routes.iter().map(Destination::from_route).chain(tcp).collect()
@@ -177,7 +179,8 @@ impl Routes {
             routes.flat_map(|route| route.middlewares.authenticators()).cloned().collect();
         // The managers report route conflicts to users.
         let (table, conflicts) = RouteTable::new(parsed_labels);
-        Arc::new(Routes { labels, table, destinations, auth_services, error_backends, conflicts })
+        let users_files = config.users_files.clone();
+        Arc::new(Routes { labels, users_files, table, destinations, auth_services, error_backends, conflicts })
     }
 }
 
@@ -212,7 +215,7 @@ impl RoutedService {
 impl RoutingSnapshot {
     /// Builds the snapshot that replaces `previous`.
     pub(crate) fn update(previous: &RoutingSnapshot, config: Config) -> RoutingSnapshot {
-        let routes = Routes::update(&previous.routes, &config.services);
+        let routes = Routes::update(&previous.routes, &config);
         let mut tasks = BackendSetBuilder { previous, details: &config.details, all: BTreeMap::new() };
         let mut services = Vec::new();
         let mut auth_services = BTreeMap::new();
@@ -398,6 +401,9 @@ mod tests {
             RoutingSnapshot::update(&RoutingSnapshot::default(), config_with(&[IpAddr::from([10, 0, 0, 2])], None));
         let mut config = config_with(&[], None);
         assert!(Arc::ptr_eq(&previous.routes, &RoutingSnapshot::update(&previous, config.clone()).routes));
+        let mut rotated = config.clone();
+        rotated.users_files.insert("id".to_owned(), config::UsersFile("ann:{SHA}x".to_owned()));
+        assert!(!Arc::ptr_eq(&previous.routes, &RoutingSnapshot::update(&previous, rotated).routes));
         config.services[0].labels = [("swarmlite.route".to_owned(), "b.org".to_owned())].into();
         let after = RoutingSnapshot::update(&previous, config);
         for (host, is_present) in [("a.org", false), ("b.org", true)] {

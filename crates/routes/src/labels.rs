@@ -9,6 +9,7 @@ use crate::settings::{
     ENABLE, MIDDLEWARES_LABEL, RouteSettings, SharedSettings, enable_label, under_prefix, with_prefix,
 };
 use crate::traefik_tcp::{self, TcpMiddlewares};
+use crate::users_file::UsersFiles;
 use crate::values::{LabelProblem, split_list};
 use crate::{
     EntryPoints, ErrorBackend, Limits, MiddlewareChain, MiddlewareStep, Protocol, Redirect, Route, RouteTls, traefik,
@@ -37,10 +38,20 @@ struct SwarmContext {
 
 /// Parses the labels of all services, and returns one result per service in the same order.
 pub fn read<'a>(services: impl IntoIterator<Item = &'a Labels> + Clone) -> Vec<ParsedLabels> {
+    read_with_users(services, None)
+}
+
+/// Like [`read`], with the data of the secrets for `basicauth.usersfile` by secret ID.
+pub fn read_with_users<'a>(
+    services: impl IntoIterator<Item = &'a Labels> + Clone,
+    data: Option<&BTreeMap<&str, &str>>,
+) -> Vec<ParsedLabels> {
+    let users_files = services.clone().into_iter().next().map(|first| UsersFiles::read(first, data));
     let settings = services.clone().into_iter().next().map(SharedSettings::read).unwrap_or_default();
     let own: Vec<_> = services.into_iter().map(|labels| settings.labels_of(labels)).collect();
     let services: Vec<&Labels> = own.iter().map(|labels| &**labels).collect();
     let mut swarm = SwarmContext { settings, ..SwarmContext::default() };
+    swarm.http.users_files = users_files.unwrap_or_default();
     swarm.http.file.add(&swarm.settings.file);
     swarm.tcp.add(&swarm.settings.file, true);
     for labels in services.iter().filter(|labels| is_traefik_enabled(labels)) {

@@ -41,6 +41,7 @@ mod tls;
 mod traefik;
 mod traefik1;
 mod traefik_tcp;
+mod users_file;
 mod values;
 
 pub use compress::{Compression, Encoding};
@@ -52,7 +53,8 @@ pub use error_pages::{ErrorBackend, ErrorPages};
 pub use forward_auth::{AUTHENTICATOR_PREFIX, AuthService, ForwardAuth, Resolution};
 pub use host::{Host, HostError};
 pub use labels::{
-    PORT_LABEL, authenticator_hosts, backend_labels, error_page_services, inactive_labels, read, traefik_labels,
+    PORT_LABEL, authenticator_hosts, backend_labels, error_page_services, inactive_labels, read, read_with_users,
+    traefik_labels,
 };
 pub use limits::{BODY_LABEL, Limits, Rate, TIMEOUT_LABEL, is_allowed};
 pub use native::{NativeRoute, NativeRouteError, ROUTE_LABEL};
@@ -67,6 +69,7 @@ pub use step::MiddlewareStep;
 pub use table::{Override, RouteConflict, RouteTable};
 pub use tcp::TcpRoute;
 pub use tls::{RouteTls, TlsDomain, TlsOptions};
+pub use users_file::{USERS_FILE_LABEL, users_file_ids, users_file_label};
 
 /// A rule that selects requests, with their destination and middlewares.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,6 +180,12 @@ impl MiddlewareChain {
     /// Returns true if a middleware redirects every client without TLS.
     pub fn requires_https(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, MiddlewareStep::RedirectToHttps(_)))
+    }
+
+    /// Returns true if a step from [`read`] has a secret's ID in place of the secret's users.
+    pub fn needs_users_file(&self) -> bool {
+        let is_id = |user: &String| !user.contains(':');
+        self.steps.iter().any(|step| matches!(step, MiddlewareStep::BasicAuth(users) if users.iter().any(is_id)))
     }
 
     fn access_checks(&self) -> impl Iterator<Item = &MiddlewareStep> {

@@ -3,6 +3,7 @@
 use crate::key::{LabelKey, local_name};
 use crate::limits::parse_networks;
 use crate::parsed::Labels;
+use crate::users_file::UsersFiles;
 use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list, without_value};
 use crate::{
     Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange,
@@ -57,6 +58,7 @@ pub(crate) struct SharedMiddlewares {
     pub(crate) file: Middlewares,
     /// The Traefik services that `errors` middlewares name.
     pub(crate) error_backends: BTreeMap<String, ErrorBackend>,
+    pub(crate) users_files: UsersFiles,
 }
 
 /// The middlewares that a service's routes can reference. The service's own definitions take precedence.
@@ -77,6 +79,8 @@ pub(crate) struct Middleware {
     error_pages: Option<ErrorPages>,
     /// The `basicauth.headerfield` option.
     user_header: Option<String>,
+    /// The name of the secret in the `basicauth.usersfile` option.
+    users_file: Option<String>,
     cors: Cors,
     request_headers: BTreeMap<String, String>,
     response_headers: BTreeMap<String, String>,
@@ -206,7 +210,7 @@ impl<'a> MiddlewareScope<'a> {
                 format!("traefik.http.middlewares.{}.chain.middlewares", local_name(name).as_deref().unwrap_or(name));
             return middleware.chain.iter().try_for_each(|name| self.apply_within(name, &label, to, depth, remaining));
         }
-        if middleware.kind == "basicauth" && middleware.step.is_none() {
+        if middleware.kind == "basicauth" && middleware.step.is_none() && middleware.users_file.is_none() {
             return fail(format!("middleware `{name}` has no users: set `basicauth.users`"));
         }
         if matches!(middleware.kind.as_str(), "ipallowlist" | "ipwhitelist") && middleware.step.is_none() {
@@ -218,7 +222,15 @@ impl<'a> MiddlewareScope<'a> {
         if to.cors().is_some() && middleware.cors != Cors::default() {
             return fail(format!("a router can have only one `{}` middleware with CORS options", middleware.kind));
         }
-        to.steps.extend(middleware.steps().map_err(|text| vec![(label.to_owned(), text)])?);
+        let mut steps = middleware.steps().map_err(|text| vec![(label.to_owned(), text)])?;
+        if let Some(secret) = &middleware.users_file {
+            let users = self.all.users_files.users(secret).map_err(|text| vec![(label.to_owned(), text)])?;
+            match steps.first_mut() {
+                Some(MiddlewareStep::BasicAuth(listed)) => listed.extend(users),
+                _ => steps.insert(0, MiddlewareStep::BasicAuth(users)),
+            }
+        }
+        to.steps.extend(steps);
         if let Some(pages) = &middleware.error_pages {
             to.steps.push(self.resolve_error_pages(name, pages).map_err(|text| vec![(label.to_owned(), text)])?);
         }
@@ -320,7 +332,8 @@ impl Middleware {
             ("basicauth", "realm") => {}
             ("basicauth", "headerfield") if is_forwardable_header(value) => self.user_header = Some(value.to_owned()),
             ("basicauth", "usersfile") => {
-                return Err("the proxy reads no files: list the file's lines in `basicauth.users`".to_owned());
+                let name = value.rsplit('/').next().filter(|name| !name.is_empty() && !value.contains(':'));
+                self.users_file = Some(name.ok_or("expected a path such as /run/secrets/NAME")?.to_owned());
             }
             ("basicauth", "removeheader") if parse_bool(value) == Some(true) => {
                 self.request_headers.insert("Authorization".to_owned(), String::new());

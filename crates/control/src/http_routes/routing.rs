@@ -8,7 +8,7 @@ use routes::{
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use store::Snapshot;
+use store::{Kind, Snapshot};
 
 /// The default HTTP port.
 const HTTP: u16 = 80;
@@ -38,7 +38,29 @@ pub(crate) fn apply_settings<'a>(
     resolved
         .file
         .extend(AuthenticatorResolver::new(snapshot).of_file(&settings.file).into_iter().map(resolution_label));
-    resolved.apply(services);
+    let mut services: Vec<&mut Labels> = services.into_iter().collect();
+    resolved.apply(services.iter_mut().map(|labels| &mut **labels));
+    let Some(first) = services.first_mut() else { return };
+    for secret in snapshot.objects_of(Kind::Secret).filter(is_users_file).filter_map(|object| object.dependency()) {
+        if let (model::DependencyId::Secret(id), Some(payload)) = (&secret.id, snapshot.payload(&secret.payload_id())) {
+            first.extend([routes::users_file_label(secret.spec.name.as_str(), id.as_str(), payload.data.expose())]);
+        }
+    }
+}
+
+/// Returns true for a secret that `basicauth.usersfile` can name. Every route node receives its data.
+pub fn is_users_file(object: &store::Object) -> bool {
+    let store::Object::Secret(secret) = object else { return false };
+    secret.spec.labels.get(routes::USERS_FILE_LABEL).is_some_and(|value| value == "true")
+}
+
+/// Describes a node whose release closes the route because of its `basicauth.usersfile`.
+pub(crate) fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Option<String> {
+    let policy = &snapshot.cluster().filter(|_| route.middlewares.needs_users_file())?.spec.policy;
+    let outdated = snapshot.nodes().filter(|node| !node.supports_volumes());
+    let mut involved = outdated.filter(|node| node.manager.is_some() || policy.is_route_node(node));
+    let name = &involved.find_map(|node| node.description.as_ref())?.hostname;
+    Some(format!("node {name} runs an earlier release, which closes routes with basicauth.usersfile: upgrade it"))
 }
 
 fn resolution_label((host, found): (String, Option<&Arc<Service>>)) -> (String, String) {

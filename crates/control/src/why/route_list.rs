@@ -178,7 +178,9 @@ impl RouteLister<'_> {
         let http = parsed.routes.iter().map(|route| self.http_route(service, route));
         let mut all: Vec<_> =
             http.chain(parsed.tcp_routes.iter().map(|route| self.tcp_route(service, route))).collect();
-        for error in &parsed.errors {
+        let (udp, others): (Vec<&LabelError>, Vec<&LabelError>) =
+            parsed.errors.iter().partition(|error| error.label.starts_with("traefik.udp.routers."));
+        for error in others {
             let is_tcp = error.label.to_ascii_lowercase().starts_with("traefik.tcp.");
             let named = all.iter_mut().filter(|route| route.name == error.route);
             match named.max_by_key(|route| route.is_tcp == is_tcp) {
@@ -189,6 +191,9 @@ impl RouteLister<'_> {
                     all.push(RouteStatus { is_tcp, problems, ..RouteStatus::new(service, &error.route, None) });
                 }
             }
+        }
+        for error in udp {
+            all.push(RouteStatus { problems: vec![redacted(error)], ..RouteStatus::new(service, &error.route, None) });
         }
         all
     }
@@ -203,6 +208,7 @@ impl RouteLister<'_> {
         if route.entry_points.https {
             self.add_certificates(&mut status, !route.entry_points.http || route.middlewares.requires_https());
         }
+        status.problems.extend(routing::users_file_fault(self.snapshot, route));
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
             status.problems.push(format!("its auth service {} resolves to no service or to several", auth.host));
         }

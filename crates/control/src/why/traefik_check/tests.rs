@@ -184,3 +184,11 @@ fn list_attributes_problems_to_their_routes() {
         assert!(problem.is_none_or(|text| route.problems[0].contains(text)), "{name}: {:?}", route.problems);
     }
 }
+
+#[test]
+fn udp_router_is_listed_apart_from_its_http_namesake() {
+    let web = labeled("web", &["http.routers.a.rule=Host(`a.org`)", "udp.routers.a.entrypoints=dns"]);
+    let all = route_list::list(&swarm(testing::cluster(), vec![web]), parse, NOW);
+    let is_udp: Vec<bool> = all.iter().map(|route| route.problems.concat().contains("UDP")).collect();
+    assert_eq!(is_udp, [false, true]);
+}

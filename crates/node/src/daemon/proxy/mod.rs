@@ -16,7 +16,7 @@ use agent::{NodeNetworks, RoutedService, Routing, TrafficInbox};
 use model::{Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
 use network::{DesiredNetworks, frames};
 use proxy::process::{AccessLogReader, ProxyCommand, ResponseCounts, Welcome, handshake, ports, watch_traffic};
-use proxy::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails};
+use proxy::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails, UsersFile};
 use seams::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -270,6 +270,7 @@ impl ProxySupervisor {
             let certificates = certificates(&secrets, &payloads);
             let ((services, details), containers) = (services(&desired, &routed), containers(&desired));
             let config = Config {
+                users_files: UsersFile::select(&services, &payloads),
                 services,
                 details,
                 containers,
