@@ -51,7 +51,7 @@ pub(crate) fn apply_settings<'a>(
 /// Returns true for a secret that `basicauth.usersfile` can name. Every route node receives its data.
 pub fn is_users_file(object: &store::Object) -> bool {
     let store::Object::Secret(secret) = object else { return false };
-    secret.spec.labels.get(routes::USERS_FILE_LABEL).is_some_and(|value| value == "true")
+    secret.spec.labels.get(routes::USERS_FILE_LABEL).is_some_and(|value| matches!(value.as_str(), "true" | "yes"))
 }
 
 /// Describes a node whose release closes the route because of its `basicauth.usersfile`.

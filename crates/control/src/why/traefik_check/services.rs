@@ -169,7 +169,8 @@ fn compare_certificates(comparison: &mut Comparison<'_>, uncovered: &[String]) {
     let message = format!("the swarm has no certificate for {}", join_list(uncovered, "and", NAMED_MAX));
     let (severity, fix) = match &comparison.acme_storage {
         Some(path) => {
-            (Broken, format!("copy {path} from Traefik's container, then run `swarmlite route import-acme FILE`"))
+            let import = format!("copy {path} from Traefik's container, then run `swarmlite route import-acme FILE`");
+            (Broken, import + "; a host that is not in the file needs an ACME server or your own certificate")
         }
         None => {
             (Note, "store each one with `swarmlite secret create --label swarmlite.certificate=yes NAME FILE`".into())
