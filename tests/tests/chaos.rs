@@ -19,6 +19,7 @@ use std::time::Duration;
 use swarmlite_tests::checks::{running_containers, verify_cluster, wait_replicas};
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::history::{self, Writers};
+use swarmlite_tests::http::ApiError;
 use swarmlite_tests::network::{Network, NetworkKind};
 use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
@@ -199,6 +200,26 @@ async fn replicas_run_elsewhere(cluster: &Cluster, worker: usize) -> Outcome<()>
         if running == REPLICAS { Ok(()) } else { Err(format!("{running} containers are running on them")) }
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
+async fn stopping_manager_closes_its_api_instead_of_rejecting_requests() -> Outcome<()> {
+    let options = ClusterOptions { workers: 0, embedded: true, network: NetworkKind::Loopback, ..Default::default() };
+    let scenario = async |cluster: &mut Cluster| {
+        let api = cluster.nodes[1].api();
+        let poll = async {
+            loop {
+                match api.get("/nodes").await {
+                    Ok(_) | Err(ApiError::Broken(_)) => {}
+                    Err(ApiError::Unreachable(_)) => return Ok(()),
+                    Err(rejected) => return Err(format!("the stopping manager responded: {rejected}")),
+                }
+            }
+        };
+        tokio::try_join!(poll, cluster.nodes[1].terminate()).map(drop)
+    };
+    Cluster::start(options).await?.run_scenario(scenario).await
 }
 
 // Promise: chaos-pause

@@ -81,6 +81,8 @@ pub enum EngineChoice {
 
 /// How long open API connections and the node may take to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a stopping manager keeps running for the API requests in progress.
+const API_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a daemon until `stop` resolves. Calls `ready` once the API is serving.
 pub async fn run(
@@ -154,13 +156,14 @@ pub async fn run_with_socket(
     };
     let node = Node::open(node_config, context).await.inspect_err(|_| remove_own_socket())?;
     health.set_node(&node);
-    node.serve_api(Box::new(listener), &tasks);
+    let api_tasks = tasks.child();
+    node.serve_api(Box::new(listener), &api_tasks);
     if let Some((listener, gate)) = port {
-        node.serve_gated_api(listener, gate, &tasks);
+        node.serve_gated_api(listener, gate, &api_tasks);
     }
     if let Some(dashboard) = dashboard {
-        let api = node.api(&tasks);
-        tasks.spawn("dashboard", dashboard.serve(node.clone(), api, tasks.child()));
+        let api = node.api(&api_tasks);
+        api_tasks.spawn("dashboard", dashboard.serve(node.clone(), api, api_tasks.child()));
     }
     ready();
     let broken = tokio::select! {
@@ -173,9 +176,12 @@ pub async fn run_with_socket(
         None => tracing::info!("stopping: transferring leadership; containers keep running"),
         Some(reason) => tracing::error!(reason, "Raft has stopped, so the daemon is stopping; containers keep running"),
     }
+    // The API closes before the manager, so that new requests wait in systemd's socket for the next daemon. If they
+    // failed instead, Traefik would drop the routes of the services that it could not read.
+    api_tasks.shutdown(API_DRAIN_TIMEOUT).await;
     node.shutdown().await;
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
-        tracing::warn!("some API connections did not close in time");
+        tracing::warn!("some of the daemon's background tasks did not stop in time");
     }
     remove_own_socket();
     health.close().await;

@@ -263,7 +263,7 @@ impl Node {
             engine_api: context.engine_api.clone(),
             version: ServerVersion { version: env!("CARGO_PKG_VERSION").into(), ..ServerVersion::default() },
             counts: self.api_counts().clone(),
-            tasks: tasks.child(),
+            tasks: tasks.clone(),
         })
     }
 }
