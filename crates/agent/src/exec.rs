@@ -83,7 +83,7 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
     } else {
         tokio::select! {
             biased;
-            () = root_ca_changed(&node.context) => Err(call_error(503, "the swarm's root CA was rotated: run the command again")),
+            () = root_ca_changed(&node.context) => Err(call_error(503, "the session was closed because the swarm's root CA was rotated: run the command again")),
             done = execute(&node, call.what, &mut from_manager, &messages) => done,
         }
     };

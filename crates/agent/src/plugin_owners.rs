@@ -15,7 +15,7 @@ pub(crate) struct OwnedPlugin {
     pub(crate) task: TaskId,
     /// The engine's plugin ID; `None` while it is unknown whether the installation succeeded.
     pub(crate) id: Option<String>,
-    /// The remote reference of the latest claim.
+    /// The registry reference that a task last asked to install.
     pub(crate) remote: String,
     /// Whether it is being removed.
     #[serde(skip)]

@@ -273,7 +273,10 @@ async fn attack_07_exec_ends_on_ca_rotation() {
     assert!(matches!(replies.recv().await, Some(Body::Output(_))));
     fixture.connector.tls.send_replace(Some(signed_by(2, "one and two")));
     let last = replies.recv().await.expect("a final message");
-    assert_eq!(failure_of(&last), (503, "the swarm's root CA was rotated: run the command again"));
+    assert_eq!(
+        failure_of(&last),
+        (503, "the session was closed because the swarm's root CA was rotated: run the command again")
+    );
 }
 
 // Promise: limit-exec

@@ -108,7 +108,7 @@ fn all_seeing(client: &str) -> BTreeSet<(String, String)> {
     CONTAINERS.map(|at| (at.to_owned(), client.to_owned())).into()
 }
 
-/// Builds two TCP packets with opposite sequence numbers, so that one is always far ahead of the window.
+/// Builds two TCP packets whose sequence numbers are 2^31 apart, so that one is always far ahead of the window.
 fn out_of_window_packets(from: SocketAddrV4, to: SocketAddrV4) -> [[u8; 20]; 2] {
     [0, 0x80].map(|sequence| {
         let mut packet = [0; 20];

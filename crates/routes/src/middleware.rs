@@ -3,7 +3,7 @@
 use crate::key::{LabelKey, local_name};
 use crate::limits::parse_networks;
 use crate::parsed::Labels;
-use crate::users_file::UsersFiles;
+use crate::users_file::{UsersFiles, parse_users};
 use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list, without_value};
 use crate::{
     Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange,
@@ -17,8 +17,6 @@ use std::time::Duration;
 const MAX_CHAIN_DEPTH: usize = 8;
 /// The maximum number of middlewares per router, including those in chains.
 pub(crate) const MAX_PER_ROUTER: usize = 100;
-/// The maximum bcrypt cost. Each increment doubles the time, and 14 takes about a second.
-const MAX_BCRYPT_COST: u32 = 14;
 
 /// The middleware kinds that are fully or partly supported.
 const SUPPORTED_KINDS: [&str; 21] = [
@@ -501,27 +499,6 @@ fn parse_duration(text: &str) -> Option<Duration> {
         (rest, all) = (more, all.checked_add(part)?);
     }
     (!text.is_empty()).then_some(all)
-}
-
-/// Parses a list of `name:hash` entries with the hash formats that Traefik supports.
-pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
-    const HASHES: [&str; 7] = ["$apr1$", "$1$", "{SHA}", "$2a$", "$2b$", "$2x$", "$2y$"];
-    let users: Vec<String> = split_list(text).map(str::to_owned).collect();
-    let cost = |user: &String| user.split_once(":$2")?.1.split('$').nth(1)?.parse::<u32>().ok();
-    if let Some(cost) = users.iter().filter_map(cost).find(|cost| *cost > MAX_BCRYPT_COST) {
-        return Err(format!("bcrypt cost {cost} makes logins too slow: create a new hash with `htpasswd -B -C 10`"));
-    }
-    let is_valid = |user: &String| {
-        user.split_once(':').is_some_and(|(name, hash)| {
-            !name.is_empty() && !hash.contains(':') && HASHES.iter().any(|kind| hash.starts_with(kind))
-        })
-    };
-    if users.is_empty() || !users.iter().all(is_valid) {
-        let text =
-            "expected a list of `name:hash` entries from `htpasswd -B`; in a Compose file, write each `$` as `$$`";
-        return Err(text.to_owned());
-    }
-    Ok(users)
 }
 
 #[cfg(test)]

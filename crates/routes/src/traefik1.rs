@@ -1,9 +1,10 @@
 //! The labels of Traefik 1: `traefik.frontend.rule=Host:a.org;PathPrefix:/x`, and segments such as `traefik.admin.port`.
 
 use crate::limits::parse_networks;
-use crate::middleware::{Middleware, parse_users};
+use crate::middleware::Middleware;
 use crate::parsed::{Labels, ParsedLabels};
 use crate::settings::SharedSettings;
+use crate::users_file::parse_users;
 use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_port, parse_protocol, split_list};
 use crate::{EntryPoints, MiddlewareChain, MiddlewareStep, PathChange, Protocol, Redirect, Route, RouteTls, Rule};
 use std::cmp::Reverse;

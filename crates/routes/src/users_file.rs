@@ -1,10 +1,12 @@
 //! The secrets that `basicauth.usersfile` names. Labels carry only their IDs, and only the proxy adds their users.
 
-use crate::middleware::parse_users;
 use crate::parsed::Labels;
 use crate::settings::under_prefix;
+use crate::values::split_list;
 use std::collections::BTreeMap;
 
+/// The maximum bcrypt cost. Each increment doubles the time, and 14 takes about a second.
+const MAX_BCRYPT_COST: u32 = 14;
 /// The label that makes a secret available to the proxies as a users file.
 pub const USERS_FILE_LABEL: &str = "swarmlite.htpasswd";
 const ID_PREFIX: &str = "swarmlite.route.users-file.";
@@ -72,6 +74,27 @@ impl UsersFiles {
             )),
         }
     }
+}
+
+/// Parses a list of `name:hash` entries with the hash formats that Traefik supports.
+pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
+    const HASHES: [&str; 7] = ["$apr1$", "$1$", "{SHA}", "$2a$", "$2b$", "$2x$", "$2y$"];
+    let users: Vec<String> = split_list(text).map(str::to_owned).collect();
+    let cost = |user: &String| user.split_once(":$2")?.1.split('$').nth(1)?.parse::<u32>().ok();
+    if let Some(cost) = users.iter().filter_map(cost).find(|cost| *cost > MAX_BCRYPT_COST) {
+        return Err(format!("bcrypt cost {cost} makes logins too slow: create a new hash with `htpasswd -B -C 10`"));
+    }
+    let is_valid = |user: &String| {
+        user.split_once(':').is_some_and(|(name, hash)| {
+            !name.is_empty() && !hash.contains(':') && HASHES.iter().any(|kind| hash.starts_with(kind))
+        })
+    };
+    if users.is_empty() || !users.iter().all(is_valid) {
+        let text =
+            "expected a list of `name:hash` entries from `htpasswd -B`; in a Compose file, write each `$` as `$$`";
+        return Err(text.to_owned());
+    }
+    Ok(users)
 }
 
 #[cfg(test)]

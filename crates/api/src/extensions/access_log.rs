@@ -21,7 +21,8 @@ use tokio::time::Instant;
 const MAX_NODES: usize = 100;
 /// The maximum `tail`, because the manager holds that many entries.
 const MAX_TAIL: u64 = 10_000;
-/// The pages read from a node in one pass: more than its log holds, but finite even if it grows faster than it is read.
+/// The maximum number of pages read from a node per pass. It covers a full log, and ends the pass if the log grows
+/// faster than it is read.
 const MAX_PAGES: usize = 32;
 /// The number of lines buffered for a slow client.
 const BACKLOG: usize = 256;
@@ -270,7 +271,7 @@ mod tests {
         AccessLogPage { entries: entry.into_iter().collect(), cursor, has_more: sequence < 2, missed: 0 }
     }
 
-    /// Runs two passes over the nodes a and b, which share a proxy, c, and d, which never responds.
+    /// Runs two passes over four nodes: a and b share a proxy, c has its own, and d never responds.
     async fn merged(tail: Option<usize>) -> Vec<String> {
         let node = |name: &str| Arc::new(Node { id: name.repeat(25).parse().unwrap(), ..testing::node(name) });
         let read_page: PageReader = Box::new(|node, query| {

@@ -40,14 +40,15 @@ pub fn describe_load(snapshot: &Snapshot, service: &Service, load: &Load, now: T
     metrics.map(|metric| format!("current load: {}", metric.reason)).collect()
 }
 
-/// Returns the count at which the tasks would be on target. `total` is the load of the `measured` tasks, in multiples
-/// of the target of one task, and `unmeasured` is the number of other running tasks.
+/// Returns the count at which the tasks would be on target. `total` is the combined load of the `measured` tasks, where
+/// 1.0 is one task's target. `unmeasured` is the number of other running tasks.
 ///
 /// Uncertainty always weighs against a change: a task without a sample counts as idle for a scale-up, and as on target
 /// for a scale-down.
 fn proportional(current: u64, total: f64, measured: u64, unmeasured: u64) -> u64 {
     let (running, tolerance) = ((measured + unmeasured) as f64, TOLERANCE_PERCENT as f64 / 100.0);
-    // An update can run more tasks than there are replicas. Only their average counts.
+    // An update can run more tasks than there are replicas. Scale the total down to `current` tasks, so that the extra
+    // tasks cause no scale-up.
     let share = (current as f64 / running).min(1.0);
     let at_most = total + unmeasured as f64;
     if total * share > current as f64 * (1.0 + tolerance) {
@@ -95,7 +96,7 @@ impl<'a> Observation<'a> {
         self.has_all_traffic && self.coverage.covers(service)
     }
 
-    /// Returns true if the service has no running task, but one that is still to start.
+    /// Returns true if the service has active tasks, but none is running yet.
     pub(super) fn is_starting(&self, service: &Service) -> bool {
         let tasks = self.snapshot.tasks_of_service(&service.id).filter(|task| task.is_active());
         tasks.map(|task| task.status.state).max().is_some_and(|state| state < TaskState::Running)

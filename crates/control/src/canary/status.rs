@@ -23,9 +23,9 @@ pub struct CanaryStatus {
 pub enum CanaryPhase {
     /// Not all canaries are running.
     Starting,
-    /// The canaries are running, and a user decides.
+    /// The canaries are running, and wait for a user to promote them or roll back.
     Waiting,
-    /// The canaries are running, and the leader decides.
+    /// The canaries are running, and the leader analyzes them for automatic promotion.
     Analyzing,
     /// A canary failed, and all were stopped.
     Paused,

@@ -278,7 +278,7 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
 fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
     let hosts: BTreeSet<String> =
         routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect();
-    let orders = hosts.iter().filter_map(|host| crate::tls::certificates::order_for(cluster, host));
+    let orders = hosts.iter().filter_map(|host| crate::tls::wildcard::order_for(cluster, host));
     let ordered: BTreeSet<&String> = orders.map(|(name, _)| name).collect();
     let should_reset =
         |host: &String, order: &CertificateOrder| order.failures > 0 && !order.is_limited && ordered.contains(host);

@@ -25,8 +25,8 @@ impl NodeView {
 
 // === Filters ===
 
-/// Returns the first filter that rejects the node. `held` contains the resources of the task's predecessors on this
-/// node, which the caller has released from the view.
+/// Returns the first filter that rejects the node. `held` contains the resources of the tasks that this task replaces
+/// on this node. The caller has already subtracted them from the node's usage.
 pub(super) fn first_obstacle(
     node: &NodeView,
     request: &TaskRequirements<'_>,

@@ -5,6 +5,7 @@ use crate::change::secret::{self, SecretUpdate};
 use crate::http_routes::routing;
 use crate::tls::acme_settings::AcmeSettings;
 use crate::tls::renewal::{RenewalInfo, hash};
+pub use crate::tls::wildcard::{order_for, wildcard_of};
 use model::{
     AcmePolicy, CertificateOrder, ChallengeRecord, Cluster, Data, Dependency, DependencyId, DependencyName,
     DependencySpec, SecretId, Timestamp,
@@ -70,17 +71,6 @@ pub struct DueWork {
     pub renewal_queries: Vec<RenewalInfo>,
     /// When the next work is due.
     pub next: Option<Timestamp>,
-}
-
-/// Returns the wildcard name that covers a host.
-fn wildcard_of(host: &str) -> String {
-    host.split_once('.').map(|(_, rest)| format!("*.{rest}")).unwrap_or_default()
-}
-
-/// Returns the order for a host or for the wildcard that covers it, together with the ordered name.
-pub fn order_for<'a>(cluster: &'a Cluster, host: &str) -> Option<(&'a String, &'a CertificateOrder)> {
-    let orders = &cluster.acme.orders;
-    orders.get_key_value(host).or_else(|| orders.get_key_value(&wildcard_of(host)))
 }
 
 /// Returns the challenge records that no open order needs.

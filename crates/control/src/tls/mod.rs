@@ -6,3 +6,4 @@ pub mod certificate_health;
 pub mod certificate_use;
 pub mod certificates;
 pub mod renewal;
+pub(crate) mod wildcard;

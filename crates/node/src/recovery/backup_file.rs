@@ -164,7 +164,8 @@ impl Backup {
     /// [`BackupError`]. No part of the file is used in that case.
     pub fn decrypt(file: &Bytes, BackupKey(key): &BackupKey) -> Result<Backup, BackupError> {
         let (header, ciphertext) = BackupHeader::split(file)?;
-        let check = unhex(&header.key_check).ok_or_else(|| damaged("its key check is not valid hex"))?;
+        let check =
+            unhex(&header.key_check).ok_or_else(|| damaged("the key check value in its header is not valid hex"))?;
         match key.open(KEY_CHECK, check.into()) {
             Ok(_) => {}
             Err(DecryptError::AuthenticationFailed) => {

@@ -80,7 +80,7 @@ fn random_changes_and_interruptions_converge() {
     }
 }
 
-/// On a disk, unlike on tmpfs, passes skip files by their change time.
+/// On a disk, unlike on tmpfs, a pass skips files whose ctime is unchanged.
 #[test]
 fn random_changes_converge_when_files_are_skipped() {
     run(&Fixture::new(), 100, 30, true);

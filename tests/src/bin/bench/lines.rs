@@ -54,6 +54,7 @@ const fn rate(row: u8, id: &'static str, description: &'static str, times: f64) 
 
 /// The target for the throughput of a volume move, relative to that of rsync.
 const RSYNC_TARGET: Target = Target::AtLeast(Unit::Times, 0.7);
+const METRICS_TARGET: Target = Target::AtLeast(Unit::Times, 0.97);
 
 /// All benchmarks, in table order.
 pub(crate) const BENCHMARKS: &[Benchmark] = &[
@@ -174,13 +175,7 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     at_most(27, "usage-cpu", "collecting the usage of 100 tasks: CPU", Unit::Percent, 0.5),
     line(27, "usage-cpu-autoscaled", "the same if all of them are autoscaled", Unit::Percent, Target::None),
     at_most(27, "usage-memory", "collecting the usage of 100 tasks: memory", Unit::Megabytes, 10.0),
-    line(
-        28,
-        "proxy-metrics",
-        "proxy throughput with per-route metrics ÷ without",
-        Unit::Times,
-        Target::AtLeast(Unit::Times, 0.97),
-    ),
+    line(28, "proxy-metrics", "proxy throughput with per-route metrics ÷ without", Unit::Times, METRICS_TARGET),
 ];
 
 // === impl Unit ===

@@ -90,7 +90,12 @@ fn compare_middlewares(comparison: &mut Comparison<'_>, served: &[EntryPoint]) {
     }
     if let Some(subject) = subject {
         let fix = swarm_update("route-middlewares", &comparison.settings.middlewares.join(","));
-        comparison.report(Exposed, &subject, "requests would skip these middlewares (the fix affects both ports)", fix);
+        comparison.report(
+            Exposed,
+            &subject,
+            "requests would skip these middlewares (the fix applies them on both ports, 80 and 443)",
+            fix,
+        );
     }
 }
 

@@ -27,7 +27,8 @@ pub(super) fn compare(
         (services, parsed) = preview(comparison, traefik, now);
     }
     if comparison.constraints.as_deref().is_some_and(|text| satisfies(text, &Labels::new()).is_none()) {
-        let message = "the proxy has no constraints, and this check cannot evaluate Traefik's expression";
+        let message =
+            "the proxy does not support provider constraints, and this check cannot evaluate Traefik's expression";
         let fix = "add the label traefik.enable=false to each service that the expression excludes";
         comparison.report(Exposed, "providers.*.constraints", message, fix);
     }
