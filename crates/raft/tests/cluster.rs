@@ -82,9 +82,11 @@ async fn members_with_different_timeouts_interoperate() {
     let last_heartbeat_before = Duration::from_millis(600);
     let min_failover = cluster.config.election_max + cluster.config.election_min - last_heartbeat_before;
     let started = Instant::now();
+    // The leader's port stays open, so only a timeout can start the election.
+    let _port = cluster.node(leader).port.try_clone().unwrap();
     cluster.kill(leader);
     cluster.write("after").await;
-    println!("leader with long timeouts killed to next acknowledged write: {:?}", started.elapsed());
+    println!("leader with long timeouts silenced to next acknowledged write: {:?}", started.elapsed());
     assert!(started.elapsed() > min_failover, "{:?}", started.elapsed());
 }
 

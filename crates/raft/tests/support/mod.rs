@@ -8,6 +8,7 @@ use seams::Disk;
 use seams::real::FileDisk;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -45,6 +46,8 @@ pub struct Node {
     pub list: Arc<ListMachine>,
     /// Set if the disk is encrypted.
     pub encrypted: Option<EncryptedStores>,
+    /// The listening socket.
+    pub port: OwnedFd,
     runtime: Option<Runtime>,
 }
 
@@ -162,17 +165,18 @@ impl Node {
             let raft = Raft::start(parts, Arc::new(PlainDialer)).await.unwrap();
             let listener = TcpListener::bind(addr).await.unwrap();
             let addr = listener.local_addr().unwrap();
+            let port = listener.as_fd().try_clone_to_owned().unwrap();
             let server = Server::builder().add_service(raft.service());
             let incoming = TcpListenerStream::new(listener).map(|stream| {
                 // Like the production listener. Otherwise every response waits 40 ms for a delayed ACK.
                 stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream))
             });
             tokio::spawn(server.serve_with_incoming(incoming));
-            (raft, addr, encrypted)
+            (raft, addr, encrypted, port)
         });
-        let (raft, addr, encrypted) = started.await.unwrap();
+        let (raft, addr, encrypted, port) = started.await.unwrap();
         let member = Member { addr: addr.to_string(), node_id: format!("node{id}") };
-        Node { id, member, raft, list, encrypted, runtime: Some(runtime) }
+        Node { id, member, raft, list, encrypted, port, runtime: Some(runtime) }
     }
 
     /// Stops the member immediately, including its connections.

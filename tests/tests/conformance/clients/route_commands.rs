@@ -107,6 +107,8 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path) -> Outcome<()> {
         .await?;
     }
 
+    check_users_file(cluster, dir.path()).await?;
+
     log_step("an unavailable node costs one warning");
     cluster.nodes[1].kill()?;
     let logs = cli.run(&cluster.nodes[0], &["route", "logs", "--since", "1h"]).await?;
@@ -116,6 +118,28 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path) -> Outcome<()> {
     cluster.restart(1).await?;
     cluster.wait_all_ready().await?;
     Ok(())
+}
+
+/// Moves the users into a secret, and checks that the worker's proxy follows the secret's data.
+async fn check_users_file(cluster: &Cluster, dir: &Path) -> Outcome<()> {
+    log_step("basicAuth.usersFile reads a secret");
+    let (cli, manager, file) = (Cli::swarmlite(), &cluster.nodes[0], dir.join("data").display().to_string());
+    let run_with_file = async |args: &[&str], text: &str| {
+        std::fs::write(&file, text).map_err(|error| error.to_string())?;
+        cli.ok(manager, &[args, &[file.as_str()]].concat()).await
+    };
+    let entry = |user: &str| format!("{user}:{{SHA}}GpHWL3ymc5liWkNopqtdSjuqYHM=\n");
+    run_with_file(&["secret", "create", "--label", "swarmlite.htpasswd=true", "staff"], &entry("bob")).await?;
+    let config = "http.middlewares.staff.basicAuth.usersFile = '/run/secrets/staff'";
+    run_with_file(&["config", "create", "routes"], config).await?;
+    cli.ok(manager, &["swarm", "update", "--route-traefik-config", "routes"]).await?;
+    wait::until_sync("the proxy rejects ann", TIMEOUT, || match check_protected(cluster, dir, 1) {
+        Err(error) if error.starts_with("shop as ann:pw") && error.contains("401") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await?;
+    run_with_file(&["secret", "update", "staff"], &entry("ann")).await?;
+    wait_protected(cluster, dir, 1).await
 }
 
 async fn wait_protected(cluster: &Cluster, dir: &Path, node: usize) -> Outcome<()> {
