@@ -1,6 +1,7 @@
 //! The configuration that the daemon sends to the proxy.
 
 use ipnet::IpNet;
+use model::{Data, DependencyId, PayloadId, ServiceId, TaskId};
 use routes::Labels;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,8 @@ use std::net::IpAddr;
 pub struct Config {
     /// The services that have routing labels, oldest first.
     pub services: Vec<Service>,
+    /// The IDs and canary tasks of the services, by name. The proxy collects metrics only for these services.
+    pub details: BTreeMap<String, ServiceDetails>,
     /// The addresses of all containers on the ingress network, including those that are draining. Requests in flight to
     /// any other address are aborted. `None` if the sender does not know the addresses.
     pub containers: Option<BTreeSet<IpAddr>>,
@@ -30,12 +33,20 @@ pub struct Config {
     pub balancers: Vec<IpNet>,
     /// The HTTP proxies whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
+    /// The data of the secrets for `basicauth.usersfile`, by secret ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub users_files: BTreeMap<String, UsersFile>,
 }
 
 /// A certificate with its chain and key, as [`ca::WebCertificate::parse`] reads it; never shown by `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Pem(pub String);
+
+/// The lines of an htpasswd file; never shown by `Debug`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct UsersFile(pub String);
 
 /// A service with routing labels, and its tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +69,49 @@ pub struct TaskAddress {
     /// Whether the task runs on this node.
     #[serde(rename = "is_here")]
     pub is_local: bool,
+}
+
+/// The IDs under which the traffic of a service is reported, and its canary deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceDetails {
+    /// The service's ID.
+    pub id: ServiceId,
+    /// The tasks, in the order of [`Service::tasks`].
+    pub tasks: Vec<TaskDetails>,
+    /// The percentage of requests that the canary tasks receive together.
+    pub canary_percent: u8,
+}
+
+/// The identity of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskDetails {
+    /// The task's ID.
+    pub id: TaskId,
+    /// Whether the task is a canary.
+    pub is_canary: bool,
+}
+
+impl UsersFile {
+    /// Returns the newest data of the secrets that the services' labels announce, by secret ID.
+    pub fn select(services: &[Service], payloads: &BTreeMap<PayloadId, Data>) -> BTreeMap<String, UsersFile> {
+        let ids: BTreeSet<String> = services.iter().take(1).flat_map(|s| routes::users_file_ids(&s.labels)).collect();
+        let mut newest = BTreeMap::new();
+        for (id, data) in payloads {
+            if let DependencyId::Secret(secret) = &id.of
+                && ids.contains(secret.as_str())
+            {
+                // The map is ordered by version, so the newest wins.
+                newest.insert(secret.to_string(), UsersFile(String::from_utf8_lossy(data.expose()).into_owned()));
+            }
+        }
+        newest
+    }
+}
+
+impl fmt::Debug for UsersFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "UsersFile({} bytes)", self.0.len())
+    }
 }
 
 impl fmt::Debug for Pem {

@@ -44,6 +44,19 @@ async fn killed_leader_is_replaced_and_restarts() {
     assert!(pauses.iter().all(|p| *p < Duration::from_secs(5)), "{pauses:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_leader_is_replaced_without_an_election_timeout() {
+    let hour = Duration::from_secs(3600);
+    let config = RaftConfig { election_min: hour, election_max: 2 * hour, ..RaftConfig::default() };
+    // A long heartbeat interval also gives each candidate a long turn, which rules out a split vote.
+    let mut cluster = Cluster::new(3, RaftConfig { heartbeat: Duration::from_secs(4), ..config }).await;
+    let before = cluster.write("before").await;
+    cluster.wait_all_applied(before.index).await;
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    assert!(cluster.write("after").await.index > before.index);
+}
+
 // Promise: raft-ticks
 #[tokio::test(flavor = "multi_thread")]
 async fn members_with_different_timeouts_interoperate() {
@@ -69,9 +82,11 @@ async fn members_with_different_timeouts_interoperate() {
     let last_heartbeat_before = Duration::from_millis(600);
     let min_failover = cluster.config.election_max + cluster.config.election_min - last_heartbeat_before;
     let started = Instant::now();
+    // The leader's port stays open, so only a timeout can start the election.
+    let _port = cluster.node(leader).port.try_clone().unwrap();
     cluster.kill(leader);
     cluster.write("after").await;
-    println!("leader with long timeouts killed to next acknowledged write: {:?}", started.elapsed());
+    println!("leader with long timeouts silenced to next acknowledged write: {:?}", started.elapsed());
     assert!(started.elapsed() > min_failover, "{:?}", started.elapsed());
 }
 

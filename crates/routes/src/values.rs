@@ -5,6 +5,15 @@ use crate::{EntryPoints, Protocol};
 /// A label key and an error message.
 pub(crate) type LabelProblem = (String, String);
 
+/// Removes the quoted value from the start of an error message. Viewers see the errors of the dynamic configuration,
+/// but only administrators may read its values, which can be credentials.
+pub(crate) fn without_value(message: &str) -> String {
+    match message.rsplit_once('`') {
+        Some((_, reason)) if message.starts_with('`') => format!("the value{reason}"),
+        _ => message.to_owned(),
+    }
+}
+
 /// Parses a boolean as Go's `strconv.ParseBool` does.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text {
@@ -34,8 +43,14 @@ pub(crate) fn parse_entry_points(names: &str) -> Result<EntryPoints, String> {
     }
     Err(format!(
         "the entry points `{names}` are not served, so the router neither serves nor protects requests: `web` is port 80, \
-         `websecure` port 443"
+         `websecure` port 443, and `swarm update --route-entrypoints` adds other names"
     ))
+}
+
+/// Parses a container port.
+pub(crate) fn parse_port(text: &str) -> Result<u16, String> {
+    let port = text.parse().ok().filter(|port| *port > 0);
+    port.ok_or_else(|| format!("`{text}` is not a valid port: use a number from 1 to 65535"))
 }
 
 /// Parses Traefik's name for a backend protocol.

@@ -1,14 +1,14 @@
 //! `cargo xtask bench`: builds Swarmlite and the benchmark harness in release mode, and runs the harness.
 
-use crate::{docker, end_to_end, run};
-use std::path::PathBuf;
+use crate::{docker, end_to_end, package, run};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const USAGE: &str = "\
-cargo xtask bench [OPTION…]     measure speed and size, and compare them with Docker Swarm
+cargo xtask bench [OPTION…]     measure speed and size, and compare them with Docker Swarm and Nomad
 
 --rows 1,2,…       run only these rows:
-                    1 leader killed → next write              6 committed writes per second
+                    1 leader killed or silent → next write    6 committed writes per second
                     2 leader stopped or demoted → next write  7 GET /services per second
                     3 worker killed → replicas rescheduled    8 the scheduler, in memory
                     4 tasks restarted by a leader change      9 an idle manager's memory and CPU
@@ -20,14 +20,20 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     18 volume moves compared with rsync      19 downtime of a database that moves
                     20 memory during volume moves            21 service ls over SSH
                     22 a changed image until it runs         23 first delivery of an image
---quick            run fewer rounds
---no-swarm         measure only Swarmlite
---no-lite          measure only Docker Swarm
+                    24 downtime of a migration               25 a load step until tasks are assigned
+                    26 first request to a sleeping service   27 cost of collecting usage
+                    28 cost of request metrics
+--quick            run fewer rounds, in one pass
+--passes N         let the products take turns N times, each time on a new cluster (default: 3)
+--no-swarm         skip Docker Swarm
+--no-nomad         skip Nomad, which runs rows 1, 3, 5 and 9 with default and with tuned heartbeats
+--no-lite          skip Swarmlite
+--report DIR       also write a table, a chart and all samples to DIR/results.md, .svg and .json
 --format FORMAT    `table` (default) or `json`
 --binary PATH      measure this binary instead of building one
 
-Docker Swarm, and rows 3 to 5, 12, 13, 15, 16 and 18 to 23, require root: they start temporary engines in
-network namespaces. Without root, rows 3 to 5, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
+Docker Swarm, Nomad, and rows 3 to 5, 9, 12, 13, 15, 16 and 18 to 27, require root: they start temporary engines in
+network namespaces. Without root, rows 3 to 5, 9, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
 
 /// The variable that passes the output of the scheduler benchmark to the harness.
@@ -39,6 +45,9 @@ const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
 /// The variable that passes the path of a build without encryption at rest to the harness.
 const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
 
+/// The variable that passes the output of a migration to the harness.
+const ENV_MIGRATION: &str = "SWARMLITE_BENCH_MIGRATION";
+
 /// The parsed command line. A "row" is one benchmark, numbered as in [`USAGE`].
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
@@ -48,6 +57,8 @@ struct Options {
     schedule: bool,
     /// Whether the selected rows need the fleet simulation.
     fleet: bool,
+    /// Whether the selected rows need a migration from Docker Swarm.
+    migration: bool,
     /// Whether the selected rows need a build without encryption at rest.
     unsealed: bool,
     /// Whether the selected rows need a Docker Engine.
@@ -100,6 +111,10 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     if options.fleet {
         bench.env(ENV_FLEET, run_fleet_benchmark()?);
     }
+    if options.migration && run::is_root() {
+        let binary = options.binary.unwrap_or_else(|| run::target().join("release/swarmlite"));
+        bench.env(ENV_MIGRATION, run_migration(&binary)?);
+    }
     run::show(&mut bench)
 }
 
@@ -124,12 +139,27 @@ fn run_fleet_benchmark() -> Result<String, String> {
     run::output(Command::new(run::target().join("release/swarmlite-sim")).args(["fleet", "--json"]))
 }
 
+/// Migrates a Docker swarm on the machines of the package tests, and returns the output.
+fn run_migration(binary: &Path) -> Result<String, String> {
+    eprintln!("migrating a Docker swarm (this takes minutes) …");
+    package::ensure_container_tools()?;
+    let mut test = run::cargo(&["test", "--workspace", "--test=package", "--", "--ignored", "--nocapture"]);
+    run::output(test.arg("migrate::first_attempt").env(end_to_end::ENV_BINARY, binary))
+}
+
 // === impl Options ===
 
 impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
-        let mut options =
-            Self { schedule: true, fleet: true, unsealed: true, engines: true, volumes: true, ..Self::default() };
+        let mut options = Self {
+            schedule: true,
+            fleet: true,
+            migration: true,
+            unsealed: true,
+            engines: true,
+            volumes: true,
+            ..Self::default()
+        };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let (name, attached) =
@@ -137,6 +167,7 @@ impl Options {
             if !["--binary", "--rows", "--format"].contains(&name) {
                 options.schedule &= name != "--no-lite";
                 options.fleet &= name != "--no-lite";
+                options.migration &= name != "--no-lite";
                 options.unsealed &= name != "--no-lite";
                 options.harness_args.push(arg.clone());
                 continue;
@@ -149,6 +180,7 @@ impl Options {
                     let rows: Vec<&str> = value.split(',').map(str::trim).collect();
                     options.schedule &= rows.contains(&"8");
                     options.fleet &= rows.contains(&"14");
+                    options.migration &= rows.contains(&"24");
                     options.unsealed &= rows.contains(&"11");
                     options.volumes = rows.iter().any(|row| ["18", "19", "20", "21"].contains(row));
                     options.engines = rows.iter().any(|row| !["8", "10", "11", "14"].contains(row));

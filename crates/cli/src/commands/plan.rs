@@ -111,6 +111,9 @@ async fn ensure_plan_support(ctx: &Context) -> Result<(), CliError> {
 
 /// Prints a plan, and returns [`EXIT_CHANGES`] as an error if it contains changes.
 pub(crate) fn show(ctx: &Context, dry_run: &DryRunReport) -> Result<(), CliError> {
+    if let Some(captured) = &ctx.captured {
+        captured.lock().plan = Some(dry_run.clone());
+    }
     ctx.out(&format_plan(dry_run))?;
     if dry_run.changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
 }
@@ -246,7 +249,7 @@ fn format_outcome(ends: &str) -> String {
         "" => "This is a plan; nothing was changed.\n".to_owned(),
         "settled" => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
         "waiting" => {
-            "Some tasks would still be waiting for a node or for a delay to expire. This is a plan; nothing was changed.\n"
+            "Some tasks would still be waiting for a node, a delay or a promotion. This is a plan; nothing was changed.\n"
                 .to_owned()
         }
         other => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
@@ -298,7 +301,7 @@ NODE      TASKS IN THE END
 host1     -
 host2     1 agent, 3 web
 
-Some tasks would still be waiting for a node or for a delay to expire. This is a plan; nothing was changed.
+Some tasks would still be waiting for a node, a delay or a promotion. This is a plan; nothing was changed.
 
 Note: health checks are taken to pass
 ";

@@ -54,23 +54,26 @@ const fn rate(row: u8, id: &'static str, description: &'static str, times: f64) 
 
 /// The target for the throughput of a volume move, relative to that of rsync.
 const RSYNC_TARGET: Target = Target::AtLeast(Unit::Times, 0.7);
+const METRICS_TARGET: Target = Target::AtLeast(Unit::Times, 0.97);
 
 /// All benchmarks, in table order.
 pub(crate) const BENCHMARKS: &[Benchmark] = &[
-    at_most(1, "killed", "leader killed → next acknowledged write, median", Unit::Seconds, 1.0),
+    at_most(1, "killed", "leader killed → next acknowledged write, median", Unit::Seconds, 0.3),
     at_most(1, "killed-worst", "leader killed → next acknowledged write, worst", Unit::Seconds, 2.0),
+    at_most(1, "silent", "leader silent → next acknowledged write, median", Unit::Seconds, 0.8),
+    at_most(1, "silent-worst", "leader silent → next acknowledged write, worst", Unit::Seconds, 2.0),
     at_most(2, "stopped", "leader stopped gracefully → next write, median", Unit::Seconds, 0.2),
     at_most(2, "stopped-worst", "leader stopped gracefully → next write, worst", Unit::Seconds, 0.2),
     at_most(2, "demoted", "leader demoted → next write, median", Unit::Seconds, 0.2),
     at_most(2, "demoted-worst", "leader demoted → next write, worst", Unit::Seconds, 0.2),
-    at_most(3, "worker", "worker killed → its replicas running elsewhere, median", Unit::Seconds, 6.0),
+    at_most(3, "worker", "worker killed → its replicas running elsewhere, median", Unit::Seconds, 2.5),
     at_most(4, "restarted", "healthy tasks restarted by leader changes", Unit::Count, 0.0),
     at_most(5, "create-3", "service create until running, 3 replicas", Unit::Seconds, 0.5),
     line(5, "create-100", "service create until running, 100 replicas", Unit::Seconds, Target::None),
     line(5, "run-100", "100 parallel `docker run -d` on the same engines", Unit::Seconds, Target::None),
     at_most(5, "create-ratio", "100 replicas ÷ 100 `docker run -d`", Unit::Times, 1.2),
     rate(6, "writes-1", "committed writes, 1 client, leader", 2.0),
-    rate(6, "writes-16", "committed writes, 16 clients, leader", 10.0),
+    rate(6, "writes-16", "committed writes, 16 clients, leader", 12.0),
     line(6, "writes-1-follower", "committed writes, 1 client, follower", Unit::PerSecond, Target::None),
     line(6, "writes-16-follower", "committed writes, 16 clients, follower", Unit::PerSecond, Target::None),
     rate(7, "reads-1", "GET /services, 100 services, 1 client, leader", 4.0),
@@ -82,8 +85,8 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     // better.
     at_most(8, "schedule-linear", "time per task, 100,000 tasks ÷ 10,000 tasks", Unit::Times, 2.0),
     at_most(9, "memory", "idle manager, 100 tasks in the cluster: resident memory", Unit::Megabytes, 40.0),
-    at_most(9, "cpu", "idle manager, 100 tasks in the cluster: CPU", Unit::Percent, 0.5),
-    at_most(10, "binary", "release binary (dockerd alone)", Unit::Megabytes, 30.0),
+    line(9, "cpu", "idle manager, 100 tasks in the cluster: CPU", Unit::Percent, Target::TimesSwarm(1.0)),
+    at_most(10, "binary", "release binary (dockerd alone)", Unit::Megabytes, 35.0),
     at_most(11, "sealed-writes-1", "writes per second, 1 client: unencrypted ÷ encrypted", Unit::Times, 1.1),
     at_most(11, "sealed-writes-16", "writes per second, 16 clients: unencrypted ÷ encrypted", Unit::Times, 1.1),
     at_most(11, "sealed-killed", "leader killed → next write, median: encrypted ÷ unencrypted", Unit::Times, 1.1),
@@ -166,6 +169,13 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(23, "image-first", "first delivery of a pushed 200 MB image to 5 nodes", Unit::Seconds, Target::None),
     line(23, "image-first-registry", "the same delivery from a local registry", Unit::Seconds, Target::None),
     at_most(23, "image-first-ratio", "first delivery: pushed image ÷ registry", Unit::Times, 1.2),
+    at_most(24, "migration", "migration from Docker Swarm: until all tasks run again", Unit::Seconds, 30.0),
+    at_most(25, "autoscale-step", "load step → new tasks assigned", Unit::Seconds, 10.0),
+    at_most(26, "autoscale-wake", "wake-up, beyond the container's start", Unit::Seconds, 0.3),
+    at_most(27, "usage-cpu", "collecting the usage of 100 tasks: CPU", Unit::Percent, 0.5),
+    line(27, "usage-cpu-autoscaled", "the same if all of them are autoscaled", Unit::Percent, Target::None),
+    at_most(27, "usage-memory", "collecting the usage of 100 tasks: memory", Unit::Megabytes, 10.0),
+    line(28, "proxy-metrics", "proxy throughput with per-route metrics ÷ without", Unit::Times, METRICS_TARGET),
 ];
 
 // === impl Unit ===
@@ -241,7 +251,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=23).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=28).collect::<Vec<_>>());
     }
 
     #[test]

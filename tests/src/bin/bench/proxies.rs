@@ -1,8 +1,9 @@
 //! Benchmarks the HTTPS performance of Swarmlite's proxy and of other proxies, with the same backend on the same host
-//! (row 17 of the results table).
+//! (row 17 of the results table), and the cost of its request metrics (row 28).
 
 use crate::idle::memory;
 use crate::plan::Rounds;
+use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
 use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject as _;
@@ -22,6 +23,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub(crate) const ROW: u8 = 17;
+pub(crate) const METRICS_ROW: u8 = 28;
 /// The flag that makes this binary run the handshake-only baseline server.
 pub(crate) const HANDSHAKE_SERVER_FLAG: &str = "--handshakes";
 const HOST: &str = "a.example.org";
@@ -105,7 +107,8 @@ async fn compare(rounds: &Rounds, table: &mut ResultTable) -> Outcome<()> {
         let ours = values["swarmlite"];
         let is_time = id == "https-slowest";
         let (scale, unit) = if is_time { (1e3, " ms") } else { (1.0, " /s") };
-        table.put(Product::Lite, id, Measurement::with_detail(ours, others(&values, scale, unit)));
+        let measurement = Measurement::median_of(select(&all["swarmlite"]).clone());
+        table.put(Product::Lite, id, measurement.detail(others(&values, scale, unit)));
         for (name, id) in against {
             let ratio = values.get(name).map(|theirs| if is_time { ours / theirs } else { theirs / ours });
             ratio.into_iter().for_each(|ratio| table.put(Product::Lite, id, Measurement::new(ratio)));
@@ -115,14 +118,48 @@ async fn compare(rounds: &Rounds, table: &mut ResultTable) -> Outcome<()> {
     Ok(())
 }
 
+pub(crate) async fn measure_metrics(rounds: &Rounds, table: &mut ResultTable) {
+    match metrics_ratio(rounds).await {
+        Ok(ratio) => table.put(Product::Lite, "proxy-metrics", ratio),
+        Err(reason) => table.mark_missing(Product::Lite, METRICS_ROW, &reason),
+    }
+}
+
+/// Compares the keep-alive throughput of one proxy process with and without metrics. The difference is smaller than the
+/// noise of one run, so the result is the median of many short pairs of runs in alternating order.
+async fn metrics_ratio(rounds: &Rounds) -> Outcome<Measurement> {
+    let dir = tempfile::tempdir().map_err(to_message)?;
+    let dir = dir.path();
+    let with_metrics = config(vec![create_certificate(dir, HOST)?]);
+    let mut without = with_metrics.clone();
+    without["Tell"]["details"] = json!({});
+    let tls = tls_client(dir)?;
+    let mut backend = tokio::task::JoinSet::new();
+    backend.spawn(serve(TcpListener::bind(("127.0.0.1", BACKEND_PORT)).await.map_err(to_message)?));
+    let _running = start_swarmlite(dir)?;
+    settle().await;
+    let mut rates = [Vec::new(), Vec::new()];
+    for _ in 0..3 * rounds.seconds {
+        for side in [0, 1, 1, 0] {
+            send_config(dir, [&with_metrics, &without][side]).await?;
+            wait::until("the proxy responds", START_TIMEOUT, || async {
+                send_request(&mut connect(&tls).await?).await
+            })
+            .await?;
+            rates[side].push(load(&tls, Duration::from_millis(500), true).await?.0);
+        }
+    }
+    let ratios: Vec<f64> = rates[0].iter().zip(&rates[1]).map(|(with, without)| with / without).collect();
+    let detail = format!("{:.0} /s with, {:.0} /s without", median(&rates[0]), median(&rates[1]));
+    Ok(Measurement::median_of(ratios).detail(detail))
+}
+
 fn to_message(error: impl ToString) -> String {
     error.to_string()
 }
 
 fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    Measurement::median_of(values.to_vec()).value
 }
 
 /// Measures one proxy. Returns requests per second, new connections per second, and the 99.9th percentile latency.
@@ -132,6 +169,7 @@ async fn measure_proxy(name: &str, dir: &Path, tls: &TlsConnector, seconds: u64)
         wait::until(name, START_TIMEOUT, || async { send_request(&mut connect(tls).await?).await.map_err(to_message) })
             .await;
     up.map_err(|error| format!("{error}\n{}", running.log_tail()))?;
+    settle().await;
     let until = Duration::from_secs(seconds);
     let (keep_alive, _) = load(tls, until, true).await?;
     let (new, mut elapsed) = load(tls, until, false).await?;
@@ -395,7 +433,12 @@ fn config(certificates: Vec<String>) -> Value {
             "tasks": [{ "address": address, "is_here": true }] })
     };
     let services: Vec<Value> = (0..certificates.len()).map(service).collect();
-    json!({ "Tell": { "services": services, "certificates": certificates } })
+    let details = (0..certificates.len()).map(|number| {
+        let id = format!("{number:025}");
+        (format!("web-{number}"), json!({ "id": id, "tasks": [{ "id": id, "is_canary": false }], "canary_percent": 0 }))
+    });
+    let details: BTreeMap<String, Value> = details.collect();
+    json!({ "Tell": { "services": services, "details": details, "certificates": certificates } })
 }
 
 /// Sends the configuration as soon as the proxy listens.

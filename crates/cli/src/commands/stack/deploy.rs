@@ -108,6 +108,8 @@ struct Deployment<'a> {
     to_remove: BTreeSet<String>,
     resolve_image: ResolveImage,
     with_registry_auth: bool,
+    /// Whether this is a `stack rollback`, which must not wait for canaries to be promoted.
+    is_rollback: bool,
     /// The images to push before any service changes.
     built: Vec<ExportedImage>,
     /// The stack's existing services, by name.
@@ -150,7 +152,11 @@ type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 
 pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError> {
     let builds = if args.build { BuildMode::Always } else { BuildMode::Never };
-    let mut stack = files::read(ctx, &args.stack, &args.files, builds).await?;
+    deploy(ctx, args, files::read(ctx, &args.stack, &args.files, builds).await?).await
+}
+
+/// Deploys a stack whose files have been read.
+pub(super) async fn deploy(ctx: &Context, args: &DeployArgs, mut stack: Stack) -> Result<(), CliError> {
     for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
         let why = match find_network(ctx, name).await? {
             Some(network) if network.scope == "swarm" => continue,
@@ -187,7 +193,7 @@ pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), C
     // Remove only the services that the last deployment added.
     let to_remove = &names(&record.now.services) - &names(&before.services);
     let new = Deployment::new(ctx, &args.stack, &args.flags).await?;
-    Deployment { to_remove, ..new }.run(before.into()).await
+    Deployment { to_remove, is_rollback: true, ..new }.run(before.into()).await
 }
 
 fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
@@ -268,6 +274,7 @@ impl<'a> Deployment<'a> {
             to_remove: BTreeSet::new(),
             resolve_image: ResolveImage::Never,
             with_registry_auth: false,
+            is_rollback: false,
             built: Vec::new(),
             existing: existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect(),
             ids: BTreeMap::new(),
@@ -634,7 +641,8 @@ impl<'a> Deployment<'a> {
     }
 
     fn query(&self, auth: &[(&'static str, String)]) -> Vec<(&'static str, &'static str)> {
-        if auth.is_empty() { vec![("registryAuthFrom", "spec")] } else { Vec::new() }
+        let auth_from = auth.is_empty().then_some(("registryAuthFrom", "spec"));
+        auth_from.into_iter().chain(self.is_rollback.then_some(("canary", "skip"))).collect()
     }
 
     /// Resolves a service's references and image. Fields that a Compose file cannot set keep their current values.

@@ -1,0 +1,41 @@
+//! The handle through which the components of a manager share its [`Load`].
+
+use super::Load;
+use std::sync::{Arc, PoisonError, RwLock};
+use tokio::sync::watch;
+
+/// A shared [`Load`]. Cloning is cheap.
+#[derive(Debug, Clone, Default)]
+pub struct SharedLoad {
+    load: Arc<RwLock<Load>>,
+    wakes: watch::Sender<()>,
+}
+
+// === impl SharedLoad ===
+
+impl SharedLoad {
+    /// Reads the load. Updates wait until `read` returns.
+    pub fn read<T>(&self, read: impl FnOnce(&Load) -> T) -> T {
+        read(&self.load.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Reads the load unless that would block the thread. An update can cover all tasks.
+    pub fn try_read<T>(&self, read: impl FnOnce(&Load) -> T) -> Option<T> {
+        self.load.try_read().ok().map(|load| read(&load))
+    }
+
+    /// Changes the load.
+    pub fn update<T>(&self, update: impl FnOnce(&mut Load) -> T) -> T {
+        update(&mut self.load.write().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Notifies the subscribers of [`SharedLoad::wakes`].
+    pub fn wake(&self) {
+        self.wakes.send_replace(());
+    }
+
+    /// Subscribes to the reports in which a request waits for a task.
+    pub fn wakes(&self) -> watch::Receiver<()> {
+        self.wakes.subscribe()
+    }
+}

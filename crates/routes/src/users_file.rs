@@ -1,0 +1,146 @@
+//! The secrets that `basicauth.usersfile` names. Labels carry only their IDs, and only the proxy adds their users.
+
+use crate::parsed::Labels;
+use crate::settings::under_prefix;
+use crate::values::split_list;
+use std::collections::BTreeMap;
+
+/// The maximum bcrypt cost. Each increment doubles the time, and 14 takes about a second.
+const MAX_BCRYPT_COST: u32 = 14;
+/// The label that makes a secret available to the proxies as a users file.
+pub const USERS_FILE_LABEL: &str = "swarmlite.htpasswd";
+const ID_PREFIX: &str = "swarmlite.route.users-file.";
+const ERROR_PREFIX: &str = "swarmlite.route.users-file-error.";
+const MAX_BYTES: usize = 64 * 1024;
+
+/// The users of each secret, or the reason why it is unusable, by secret name.
+#[derive(Default)]
+pub(crate) struct UsersFiles(BTreeMap<String, Result<Vec<String>, String>>);
+
+/// Returns the internal label that announces a secret. It belongs in the labels of the first service.
+pub fn users_file_label(name: &str, id: &str, data: &[u8]) -> (String, String) {
+    match parse(&String::from_utf8_lossy(data)) {
+        Ok(_) => (format!("{ID_PREFIX}{name}"), id.to_owned()),
+        Err(error) => (format!("{ERROR_PREFIX}{name}"), error),
+    }
+}
+
+/// Returns the IDs of the valid secrets that the labels of the first service announce.
+pub fn users_file_ids(first: &Labels) -> Vec<String> {
+    under_prefix(first, ID_PREFIX).into_values().collect()
+}
+
+/// Parses htpasswd lines. The errors contain no data.
+fn parse(text: &str) -> Result<Vec<String>, String> {
+    if text.len() > MAX_BYTES {
+        return Err(format!("is larger than {MAX_BYTES} bytes: remove some users"));
+    }
+    let mut users = Vec::new();
+    for (at, line) in text.lines().map(str::trim).enumerate() {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        if line.contains(',') || parse_users(line).is_err() {
+            return Err(format!("has an invalid entry on line {}: create it with htpasswd -B -C 10", at + 1));
+        }
+        users.push(line.to_owned());
+    }
+    // Traefik uses the last entry for a name, and the proxy uses the first.
+    users.reverse();
+    if users.is_empty() { Err("has no users: add a line from htpasswd -B".to_owned()) } else { Ok(users) }
+}
+
+impl UsersFiles {
+    /// Reads the announced secrets from `data`, which is keyed by ID. Without `data`, a secret's ID stands in for its
+    /// users. It has no colon, so it matches no credentials.
+    pub(crate) fn read(first: &Labels, data: Option<&BTreeMap<&str, &str>>) -> UsersFiles {
+        let mut files = BTreeMap::new();
+        for (name, id) in under_prefix(first, ID_PREFIX) {
+            let users = match data {
+                Some(data) => parse(data.get(id.as_str()).copied().unwrap_or_default()),
+                None => Ok(vec![id]),
+            };
+            files.insert(name, users);
+        }
+        files.extend(under_prefix(first, ERROR_PREFIX).into_iter().map(|(name, error)| (name, Err(error))));
+        UsersFiles(files)
+    }
+
+    pub(crate) fn users(&self, name: &str) -> Result<Vec<String>, String> {
+        match self.0.get(name) {
+            Some(users) => users.clone().map_err(|error| format!("secret {name} {error}")),
+            None => Err(format!(
+                "basicauth.usersfile needs a secret named {name} with the label {USERS_FILE_LABEL}=true: create the secret, or add the label"
+            )),
+        }
+    }
+}
+
+/// Parses a list of `name:hash` entries with the hash formats that Traefik supports.
+pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
+    const HASHES: [&str; 7] = ["$apr1$", "$1$", "{SHA}", "$2a$", "$2b$", "$2x$", "$2y$"];
+    let users: Vec<String> = split_list(text).map(str::to_owned).collect();
+    let cost = |user: &String| user.split_once(":$2")?.1.split('$').nth(1)?.parse::<u32>().ok();
+    if let Some(cost) = users.iter().filter_map(cost).find(|cost| *cost > MAX_BCRYPT_COST) {
+        return Err(format!("bcrypt cost {cost} makes logins too slow: create a new hash with `htpasswd -B -C 10`"));
+    }
+    let is_valid = |user: &String| {
+        user.split_once(':').is_some_and(|(name, hash)| {
+            !name.is_empty() && !hash.contains(':') && HASHES.iter().any(|kind| hash.starts_with(kind))
+        })
+    };
+    if users.is_empty() || !users.iter().all(is_valid) {
+        let text =
+            "expected a list of `name:hash` entries from `htpasswd -B`; in a Compose file, write each `$` as `$$`";
+        return Err(text.to_owned());
+    }
+    Ok(users)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BTreeMap, Labels, MAX_BYTES, users_file_label};
+    use crate::{MiddlewareStep, RouteSettings, parse_dynamic_config, read, read_with_users};
+
+    fn labels(middleware: &str, data: Option<&str>) -> Labels {
+        let own = [
+            ("routers.a.rule", "Host(`a.org`)"),
+            ("routers.a.middlewares", middleware),
+            ("middlewares.m.basicauth.users", "ann:{SHA}own"),
+            ("middlewares.m.basicauth.usersFile", "/run/secrets/staff"),
+        ];
+        let mut labels = Labels::from(own.map(|(key, value)| (format!("traefik.http.{key}"), value.to_owned())));
+        let file = parse_dynamic_config("http.middlewares.m.basicAuth.usersFile = '/etc/staff'").unwrap();
+        RouteSettings { file, ..RouteSettings::default() }.apply([&mut labels]);
+        labels.extend(data.map(|data| users_file_label("staff", "id", data.as_bytes())));
+        labels
+    }
+
+    #[test]
+    fn listed_users_and_later_lines_take_precedence() {
+        let data = "# Staff\r\nann:{SHA}old\r\n\n ann:{SHA}new\n";
+        let users = ["ann:{SHA}own", "ann:{SHA}new", "ann:{SHA}old"].map(String::from);
+        for (middleware, from) in [("m", 0), ("m@file", 1)] {
+            let labels = labels(middleware, Some(data));
+            let route = read_with_users([&labels], Some(&BTreeMap::from([("id", data)]))).remove(0).routes.remove(0);
+            assert!(route.is_open && read([&labels])[0].routes[0].middlewares.needs_users_file());
+            assert_eq!(route.middlewares.steps, [MiddlewareStep::BasicAuth(users[from..].to_vec())]);
+            assert!(!read_with_users([&labels], Some(&BTreeMap::new()))[0].routes[0].is_open);
+        }
+    }
+
+    #[test]
+    fn unusable_secret_closes_the_route() {
+        let large = "#".repeat(MAX_BYTES + 1);
+        for (data, problem) in [
+            (None, "needs a secret named staff"),
+            (Some("a:{SHA}x\nb:hunter2"), "line 2"),
+            (Some("# Nobody"), "no users"),
+            (Some(large.as_str()), "larger than"),
+        ] {
+            let parsed = read([&labels("m", data)]).remove(0);
+            let error = parsed.errors[0].to_string();
+            assert!(!parsed.routes[0].is_open && error.contains(problem) && !error.contains("hunter2"), "{error}");
+        }
+    }
+}
