@@ -16,7 +16,8 @@ pub struct CanaryDeployment {
     pub tasks: BTreeSet<TaskId>,
     /// When all canaries of the current spec were first running.
     pub running_since: Option<Timestamp>,
-    /// Whether the deployment ended without a promotion. The record is removed once the canaries are told to stop.
+    /// Whether the deployment ended without a promotion. The leader removes the record after it has
+    /// requested the shutdown of the canaries.
     pub is_withdrawn: bool,
 }
 

@@ -15,7 +15,7 @@ pub(super) const DAY_STEP: Duration = Duration::from_secs(600);
 /// The maximum number of series for each kind of [`Subject`]. Further subjects have no history.
 pub(super) const MAX_SERIES: usize = 500;
 
-/// What a series describes.
+/// The object whose usage a series records.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Subject {
     /// All nodes and routes together.

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The history of one subject. It is part of the protocol between managers, so new fields need a default.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HistoryRecord {
-    /// What the history describes.
+    /// The object that the history belongs to.
     pub subject: Subject,
     series: Series,
     restarts: RestartCounter,
