@@ -66,14 +66,14 @@ pub(super) const EXAMPLES: &[Example] = &[
     ),
     example("swarm ca", "Replace the root CA and the certificates of all nodes", "--rotate"),
     example("node add", "Create a swarm with three managers", "--manager root@one root@two root@three"),
-    example("node add", "Add a worker of another architecture", "--package swarmlite_0.1.0-1_arm64.deb admin@four"),
+    example("node add", "Add a worker of another architecture", "--package swarmlite_0.2.0-1_arm64.deb admin@four"),
     example(
         "node add",
         "Print user data for the workers of a scale set",
         "--print-cloud-init --package-url https://example.org/swarmlite",
     ),
     example("node upgrade", "Show which nodes do not run this binary yet", "--plan"),
-    example("node upgrade", "Upgrade all nodes to a package", "--package swarmlite_0.1.0-1_amd64.deb"),
+    example("node upgrade", "Upgrade all nodes to a package", "--package swarmlite_0.2.0-1_amd64.deb"),
     example("node ls", "List only the managers", "--filter role=manager"),
     example(
         "node update",
