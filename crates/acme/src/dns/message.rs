@@ -88,6 +88,40 @@ pub(super) fn query(id: u16, name: &str, kind: TYPE) -> Result<Vec<u8>, String> 
     Ok([fields(&[id, 0x0100, 1, 0, 0, 0]), encode_name(name)?, fields(&[kind.into(), CLASS_IN])].concat())
 }
 
+/// Returns the position after the name at `at`.
+pub(super) fn skip_name(message: &[u8], mut at: usize) -> Option<usize> {
+    loop {
+        match *message.get(at)? {
+            0 => return Some(at + 1),
+            0xc0.. => return Some(at + 2),
+            length => at += 1 + usize::from(length),
+        }
+    }
+}
+
+/// Decodes the 16-bit field at `at`.
+pub(super) fn field_at(message: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_be_bytes(*message.get(at..)?.first_chunk()?))
+}
+
+/// Removes the last additional record. Returns the remaining message, and the record's type and data.
+pub(super) fn split_last_record(message: &[u8]) -> Option<(Vec<u8>, u16, &[u8])> {
+    let number = |at| field_at(message, at).map(usize::from);
+    let (mut at, additional) = (HEADER_BYTES, field_at(message, 10)?.checked_sub(1)?);
+    for _ in 0..number(4)? {
+        at = skip_name(message, at)? + 4;
+    }
+    // A record's name is followed by ten bytes: the type, the class, the TTL and the length of the data.
+    for _ in 0..number(6)? + number(8)? + usize::from(additional) {
+        at = skip_name(message, at)? + 10;
+        at += number(at - 2)?;
+    }
+    let kind = skip_name(message, at)?;
+    let data = message.get(kind + 10..).filter(|data| number(kind + 8) == Some(data.len()))?;
+    let rest = [&message[..10], &additional.to_be_bytes()[..], &message[HEADER_BYTES..at]].concat();
+    Some((rest, field_at(message, kind)?, data))
+}
+
 /// Returns true if `message` has the header of a response to `request`.
 pub(super) fn is_response_to(request: &[u8], message: &[u8]) -> bool {
     message.len() >= HEADER_BYTES && request.starts_with(&message[..2]) && message[2] & 0x80 != 0

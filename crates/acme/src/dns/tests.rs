@@ -290,12 +290,48 @@ fn sigv4_matches_the_aws_test_suite() {
     }
 }
 
-#[test]
-fn tsig_matches_the_signature_of_dnspython() {
+fn tsig_config() -> control::acme_credentials::Rfc2136Config {
     let secret = b"RFC2136_NAMESERVER=127.0.0.1\nRFC2136_TSIG_KEY=Acme.\nRFC2136_TSIG_ALGORITHM=hmac-sha256.
         RFC2136_TSIG_SECRET=c2VjcmV0LWZvci10ZXN0cw==";
     let credentials = DnsCredentials::parse(ProviderKind::Rfc2136, secret).unwrap();
     let Provider::Rfc2136(config) = credentials.provider else { panic!("expected RFC 2136") };
+    config
+}
+
+#[test]
+fn update_needs_a_signed_confirmation() {
+    let config = tsig_config();
+    let check = |change, response: &[u8]| {
+        let update = rfc2136::encode_update(7, change, &record(), 120).unwrap();
+        rfc2136::check_response(&config, &rfc2136::sign(update, &config, NOW).unwrap(), response)
+    };
+    // dnspython signed this response. It repeats the update with a compressed name.
+    let response = "AAeoAAABAAAAAQABAWEDb3JnAAAGAAEPX2FjbWUtY2hhbGxlbmdlwAwAEAABAAAAeAAEA293bgRhY21lAAD6AP8AAAAAAD0L\
+        aG1hYy1zaGEyNTYAAABV4viwASwAIJ9wDSAcgUo96gKcOqfwNuD3dYwe0uWj7v4GJLtB7+3EAAcAAAAA";
+    let response = BASE64_STANDARD.decode(response).unwrap();
+    assert_eq!(check(Change::Add, &response), Ok(()));
+    assert!(check(Change::Remove, &response).is_err(), "it confirms another request");
+    assert!((0..response.len()).all(|length| check(Change::Add, &response[..length]).is_err()));
+    let unsigned = fields(&[7, 0xa800, 0, 0, 0, 0]);
+    assert!(check(Change::Add, &unsigned).unwrap_err().contains("without a valid TSIG signature"));
+    let error = response.len() - 3;
+    for (at, byte, expected) in [
+        (13, b'b', "without a valid"),
+        (6, 0xff, "without a valid"),
+        (3, 5, "REFUSED"),
+        (error, 16, "secret"),
+        (error, 17, "algorithm"),
+        (error, 18, "clocks"),
+    ] {
+        let mut changed = response.clone();
+        changed[at] = byte;
+        assert!(check(Change::Add, &changed).unwrap_err().contains(expected), "{expected}");
+    }
+}
+
+#[test]
+fn tsig_matches_the_signature_of_dnspython() {
+    let config = tsig_config();
     let add = "AAcoAAABAAAAAQABAWEDb3JnAAAGAAEPX2FjbWUtY2hhbGxlbmdlAWEDb3JnAAAQAAEAAAB4AAQDb3duBGFjbWUAAPoA/wAAAAAA\
         PQtobWFjLXNoYTI1NgAAAFXi+LABLAAgt5cKFiIRuyETJmwy+WQeX1Sf2Lx0ROiSZMWIlNwpO2UABwAAAAA=";
     let remove = "AAcoAAABAAAAAQABAWEDb3JnAAAGAAEPX2FjbWUtY2hhbGxlbmdlAWEDb3JnAAAQAP4AAAAAAAQDb3duBGFjbWUAAPoA/wAAAAAA\
