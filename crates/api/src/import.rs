@@ -1,13 +1,14 @@
 //! `POST /swarmlite/import`: creates one object of a Docker swarm under its original ID, so that references to it stay
 //! valid and the request is safe to repeat. [`Rehearsal`] runs the same code before a swarm exists.
 
+use crate::handlers::cluster::{addr_pools, subnet_size};
 use crate::state::rejection::ChangeError;
 use crate::transport::reply::{Reply, empty};
 use crate::transport::request::{Request, check_body_size};
 use crate::{Api, convert, handlers::secrets, state::store_access};
 use control::change::import::{self, History, PastTask};
 use control::change::{network, secret};
-use docker_api::{Failure, ImportRequest, ImportedService, ImportedTask, Secret, SwarmSpec};
+use docker_api::{Failure, ImportRequest, ImportedService, ImportedTask, InitRequest, Secret};
 use model::{
     Cluster, ClusterSpec, DependencyKind, JoinTokens, Meta, RegistryAuth, RootCa, ServiceId, TaskState, Timestamp,
 };
@@ -23,7 +24,13 @@ pub struct Rehearsal {
 
 /// `POST /swarmlite/import`
 pub(crate) async fn import(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    let sent: ImportRequest = request.json().await?;
+    let mut sent: ImportRequest = request.json().await?;
+    if let Some(service) = &mut sent.service
+        && (service.spec.mode.global.is_some() || service.spec.mode.global_job.is_some())
+    {
+        // A global task has no slot without its node.
+        service.tasks.retain(|task| !task.node_id.is_empty());
+    }
     api.change(|state, now| build(state, sent.clone(), now)).await?;
     Ok(empty())
 }
@@ -87,23 +94,22 @@ fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<T, 
 // === impl Rehearsal ===
 
 impl Rehearsal {
-    /// Creates an empty swarm.
+    /// Creates an empty swarm. `init` must specify the address pools, the subnet size and the data path port.
     ///
     /// # Errors
     /// Fails if the settings are invalid.
-    pub fn new(spec: SwarmSpec, data_path_port: u16, unix_now: Duration) -> Result<Rehearsal, Failure> {
+    pub fn new(init: InitRequest, unix_now: Duration) -> Result<Rehearsal, Failure> {
         let rehearsal = Rehearsal { store: Snapshot::default().into(), now: Timestamp::from_unix(unix_now) };
-        let mut tx = Transaction::new(rehearsal.now);
-        tx.create(Cluster {
+        let cluster = Cluster {
             id: parse(&"0".repeat(25))?,
             meta: Meta::default(),
-            spec: convert::apply_swarm_spec(spec, ClusterSpec::default())?,
+            spec: convert::apply_swarm_spec(init.spec, ClusterSpec::default())?,
             root_ca: RootCa { cert_pem: String::new(), key_pem: String::new() },
             join_tokens: JoinTokens { worker: String::new(), manager: String::new() },
             gossip_keys: Vec::new(),
-            default_addr_pool: vec!["10.0.0.0/8".into()],
-            subnet_size: 24,
-            data_path_port,
+            default_addr_pool: addr_pools(init.default_addr_pool.unwrap_or_default())?,
+            subnet_size: subnet_size(init.subnet_size)?,
+            data_path_port: u16::try_from(init.data_path_port).map_err(Failure::bad_request)?,
             newest_vni: None,
             ingress_made: false,
             tunnel_keys: Default::default(),
@@ -112,7 +118,11 @@ impl Rehearsal {
             alerts: Default::default(),
             removed_nodes: Default::default(),
             security: Default::default(),
-        });
+        };
+        // A real swarm starts with an ingress network, which the import then replaces.
+        network::initial_ingress(&cluster, parse(&"0".repeat(25))?).map_err(ChangeError::from)?;
+        let mut tx = Transaction::new(rehearsal.now);
+        tx.create(cluster);
         rehearsal.apply(&tx).map(|()| rehearsal)
     }
 

@@ -40,3 +40,26 @@ async fn invalid_import_changes_nothing() {
     }
     assert_eq!(world.store.local().index(), before);
 }
+
+#[test]
+fn rehearsal_rejects_what_a_swarm_would() {
+    let new = |pool: &str| {
+        let init = json!({"DefaultAddrPool": [pool], "SubnetSize": 24, "DataPathPort": 4789});
+        swarmlite_api::import::Rehearsal::new(serde_json::from_value(init).unwrap(), std::time::Duration::ZERO)
+    };
+    assert!(new("fd00::/16").is_err());
+    let rehearsal = new("10.20.0.0/24").unwrap();
+    let import = |request: Value| rehearsal.import(serde_json::from_value(request).unwrap());
+    let network = |name: &str| json!({"ID": name.repeat(25), "Network": {"Name": name, "Driver": "overlay"}});
+    import(network("a")).unwrap();
+    assert!(import(network("b")).is_err(), "the pool has only one subnet");
+
+    let global = |nodes: usize| {
+        let container = json!({"Image": "nginx", "Env": [format!("A={}", "a".repeat(20_000))]});
+        let spec = json!({"Name": "agent", "Mode": {"Global": {}}, "TaskTemplate": {"ContainerSpec": container}});
+        let task = |n| json!({"ID": format!("{n:025}"), "NodeID": format!("{n:025}"), "State": "shutdown"});
+        json!({"ID": "g".repeat(25), "Service": {"Spec": spec, "Tasks": Vec::from_iter((0..nodes).map(task))}})
+    };
+    assert!(import(global(100)).is_err(), "the tasks do not fit into one transaction");
+    import(global(10)).unwrap();
+}

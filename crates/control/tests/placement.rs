@@ -182,3 +182,28 @@ fn unrelated_tasks_do_not_rewrite_pending_reason() {
     world.settle();
     assert_eq!(world.tasks(&db)[0].status.err, reason);
 }
+
+#[test]
+fn migrated_task_restarts_next_to_its_bind_mount() {
+    use swarmlite_control::change::import::{self, History, PastTask};
+    let mut world = World::with_nodes(2);
+    // The scheduler would choose the other node, which is empty.
+    let other = world.create_service("other", 1, image("v1"));
+    world.settle();
+    let origin = world.running(&other)[0].node_id.clone();
+    let mut task = image("v1");
+    let mount = Mount { kind: MountKind::Bind, source: "/srv".into(), target: "/data".into(), ..Mount::default() };
+    task.container_mut().unwrap().mounts.push(mount);
+    let spec = ServiceSpec { name: "app".parse().unwrap(), task: task.into(), ..world.service(&other).spec };
+    let (id, node, state) = (world.id().parse().unwrap(), origin.clone(), TaskState::Shutdown);
+    let tasks = vec![PastTask { id, slot: 1, node, state, non_local_volumes: Vec::new() }];
+    let (id, history): (ServiceId, _) = (world.id().parse().unwrap(), History { tasks, ..History::default() });
+    world.apply_unchecked(&import::create(&world.snapshot(), id.clone(), spec, history, world.now).unwrap());
+    for exit in [TaskState::Failed, TaskState::Complete, TaskState::Failed, TaskState::Failed] {
+        world.pass(std::time::Duration::from_secs(1));
+        world.run_for(std::time::Duration::from_secs(60));
+        let running = world.running(&id)[0].clone();
+        assert_eq!(running.node_id, origin);
+        world.set_status(&running.id, exit);
+    }
+}

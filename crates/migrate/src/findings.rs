@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 pub struct Findings {
     /// The reasons why the migration cannot start, each with a remedy.
     pub blockers: Vec<String>,
+    /// The risks that do not block the migration, each with a remedy.
+    pub warnings: Vec<String>,
     /// The changes in behavior.
     pub differences: Vec<String>,
     /// The anonymous volumes with data, which new tasks do not mount.
@@ -28,6 +30,13 @@ impl Findings {
                  the external CA again after the migration"
                     .into(),
             );
+        }
+        // Docker's API reports neither the subnets nor the options of such a network.
+        for network in swarm.own_networks().filter(|network| network.driver.is_empty()) {
+            findings.blockers.push(format!(
+                "network {}: Docker could not allocate it, usually because no subnet was free: remove it",
+                network.name
+            ));
         }
         findings.differences.push("node IDs, join tokens, the root CA and the addresses of tasks are new".into());
         findings.differences.push("the logs of existing containers are not carried over".into());
@@ -49,7 +58,8 @@ impl Findings {
             findings.check_data(swarm, service);
         }
         if !findings.data.is_empty() {
-            findings.differences.push("if a node with a volume fails, the task waits for that node instead of starting elsewhere without its data".into());
+            let text = "if a node with a volume fails, its task waits instead of starting elsewhere without the data";
+            findings.differences.push(text.into());
         }
         findings.check_containers(swarm);
         findings
@@ -64,7 +74,9 @@ impl Findings {
         let live = || swarm.tasks_of(service).filter(|task| is_live(task));
         let is_outdated = |task: &Task| task.spec.container_spec.as_ref() != Some(container);
         match service.update_status.as_ref().map(|status| status.state.as_str()) {
-            Some("updating" | "rollback_started") => block("an update is in progress: wait until it has finished"),
+            Some("updating" | "rollback_started") => {
+                block("an update is in progress: wait for it; if it is stuck, roll back or scale the service to zero");
+            }
             Some("paused" | "rollback_paused") if live().any(is_outdated) => {
                 block("its update is paused, and all tasks would start with the failed spec: fix it or roll it back");
             }
@@ -99,16 +111,27 @@ impl Findings {
         let hosts = |nodes: &mut dyn Iterator<Item = &str>| {
             Vec::from_iter(nodes.map(|id| swarm.hostname(id)).collect::<BTreeSet<_>>()).join(", ")
         };
-        let nodes = hosts(&mut swarm.last_tasks(service).into_iter().map(|(task, _)| task.node_id.as_str()));
+        let nodes = swarm.last_tasks(service).into_iter().map(|(task, _)| task.node_id.as_str());
+        let nodes = hosts(&mut nodes.filter(|node| swarm.has_data(service, node)));
+        let is_unconstrained = service.spec.task_template.placement.iter().all(|p| p.constraints.is_empty());
+        let can_move = is_unconstrained && service.spec.mode.replicated.is_some() && swarm.nodes.len() > 1;
         for mount in data_mounts(&service.spec).filter(|_| !nodes.is_empty()) {
             self.data.push(format!("service {name}: {} on {nodes}", mount.source));
+            if can_move && mount.kind == "bind" {
+                self.warnings.push(format!(
+                    "service {name}: a task that keeps failing may move away from {}; unless the nodes share that \
+                     path, add a placement constraint first",
+                    mount.source
+                ));
+            }
         }
         for (volume, nodes) in swarm.idle_volumes(service) {
             let places = hosts(&mut nodes.iter().copied());
             match nodes.len() {
                 1 => self.data.push(format!("service {name}: {volume} on {places}")),
                 count => self.differences.push(format!(
-                    "service {name}: it has no tasks, and volume {volume} {}; before you start the service, constrain it to the node that has its data",
+                    "service {name}: it has no running task, and volume {volume} {}; before the service starts, \
+                     constrain it to the node that has its data",
                     if count == 0 { "was not located".into() } else { format!("exists on {places}") }
                 )),
             }

@@ -2,11 +2,11 @@
 
 use crate::DockerSwarm;
 use docker_api::{
-    GoDuration, ImportRequest, ImportedService, ImportedTask, Mount, Network, NetworkCreate, Service, ServiceSpec,
-    SwarmSpec, Task,
+    GoDuration, ImportRequest, ImportedService, ImportedTask, InitRequest, Mount, Network, NetworkCreate, Service,
+    ServiceSpec, SwarmSpec, Task,
 };
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The new ID of each node, by its ID in the Docker swarm.
 pub type NodeIds = BTreeMap<String, String>;
@@ -35,16 +35,36 @@ impl DockerSwarm {
         spec
     }
 
+    /// Returns the request that creates the new swarm, without addresses. Old swarms do not store their address pool.
+    pub fn init_request(&self) -> InitRequest {
+        let (pools, size) = (&self.cluster.default_addr_pool, self.cluster.subnet_size);
+        InitRequest {
+            data_path_port: self.data_path_port().into(),
+            default_addr_pool: Some(if pools.is_empty() { vec!["10.0.0.0/8".into()] } else { pools.clone() }),
+            subnet_size: if size == 0 { 24 } else { size },
+            spec: self.settings(),
+            ..InitRequest::default()
+        }
+    }
+
+    /// Removes the tasks of removed nodes, which Docker may list as running indefinitely. Those that have exited stay,
+    /// so that their slots do not run again.
+    pub fn remove_orphaned_tasks(&mut self) {
+        let nodes: BTreeSet<&str> = self.nodes.iter().map(|node| node.id.as_str()).chain([""]).collect();
+        let has_exited = |task: &Task| matches!(task.status.state.as_str(), "complete" | "failed");
+        self.tasks.retain(|task| nodes.contains(task.node_id.as_str()) || has_exited(task));
+    }
+
     /// Returns the UDP port of the overlay networks. Old swarms do not store it.
-    pub fn data_path_port(&self) -> u16 {
+    pub(crate) fn data_path_port(&self) -> u16 {
         u16::try_from(self.cluster.data_path_port).ok().filter(|port| *port != 0).unwrap_or(4789)
     }
 
-    /// Returns whether a task of the service may keep data on this node's disk.
+    /// Returns whether a task of the service may keep data on this node's disk. A removed node has none.
     pub fn has_data(&self, service: &Service, node: &str) -> bool {
         let inventory = self.inventories.get(node);
-        data_mounts(&service.spec)
-            .any(|mount| inventory.is_none_or(|node| !node.shared_volumes.contains(&mount.source)))
+        let is_local = |mount: &Mount| inventory.is_none_or(|node| !node.shared_volumes.contains(&mount.source));
+        data_mounts(&service.spec).any(is_local) && self.nodes.iter().any(|known| known.id == node)
     }
 
     /// Returns whether the service has data on this node, or names it in a constraint.
@@ -66,7 +86,11 @@ impl DockerSwarm {
     /// Returns the requests for the networks, secrets and configs, which must precede those for the services.
     pub fn dependency_requests(&self) -> Vec<ImportRequest> {
         let new = |id: &String| ImportRequest { id: id.clone(), ..ImportRequest::default() };
-        let networks = self.own_networks().map(|n| ImportRequest { network: Some(network_spec(n)), ..new(&n.id) });
+        // A network without an IPv4 subnet gets one from the pool, which must not be that of a later network.
+        let (fixed, rest): (Vec<&Network>, Vec<&Network>) =
+            self.own_networks().partition(|network| network.ipam.config.iter().any(|c| c.subnet.contains('.')));
+        let networks = fixed.into_iter().chain(rest);
+        let networks = networks.map(|n| ImportRequest { network: Some(network_spec(n)), ..new(&n.id) });
         let secrets = self.secrets.iter().map(|s| ImportRequest { secret: Some(s.spec.clone()), ..new(&s.id) });
         let configs = self.configs.iter().map(|c| ImportRequest { config: Some(c.spec.clone()), ..new(&c.id) });
         networks.chain(secrets).chain(configs).collect()

@@ -111,3 +111,34 @@ fn export_is_authenticated() {
     assert_eq!(decrypt(&file, &key), Ok(swarm));
     assert_eq!(decrypt::<DockerSwarm>(&file[..file.len() - 1], &key), Err(ReadError::WrongKey));
 }
+
+#[test]
+fn tasks_of_removed_nodes_neither_block_nor_have_data() {
+    let tasks = [(1, "gone", "complete", "running"), (2, "gone", "complete", "complete"), (3, "", "complete", "new")];
+    let mut swarm = swarm(json!({"ReplicatedJob": {}}), "rows", &tasks);
+    swarm.services[0].job_status = Some(Default::default());
+    assert_eq!(Findings::of(&swarm).blockers.len(), 1);
+    swarm.remove_orphaned_tasks();
+    assert_eq!(Vec::from_iter(swarm.tasks.iter().map(|task| task.slot)), [2, 3]);
+    assert!(Findings::of(&swarm).blockers.is_empty());
+    assert!(!swarm.has_data(&swarm.services[0], "gone"));
+}
+
+#[test]
+fn networks_without_a_subnet_cannot_take_that_of_another() {
+    let network = |id, subnet| json!({"Id": id, "Driver": "overlay", "IPAM": {"Config": [{"Subnet": subnet}]}});
+    let networks = [network("six", "fd00::/64"), json!({"Id": "x", "Name": "broken"}), network("four", "10.0.0.0/24")];
+    let swarm: DockerSwarm = serde_json::from_value(json!({"networks": networks})).unwrap();
+    assert_eq!(swarm.dependency_requests()[0].id, "four");
+    assert!(Findings::of(&swarm).blockers.concat().starts_with("network broken: Docker could not allocate it"));
+}
+
+#[test]
+fn unconstrained_bind_mount_causes_a_warning() {
+    let mut swarm = swarm(json!({"Replicated": {"Replicas": 1}}), "/srv", &[(1, "a", "running", "running")]);
+    swarm.nodes = serde_json::from_value(json!([{"ID": "a"}, {"ID": "b"}])).unwrap();
+    swarm.services[0].spec.task_template.container_spec.as_mut().unwrap().mounts[0].kind = "bind".into();
+    assert!(Findings::of(&swarm).warnings.concat().contains("may move away from /srv"));
+    swarm.services[0].spec.task_template.placement.get_or_insert_default().constraints.push("node.id==a".into());
+    assert!(Findings::of(&swarm).warnings.is_empty());
+}

@@ -100,14 +100,14 @@ fn data_path_port(port: u32) -> Result<u16, Failure> {
 }
 
 /// Validates the prefix length. SwarmKit accepts up to 29.
-fn subnet_size(bits: u32) -> Result<u32, Failure> {
+pub(crate) fn subnet_size(bits: u32) -> Result<u32, Failure> {
     if bits > 29 {
         return Err(Failure::bad_request(format_args!("subnet size is out of range: {bits}")));
     }
     Ok(bits)
 }
 
-fn addr_pools(pools: Vec<String>) -> Result<Vec<String>, Failure> {
+pub(crate) fn addr_pools(pools: Vec<String>) -> Result<Vec<String>, Failure> {
     // Require the canonical form, because clients reject a pool with a sign or leading zeros.
     let is_cidr = |p: &str| p.parse::<ipnet::Ipv4Net>().is_ok_and(|pool| pool.to_string() == p);
     match pools.iter().find(|p| !is_cidr(p)) {

@@ -65,7 +65,7 @@ pub fn create(
     });
     new.endpoint.ports = assigned.collect();
     service::check_ports_are_free(state, &new.id, &new.endpoint.ports)?;
-    for past in history.tasks.into_iter().filter(|past| past.node.is_some() || !new.spec.mode.is_global()) {
+    for past in history.tasks {
         tx.create(task(state, &new, past, now));
     }
     // An existing record already leads the service to the data.

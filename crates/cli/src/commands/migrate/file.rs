@@ -1,7 +1,7 @@
 //! `migrate export` and `migrate import`, which carry a Docker swarm in an encrypted file.
 
 use super::host::{Host, MAX_FILE_BYTES};
-use super::{ask_key, ask_unlock_key, find_node, import, pair, report};
+use super::{ask_key, ask_unlock_key, find_node, import, pair, prepare, report};
 use crate::commands::node::machine::with_advice;
 use crate::commands::node::upgrade::health_problem;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
@@ -74,6 +74,8 @@ pub(super) async fn export(ctx: &Context, args: &ExportArgs) -> Result<(), CliEr
     let is_locked = Host::Local.get::<ClusterInfo>("/swarm").await?.spec.encryption_config.auto_lock_managers;
     let unlock_key = if is_locked { Some(ask_unlock_key().await?) } else { None };
     let mut swarm = Host::Local.read_swarm(&info.state_directory(), unlock_key.as_ref()).await?;
+    // The import would need a replacement for a lost node, when it is too late to remove that node.
+    prepare::require_healthy(&swarm.nodes).map_err(with_advice("No file was written."))?;
     let mut findings = report::check(ctx, &mut swarm);
     findings
         .differences
@@ -106,7 +108,9 @@ pub(super) async fn import(ctx: &Context, args: &ImportArgs) -> Result<(), CliEr
     let ids = match_nodes(&swarm, &ctx.client.get::<Vec<Node>>("/nodes", &[]).await?, args, &mut findings)?;
     check_is_unused(ctx, &swarm, &mut findings).await?;
     if !findings.data.is_empty() && !args.data_ready && !args.plan.plan {
-        findings.blockers.push("an export never includes volume data: stop Docker's tasks, copy their volumes and bind mounts to this swarm's nodes, and pass --data-ready".into());
+        let text = "an export never includes volume data: stop Docker's tasks, copy their volumes and bind mounts to \
+                    this swarm's nodes, and pass --data-ready";
+        findings.blockers.push(text.into());
     }
     report::print(ctx, &swarm, &findings)?;
     report::require_no_blockers(&findings).map_err(with_advice("Nothing was changed."))?;

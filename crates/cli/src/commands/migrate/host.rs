@@ -135,6 +135,7 @@ impl Host<'_> {
             tasks: self.get("/tasks").await?,
             ..DockerSwarm::default()
         };
+        swarm.remove_orphaned_tasks();
         let plugins = format!("/services?filters={}", escape(r#"{"runtime":{"plugin":true}}"#));
         swarm.services.extend(self.get::<Vec<Service>>(&plugins).await?);
         swarm.services.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));

@@ -213,11 +213,7 @@ impl Migration {
             let steps = nodes.into_iter().map(async |(member, machine)| {
                 let arguments = ["leave_docker", member.state_directory.as_str()];
                 let output = Host::Remote(machine).step("leave the Docker swarm", &arguments, b"").await?;
-                if output.is_empty() {
-                    Ok(())
-                } else {
-                    machine.report(ctx, "restarted Docker Engine to free its ports")
-                }
+                if output.is_empty() { Ok(()) } else { machine.report(ctx, "had to restart Docker Engine") }
             });
             run_all(limit, steps).await?;
         }

@@ -92,7 +92,8 @@ pub(crate) async fn run(ctx: &Context, args: &MigrateArgs) -> Result<(), CliErro
 async fn over_ssh(ctx: &Context, args: &MigrateArgs, tasks: &Tasks) -> Result<(), CliError> {
     if !args.skip_node.is_empty() && !args.undo {
         return Err(CliError::text(
-            "--skip-node applies only to --undo: if a node was permanently lost during a migration, add --undo, then remove the node from the Docker swarm, and migrate again",
+            "--skip-node applies only to --undo: if a node was permanently lost during a migration, add --undo, \
+             then remove the node from the Docker swarm, and migrate again",
         ));
     }
     if args.force && !args.undo {
@@ -159,6 +160,9 @@ fn find_node<'a>(nodes: &'a [docker_api::Node], name: &str) -> Result<&'a docker
     match found[..] {
         [node] => Ok(node),
         [] => Err(CliError::text(format!("node {name} not found: use a hostname or a full ID from `node ls`"))),
-        _ => Err(CliError::text(format!("several nodes have the hostname {name}: use a node ID"))),
+        _ => {
+            let ids = Vec::from_iter(found.iter().map(|node| format!("{} ({})", node.id, node.status.addr))).join(", ");
+            Err(CliError::text(format!("several nodes have the hostname {name}: use one of the IDs {ids}")))
+        }
     }
 }

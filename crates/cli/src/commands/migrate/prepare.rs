@@ -108,7 +108,8 @@ async fn discover(args: &MigrateArgs, manager: Machine, mut unlock_key: Option<K
     Ok(migration)
 }
 
-fn require_healthy(nodes: &[Node]) -> Result<(), CliError> {
+/// Fails unless all nodes of the Docker swarm are ready, and all its managers are reachable.
+pub(super) fn require_healthy(nodes: &[Node]) -> Result<(), CliError> {
     let advise = |problem| format!("{problem}: bring the node back, or remove it with `docker node rm`");
     let problems: Vec<String> = nodes.iter().filter_map(health_problem).map(advise).collect();
     if problems.is_empty() { Ok(()) } else { Err(CliError::text(problems.join("\n"))) }

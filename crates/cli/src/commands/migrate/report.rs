@@ -16,10 +16,11 @@ const SWITCH_SECONDS: usize = 10;
 pub(super) fn check(ctx: &Context, swarm: &mut DockerSwarm) -> Findings {
     let mut findings = Findings::of(swarm);
     let reason = |failure: Failure| crate::client::without_rpc_prefix(&failure.message);
-    let rehearsal = match Rehearsal::new(swarm.settings(), swarm.data_path_port(), ctx.now()) {
+    let rehearsal = match Rehearsal::new(swarm.init_request(), ctx.now()) {
         Ok(rehearsal) => rehearsal,
         Err(failure) => {
-            findings.blockers.push(format!("swarm settings: {}; use `docker swarm update`", reason(failure)));
+            let remedy = "change them with `docker swarm update`, or deploy your stacks to a new swarm";
+            findings.blockers.push(format!("swarm settings: {}; {remedy}", reason(failure)));
             return findings;
         }
     };
@@ -62,6 +63,7 @@ pub(super) fn print(ctx: &Context, swarm: &DockerSwarm, findings: &Findings) -> 
         ("Carried over", &vec![counts.join(", ")]),
         ("Data on the nodes", &findings.data),
         ("Differences", &findings.differences),
+        ("Warnings", &findings.warnings),
     ];
     for (heading, lines) in sections.into_iter().filter(|(_, lines)| !lines.is_empty()) {
         ctx.line(format!("{heading}:\n  {}\n", lines.join("\n  ")))?;

@@ -100,6 +100,9 @@ step_check() {
         fail "it is part of another migration: use the manager that started it, or move $saved away"
     systemctl --quiet is-active docker.service || fail "Docker Engine does not run as docker.service: use 'migrate export'"
     ! grep -Eqs '^ *data-dir *=' /etc/swarmlite/daemon.toml || fail "remove data-dir from /etc/swarmlite/daemon.toml"
+    # Old engines leaked tasks into this file, and it does not shrink.
+    [ "$(stat -c %s "$1/worker/tasks.db")" -lt 1000000000 ] ||
+        fail "$1/worker/tasks.db exceeds 1 GB: stop Docker Engine, delete that file, and start the engine again"
     needed=$(du -sk "$1" | awk '{ print 2 * $1 }')
     [ "$(df -Pk /var/lib | awk 'NR > 1 { print $4 }')" -gt "$needed" ] ||
         fail "the copies of $1 need $((needed / 1024)) MiB in /var/lib: free some disk space"
@@ -174,7 +177,16 @@ step_leave_docker() {
     if [ -e "$1/docker-state.json" ]; then
         cmp -s "$1/certificates/swarm-root-ca.crt" "$saved/swarm/certificates/swarm-root-ca.crt" ||
             fail "the engine has joined another Docker swarm: run 'docker swarm leave' on it"
-        timeout 120 docker swarm leave --force >/dev/null
+        timeout 120 docker swarm leave --force >/dev/null || touch "$saved/stuck"
+    fi
+    # An engine whose agent hangs can never leave. Without docker-state.json, it starts outside the swarm.
+    if [ -e "$saved/stuck" ]; then
+        echo restarted
+        rm -f "$1/docker-state.json"
+        stop_engine
+        start_engine
+        find "$1/" -mindepth 1 -delete
+        rm "$saved/stuck"
     fi
     tasks --all --filter "label=com.docker.swarm.node.id=$(cat "$saved/node-id")" | cut -d ' ' -f 1 |
         xargs -r docker rm --force >/dev/null

@@ -19,16 +19,12 @@ pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration
 
     ctx.line("Creating the Swarmlite swarm")?;
     if new_node_id(migration.manager()).await?.is_none() {
-        let (first, cluster) = (&migration.record.members[0], &swarm.cluster);
+        let first = &migration.record.members[0];
         let request = InitRequest {
             listen_addr: Some(first.listen_addr.clone()),
             advertise_addr: first.advertise_addr.clone(),
             data_path_addr: first.data_path_addr.clone(),
-            data_path_port: cluster.data_path_port,
-            default_addr_pool: Some(cluster.default_addr_pool.clone()),
-            subnet_size: cluster.subnet_size,
-            spec: swarm.settings(),
-            ..InitRequest::default()
+            ..swarm.init_request()
         };
         let created = ctx.client.post("/swarm/init", &[], &request).await;
         created.map_err(|error| migration.manager().error(format!("failed to create the swarm: {error}")))?;

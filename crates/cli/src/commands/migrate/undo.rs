@@ -133,6 +133,8 @@ async fn keep_tasks_with_data(
         let (name, replicas) = (&service.spec.name, service.spec.mode.replicated.as_ref().and_then(|m| m.replicas));
         // These include slots whose task had just exited, and whose replacement has no node yet.
         let to_run = swarm.last_tasks(service).into_iter().filter(|(_, state)| *state == "shutdown");
+        // A global service also has a history on the nodes that it no longer runs on.
+        let to_run = to_run.filter(|(task, _)| replicas.is_some() || is_running(task));
         for (task, _) in to_run.filter(|(task, _)| has_restarted(task, tasks) != Some(true)) {
             let host = swarm.hostname(&task.node_id);
             ctx.note(format_args!("Warning: a task did not start again on {host}: see `docker service ps {name}`"));
@@ -152,7 +154,8 @@ async fn keep_tasks_with_data(
     }
     Err(CliError::text(format!(
         "The nodes remain paused, because Docker could start these tasks without their data:\n  {}\nConstrain their \
-         services to the nodes with the data or scale them to zero, and then run the same command with --force to activate the nodes.",
+         services to the nodes with the data or scale them to zero, and then run the same command with --force to \
+         activate the nodes.",
         problems.join("\n  ")
     )))
 }
