@@ -3,7 +3,7 @@
 //! A client commits rows to PostgreSQL throughout. It uses a host-mode port, because Docker's routing mesh needs IPVS,
 //! which not every kernel has.
 
-use super::{DebianHost, Outcome, clean_system, run};
+use super::{DebianHost, Outcome, clean_system, manual_commands, run};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -32,6 +32,16 @@ struct Swarm {
 /// Returns a command line that may use the functions of the workload.
 fn with(cli: &str, line: &str) -> String {
     format!("export HOME=/root; cli={cli}; . /opt/test/workload.sh; {line}")
+}
+
+/// Runs a job for all machines at the same time. Its argument is the machine's index.
+fn in_parallel<T: Send>(job: impl Fn(usize) -> Outcome<T> + Sync) -> Outcome<Vec<T>> {
+    let job = &|index| job(index).map_err(|error| error.to_string());
+    let results: Result<Vec<T>, String> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..NAMES.len()).map(|index| scope.spawn(move || job(index))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("the job does not panic")).collect()
+    });
+    Ok(results?)
 }
 
 /// Installs the engine and the test's files, and connects the machine to the switch. `login` is an SSH public key.
@@ -66,6 +76,8 @@ fn set_up(host: &DebianHost, number: usize, switch: &DebianHost, login: &Path, e
 
 impl Swarm {
     async fn start(engine: Option<&str>) -> Outcome<Swarm> {
+        // The machines share this file, so create it before they are set up.
+        postgres::layer()?;
         let system = clean_system()?;
         let hosts = NAMES.iter().map(|name| DebianHost::boot(&system, name)).collect::<Outcome<Vec<_>>>()?;
         let first = &hosts[0];
@@ -73,9 +85,8 @@ impl Swarm {
         switch.sh(&format!("ip link add name switch up type bridge; ip address add {SUBNET}.9/24 dev switch"))?;
         first.sh("ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
                   printf 'StrictHostKeyChecking accept-new\\nLogLevel ERROR\\n' >/root/.ssh/config")?;
-        for (index, host) in hosts.iter().enumerate() {
-            set_up(host, index + 1, &switch, &first.root.join("root/.ssh/id_ed25519.pub"), engine)?;
-        }
+        let login = first.root.join("root/.ssh/id_ed25519.pub");
+        in_parallel(|index| set_up(&hosts[index], index + 1, &switch, &login, engine))?;
         run(Command::new("strip").arg(node::binary()).arg("-o").arg(first.root.join("opt/test/cli")))?;
         let registry = programs::from_debian("docker-registry")?.join("docker-registry");
         fs::copy(registry, first.root.join("opt/test/docker-registry"))?;
@@ -110,6 +121,12 @@ impl Swarm {
         self.hosts[0].sh(&with("swarmlite", line))
     }
 
+    /// Runs a command line on all machines at the same time, and returns their combined output.
+    fn everywhere(&self, line: &str) -> Outcome<String> {
+        let hosts = &self.hosts;
+        Ok(in_parallel(|index| hosts[index].sh(line))?.concat())
+    }
+
     /// Runs `migrate`, and checks its exit code and a part of its output. Each line of the result has a timestamp.
     fn cli(&self, arguments: &str, code: u8, text: &str) -> Outcome<String> {
         let output = self.sh(&format!(
@@ -129,18 +146,17 @@ impl Swarm {
     async fn check(&self, cli: &str) -> Outcome<()> {
         assert_eq!(self.hosts[0].sh(&with(cli, "describe"))?, self.description);
         self.database.check_contains(&self.writer.wait_for_commit().await?).await?;
-        let everywhere = |line: &str| self.hosts.iter().map(|host| host.sh(line)).collect::<Outcome<String>>();
-        assert_eq!(everywhere("cat /opt/test/runs")?.lines().count(), 7, "no job ran again");
+        assert_eq!(self.everywhere("cat /opt/test/runs")?.lines().count(), 7, "no job ran again");
         let secrets = "docker ps -q -f name=shop_app | xargs -r -I ID docker exec ID busybox cat /run/secrets/password";
-        assert_eq!(everywhere(secrets)?, "correct-horse".repeat(2));
+        assert_eq!(self.everywhere(secrets)?, "correct-horse".repeat(2));
         let crashes =
             "docker ps -q -f name=shop_db | xargs -r docker logs 2>&1 | grep 'not properly shut down' || true";
-        assert_eq!(everywhere(crashes)?, "");
+        assert_eq!(self.everywhere(crashes)?, "");
         // A registry login begins with `{"username":` in base64.
         let leaks = "grep -rlsF -e correct-horse -e Y29ycmVjdC1ob3Jz /var/lib/swarmlite* /var/tmp /tmp /opt/test/export
                      grep -rlsF eyJ1c2VybmFtZSI6 /var/lib/swarmlite*
                      journalctl | grep -e correct-horse -e SWMKEY- -e SWMTKN-";
-        assert_eq!(everywhere(&format!("set +e; {leaks}; true"))?, "");
+        assert_eq!(self.everywhere(&format!("set +e; {leaks}; true"))?, "");
         Ok(())
     }
 
@@ -170,13 +186,15 @@ impl Swarm {
         Ok(())
     }
 
-    /// Runs `migrate` while one `docker` command fails on a worker.
-    fn migrate_with_fault(&self, flags: &str, command: &str, text: &str) -> Outcome<()> {
-        let wrapper = format!("#!/bin/sh\n[ \"$1 $2\" != '{command}' ] || exit 1\nexec /usr/bin/docker \"$@\"\n");
-        fs::write(self.hosts[4].root.join("usr/local/bin/docker"), wrapper)?;
-        self.hosts[4].sh("chmod +x /usr/local/bin/docker")?;
-        self.migrate(flags, 1, text)?;
-        self.hosts[4].sh("rm /usr/local/bin/docker").map(drop)
+    /// Runs `migrate` while a command, given as a program and its first arguments, fails on a worker.
+    fn migrate_with_fault(&self, flags: &str, command: &str, code: u8, text: &str) -> Outcome<String> {
+        let (program, arguments) = command.split_once(' ').ok_or("the command has no arguments")?;
+        let wrapper = format!("#!/bin/sh\ncase $* in '{arguments}'*) exit 1; esac\nexec /usr/bin/{program} \"$@\"\n");
+        fs::write(self.hosts[4].root.join("usr/local/bin").join(program), wrapper)?;
+        self.hosts[4].sh(&format!("chmod +x /usr/local/bin/{program}"))?;
+        let output = self.migrate(flags, code, text)?;
+        self.hosts[4].sh(&format!("rm /usr/local/bin/{program}"))?;
+        Ok(output)
     }
 
     fn check_blockers(&self) -> Outcome<()> {
@@ -221,12 +239,8 @@ impl Swarm {
         self.cli("export --key-file key export", 0, "verified")?;
         self.cli("export --key-file key export", 1, "already exists")?;
         self.sh("docker node ls -q | xargs -n 1 docker node update --availability pause")?;
-        for host in &self.hosts {
-            host.sh("docker ps -q --filter label=com.docker.swarm.task | xargs -r docker stop -t 60")?;
-        }
-        for host in self.hosts.iter().rev() {
-            host.sh("docker swarm leave --force; systemctl restart docker")?;
-        }
+        self.everywhere("docker ps -q --filter label=com.docker.swarm.task | xargs -r docker stop -t 60")?;
+        self.everywhere("docker swarm leave --force; systemctl restart docker")?;
         self.sh(&format!("swarmlite init --advertise-addr {SUBNET}.1"))?;
         self.cli("import --key-file key --data-ready export", 1, "needs node slw1")?;
         for (host, role) in self.hosts[1..].iter().zip(["manager", "manager", "worker", "worker"]) {
@@ -244,6 +258,26 @@ impl Swarm {
         }
         Ok(())
     }
+
+    /// Follows the guide's steps to restore a backup on the first manager, while the others stay off.
+    fn back_up_and_restore(&self) -> Outcome<()> {
+        let (objects, old_id) = (self.sh("objects")?, self.sh("swarmlite info --format '{{.Swarm.NodeID}}'")?);
+        self.sh("swarmlite swarm unlock-key --quiet >unlock-key; swarmlite backup create --key-file key backup")?;
+        for manager in &self.hosts[..3] {
+            manager.sh("systemctl stop swarmlite.socket swarmlite")?;
+        }
+        let mut steps = manual_commands("guides/recovery.md", "## Starting over")?;
+        steps.insert(steps.len() - 1, format!("swarmlite restore --key-file key --advertise-addr {SUBNET}.1 backup"));
+        self.sh(&steps.join("\n"))?;
+        self.sh("swarmlite swarm unlock <unlock-key")?;
+        assert_eq!(self.sh("objects")?, objects);
+        self.sh(&format!("swarmlite node rm --force {old_id}"))?;
+        // The new task needs the imported secret and node constraint.
+        self.sh("timeout 100 swarmlite service update --no-resolve-image --secret-add password fixed")?;
+        let secret = "docker exec $(docker ps -q -f name=fixed) busybox cat /run/secrets/password";
+        assert_eq!(self.hosts[3].sh(secret)?, "correct-horse");
+        Ok(())
+    }
 }
 
 async fn scenario(engine: Option<&str>) -> Outcome<()> {
@@ -252,9 +286,7 @@ async fn scenario(engine: Option<&str>) -> Outcome<()> {
     swarm.check_blockers()?;
 
     log_step("a failure to copy Docker's state leaves the swarm as it was");
-    swarm.hosts[4].sh("ln -s /bin/false /usr/local/bin/cp")?;
-    swarm.migrate("", 1, "failed to copy Docker's state")?;
-    swarm.hosts[4].sh("rm /usr/local/bin/cp")?;
+    swarm.migrate_with_fault("", "cp --archive", 1, "failed to copy Docker's state")?;
     swarm.check("docker").await?;
 
     log_step("migrate a swarm without a Raft snapshot or autolock, use it, and undo the migration");
@@ -274,22 +306,28 @@ async fn scenario(engine: Option<&str>) -> Outcome<()> {
     swarm.description = swarm.hosts[0].sh(&with("docker", "describe"))?;
 
     log_step("undo a migration in which one node failed to leave Docker's swarm");
-    swarm.migrate_with_fault("", "swarm leave", "run the same command again")?;
+    swarm.migrate_with_fault("", "cmp -s", 1, "run the same command again")?;
     swarm.migrate("--undo --skip-node slm2 --skip-node slm3", 1, "a majority of its managers")?;
     swarm.migrate(&format!("--undo --plan --skip-node slw1 --ssh slw1=admin@{SUBNET}.4:23"), 2, "Would restore")?;
     swarm.undo().await?;
 
-    log_step("resume such a migration, and resume its interrupted undo");
-    swarm.migrate_with_fault("", "swarm leave", "run the same command again")?;
-    swarm.migrate("", 0, "SWMKEY-1-")?;
+    log_step("resume such a migration with an engine that cannot leave, and resume its interrupted undo");
+    swarm.migrate_with_fault("", "cmp -s", 1, "run the same command again")?;
+    let output = swarm.migrate_with_fault("", "docker swarm leave", 0, "SWMKEY-1-")?;
+    assert!(output.contains(".5: had to restart Docker Engine"), "{output}");
     swarm.check("swarmlite").await?;
-    swarm.migrate_with_fault("--undo", "network rm", "run the same command again")?;
+    swarm.migrate_with_fault("--undo", "docker network rm", 1, "run the same command again")?;
     swarm.migrate("", 1, "an undo was interrupted")?;
     swarm.undo().await?;
 
     log_step("export and import");
     swarm.export_and_import()?;
-    swarm.check("swarmlite").await
+    swarm.check("swarmlite").await?;
+
+    log_step("back up the migrated swarm, lose all managers, and restore the backup");
+    swarm.back_up_and_restore()?;
+    swarm.database.check_contains(&swarm.writer.wait_for_commit().await?).await?;
+    Ok(())
 }
 
 // Promise: cli-migrate

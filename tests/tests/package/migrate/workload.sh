@@ -78,12 +78,18 @@ running() {
 # shellcheck disable=SC2046
 describe() {
     running
+    $cli node inspect $($cli node ls --quiet) --format \
+        '{{.Description.Hostname}} {{.Spec.Role}} {{.Spec.Availability}} {{range $k, $v := .Spec.Labels}}{{if eq $k "zone"}}{{$v}}{{end}}{{end}}' | sort
+    objects
+}
+
+# Prints the part that does not depend on the nodes.
+# shellcheck disable=SC2046
+objects() {
     $cli service inspect $($cli service ls --quiet) --format \
         '{{.Spec.Name}} {{.ID}} {{range .Endpoint.Ports}}{{.PublishedPort}}:{{.TargetPort}} {{end}}{{if .PreviousSpec}}previous{{end}}' | sort
     $cli network inspect $($cli network ls --quiet --filter driver=overlay) --format \
         '{{.Name}} {{range .IPAM.Config}}{{.Subnet}}{{end}} {{.Attachable}}' | sort
-    $cli node inspect $($cli node ls --quiet) --format \
-        '{{.Description.Hostname}} {{.Spec.Role}} {{.Spec.Availability}} {{range $k, $v := .Spec.Labels}}{{if eq $k "zone"}}{{$v}}{{end}}{{end}}' | sort
     $cli secret ls --format '{{.Name}} {{.ID}}' | sort
     $cli config inspect --format '{{json .Spec.Data}}' shop_settings
     $cli info --format '{{json .Swarm.Cluster.Spec.Orchestration}} {{json .Swarm.Cluster.Spec.EncryptionConfig}}'
