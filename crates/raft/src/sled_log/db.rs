@@ -9,8 +9,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The size of sled's page cache. The live log is a few MiB; older entries for a lagging follower are read from disk.
-const CACHE_BYTES: u64 = 16 << 20;
+/// The size of sled's page cache. It is small, because recent entries come from the entry cache, and older ones are read
+/// only for a lagging follower and when they are purged.
+const CACHE_BYTES: u64 = 1 << 20;
 
 /// An open database with the log's two trees.
 pub(super) struct Db {

@@ -63,6 +63,9 @@ pub struct SledLog {
     /// Taken in `drop`, which stops the flush thread.
     queue: Option<SyncSender<WriteOp>>,
     thread: Option<JoinHandle<()>>,
+    /// The latest lazy write of each record. They are queued ahead of the next operation, so that they do not wake the
+    /// flush thread on their own.
+    deferred: Mutex<BTreeMap<MetaKey, WriteOp>>,
 }
 
 /// The state shared by callers and the flush thread. Only that thread writes to the database.
@@ -183,17 +186,21 @@ impl SledLog {
         open::open(dir).await
     }
 
-    fn submit(&self, op: WriteOp) -> io::Result<()> {
-        let sent = self.queue.as_ref().is_some_and(|queue| queue.send(op).is_ok());
+    /// Queues the deferred writes, and then `op`.
+    fn submit(&self, op: Option<WriteOp>) -> io::Result<()> {
+        // The lock is held while sending, so that a deferred write cannot follow a newer write of its record.
+        let mut deferred = self.deferred.lock();
+        let mut ops = std::mem::take(&mut *deferred).into_values().chain(op);
+        let sent = self.queue.as_ref().is_some_and(|queue| ops.all(|op| queue.send(op).is_ok()));
         sent.then_some(()).ok_or_else(|| io::Error::other("the flush thread of the Raft log has ended"))
     }
 
     async fn submit_and_wait(&self, op: impl FnOnce(SyncCallback) -> WriteOp) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
-        self.submit(op(Box::new(move |result| {
+        self.submit(Some(op(Box::new(move |result| {
             // The caller may have been dropped. The write is durable either way.
             done.send(result).ok();
-        })))?;
+        }))))?;
         synced.await.unwrap_or_else(|_| Err(io::Error::other("the flush thread of the Raft log has ended")))
     }
 }
@@ -201,6 +208,8 @@ impl SledLog {
 impl Drop for SledLog {
     /// Waits for the flush thread to finish its queue, so that the log can be reopened immediately.
     fn drop(&mut self) {
+        // This fails only if the thread has panicked, which is reported below.
+        self.submit(None).ok();
         self.queue = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the flush thread of the Raft log has panicked");
@@ -244,7 +253,7 @@ impl LogStore for SledLog {
 
     async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
         self.shared.state.lock().append(first, &entries)?;
-        self.submit(WriteOp::Append { first, entries, synced })
+        self.submit(Some(WriteOp::Append { first, entries, synced }))
     }
 
     async fn truncate(&self, from: u64) -> io::Result<()> {
@@ -280,6 +289,7 @@ impl LogStore for SledLog {
 
     async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
         let number = self.shared.state.lock().record(key, &value);
-        self.submit(WriteOp::Record { key, number, value, synced: None })
+        self.deferred.lock().insert(key, WriteOp::Record { key, number, value, synced: None });
+        Ok(())
     }
 }
