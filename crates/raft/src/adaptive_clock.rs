@@ -50,8 +50,14 @@ pub(crate) struct MemberStatus {
 /// The virtual clock and the observations that set its speed.
 #[derive(Debug, Clone)]
 pub(crate) struct AdaptiveClock {
-    /// The longest expected interval between two readings. Any excess is treated as a stall.
+    /// The longest expected interval between two readings while a timer runs. Any excess is treated as a stall.
     max_step: Duration,
+    /// The number of running timers. Without any, no reading is expected before `next_update`.
+    timers: usize,
+    /// The real time at which [`AdaptiveClock::update`] is due.
+    next_update: Duration,
+    /// The configured heartbeat interval.
+    heartbeat: Duration,
     /// The configured leader lease.
     lease: Duration,
     /// The longest gap between heartbeats that causes no slowdown. It is well within the configured election timeout.
@@ -86,8 +92,11 @@ impl AdaptiveClock {
         // Starts at one day, so that subtracting a timeout from an instant cannot underflow.
         let now = Duration::from_secs(86_400);
         AdaptiveClock {
-            // openraft reads the clock on every tick, five times per heartbeat.
+            // Two of openraft's ticks.
             max_step: config.heartbeat * 2 / 5,
+            timers: 0,
+            next_update: Duration::ZERO,
+            heartbeat: config.heartbeat,
             lease: config.election_max,
             punctual: (config.election_max + config.election_min) / 2,
             factor: 1.0,
@@ -100,7 +109,7 @@ impl AdaptiveClock {
         }
     }
 
-    /// Returns the time within which the clock must be read again.
+    /// Returns the time within which a running timer must read the clock again.
     pub(crate) fn max_step(&self) -> Duration {
         self.max_step.mul_f64(self.factor)
     }
@@ -108,7 +117,8 @@ impl AdaptiveClock {
     /// Advances to the real time `clock` and returns the current instant.
     pub(crate) fn advance(&mut self, clock: Duration) -> AdaptiveInstant {
         let passed = clock.saturating_sub(self.last_reading);
-        let running = passed.min(self.max_step());
+        let idle = if self.timers == 0 { self.next_update.saturating_sub(self.last_reading) } else { Duration::ZERO };
+        let running = passed.min(idle + self.max_step());
         let grace_over = self.grace_until <= self.now.running;
         self.last_reading = self.last_reading.max(clock);
         self.now.running += running;
@@ -124,6 +134,17 @@ impl AdaptiveClock {
             }
         }
         self.now
+    }
+
+    /// Records the start of a timer.
+    pub(crate) fn start_timer(&mut self, clock: Duration) {
+        self.advance(clock);
+        self.timers += 1;
+    }
+
+    /// Records that a timer has fired or was canceled.
+    pub(crate) fn stop_timer(&mut self) {
+        self.timers -= 1;
     }
 
     /// Returns the running time that remains until `end`, at the real time `clock`.
@@ -161,10 +182,12 @@ impl AdaptiveClock {
         }
     }
 
-    /// Performs the periodic update. Returns true if this member is the leader and must trigger extra heartbeats:
-    /// openraft's own heartbeats follow the slowed clock, and the followers' clocks may be faster.
+    /// Performs the update that is due once per heartbeat interval. Returns whether openraft needs its ticks, which
+    /// check the election timeout. It needs none while heartbeats are on time: a missed heartbeat is noticed here within
+    /// 2.5 intervals of the last one, before the lease ends.
     pub(crate) fn update(&mut self, clock: Duration, status: MemberStatus) -> bool {
         self.advance(clock);
+        self.next_update = clock + self.heartbeat;
         self.enter_term(status.term);
         self.has_leader |= status.has_leader;
         if let Some(confirmed) = status.confirmed {
@@ -176,7 +199,9 @@ impl AdaptiveClock {
         let silence = self.now.running - self.last_leader_contact;
         let beyond = silence.saturating_sub(self.lease * 2);
         self.raise(beyond.as_secs_f64() / self.lease.as_secs_f64(), MAX_SILENCE_SLOWDOWN);
-        status.confirmed.is_some() && status.needs_others && self.factor > 1.2
+        let has_heartbeats = status.has_leader && (status.needs_others || status.confirmed.is_some());
+        // On a busy host, the tick timer also makes stall detection more precise.
+        !has_heartbeats || silence > self.heartbeat * 3 / 2 || self.factor > 1.2
     }
 
     /// Moves to a new term, and slows the clock down if the previous term ended without a leader. In that case, a
@@ -248,6 +273,43 @@ mod tests {
         let (clock, over) = (member.clock + Duration::from_secs(3600), before + ms(1));
         assert_eq!(member.adaptive.remaining(clock, over), ms(240), "pending messages are read first");
         assert_eq!(member.adaptive.remaining(clock + ms(500), over), Duration::ZERO);
+    }
+
+    const FOLLOWER: MemberStatus = MemberStatus { term: 1, has_leader: true, needs_others: true, confirmed: None };
+
+    #[test]
+    fn ticks_stop_with_heartbeats_and_resume_within_the_lease() {
+        let config = RaftConfig::default();
+        for phase in (0..150).map(ms) {
+            let (mut clock, mut now) = (AdaptiveClock::new(&config), Duration::ZERO);
+            let start = clock.advance(now);
+            assert!(clock.update(now, MemberStatus { has_leader: false, ..FOLLOWER }));
+            for _ in 0..10 {
+                clock.on_leader_message(now + phase, 1);
+                now += config.heartbeat;
+                assert!(!clock.update(now, FOLLOWER), "{phase:?}");
+            }
+            let lease_end = now - config.heartbeat + phase + config.election_max;
+            while !clock.update(now, FOLLOWER) {
+                now += config.heartbeat;
+                assert!(now < lease_end, "{phase:?}");
+            }
+            assert_eq!(clock.advance(now) - start, now, "idle time is not a stall");
+        }
+    }
+
+    #[test]
+    fn stall_counts_from_the_next_expected_reading() {
+        for (has_timer, expected) in [(false, ms(210)), (true, ms(60))] {
+            let mut clock = AdaptiveClock::new(&RaftConfig::default());
+            let start = clock.advance(ms(0));
+            clock.update(ms(0), FOLLOWER);
+            clock.start_timer(ms(0));
+            if !has_timer {
+                clock.stop_timer();
+            }
+            assert_eq!(clock.advance(ms(60_000)) - start, expected);
+        }
     }
 
     #[test]

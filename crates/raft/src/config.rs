@@ -35,9 +35,8 @@ pub struct RaftConfig {
 impl Default for RaftConfig {
     /// Tuned for two shared cores. A leader whose heartbeat is 0.25 s late keeps its lease. A silent leader is replaced
     /// after 0.41 to 0.8 s: the 0.4 s lease counts from the last heartbeat, up to 0.15 s earlier, and a random
-    /// delay of 0.16 to 0.4 s follows. Shorter timeouts cause needless elections on a busy host. Heartbeats and
-    /// openraft's ticks (five per heartbeat) are most of an idle manager's work, and a 0.1 s interval would cost over
-    /// 0.5% of a core.
+    /// delay of 0.16 to 0.4 s follows. Shorter timeouts cause needless elections on a busy host. Heartbeats are also a
+    /// large part of an idle manager's work.
     fn default() -> Self {
         RaftConfig {
             heartbeat: Duration::from_millis(150),
@@ -74,7 +73,7 @@ impl RaftConfig {
             election_max: elections(self.election_max),
             append_timeout: elections(self.append_timeout),
             snapshot_timeout: elections(self.snapshot_timeout),
-            // Covers a heartbeat, the interval after it (which openraft rounds up by a fifth) and one lost heartbeat.
+            // Covers a heartbeat, the interval after it and one lost heartbeat.
             unreachable_after: self.unreachable_after.max(heartbeat.saturating_mul(4)),
             ..self
         }

@@ -32,6 +32,8 @@ use std::time::Duration;
 
 /// The interval at which a pending read checks for a membership change.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The minimum interval between two watched views that differ only in their log positions.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// openraft's error for a read that it cannot confirm.
 type ReadIndexError<RT> = RaftError<TypeConfig<RT>, LinearizableReadError<TypeConfig<RT>>>;
@@ -44,7 +46,7 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     pub(crate) clock: Arc<ClockHandle>,
     check_quorum: Arc<CheckQuorum>,
     /// Lets background tasks detect that the last handle was dropped.
-    pub(crate) handles: Arc<()>,
+    handles: Arc<()>,
     /// Signals that a leader's replication stream to this member has ended.
     pub(crate) stream_ends: tokio::sync::watch::Sender<()>,
 }
@@ -460,8 +462,11 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 }
 
-/// Updates the adaptive clock, runs CheckQuorum and purges the log, until the member stops or its last handle is
-/// dropped.
+/// Triggers heartbeats, updates the adaptive clock, runs CheckQuorum and purges the log, until the member stops or its
+/// last handle is dropped.
+///
+/// openraft's own heartbeats need its ticks, which wake the process five times per heartbeat. They also follow the
+/// slowed clock, while the followers' clocks may be faster.
 async fn run_maintenance<RT: AsyncRuntime>(
     raft: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
     config: Arc<RaftConfig>,
@@ -470,9 +475,8 @@ async fn run_maintenance<RT: AsyncRuntime>(
     handles: Weak<()>,
 ) {
     let metrics = raft.metrics();
-    let mut interval = config.election_max;
     loop {
-        RT::sleep(interval).await;
+        RT::sleep(config.heartbeat).await;
         let (status, leads, purge) = {
             let m: &RaftMetrics<TypeConfig<RT>> = &metrics.borrow_watched();
             if m.running_state.is_err() || handles.strong_count() == 0 {
@@ -494,11 +498,11 @@ async fn run_maintenance<RT: AsyncRuntime>(
         {
             return;
         }
-        let needs_heartbeat = clock.update(status);
+        let leads_alone = leads && !status.needs_others;
+        raft.runtime_config().tick(clock.update(status) && !leads_alone);
         let leading_term = (leads && status.needs_others).then_some(status.term);
         let is_paused = check_quorum.update(clock.now(), leading_term, status.confirmed);
-        interval = if needs_heartbeat || is_paused { config.heartbeat } else { config.election_max };
-        if needs_heartbeat && !is_paused && raft.trigger().heartbeat().await.is_err() {
+        if leads && !is_paused && raft.trigger().heartbeat().await.is_err() {
             return;
         }
     }
@@ -531,7 +535,7 @@ fn encode_response<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> 
 
 impl Raft<TokioRuntime> {
     /// Watches the view until `tasks` or the member stops. The passage of time alone is not a change, so durations in
-    /// the view are as of the last change. Call [`Raft::view`] for current ones.
+    /// the view are as of the last change, and log positions may lag briefly. Call [`Raft::view`] for current ones.
     pub fn watch(&self, tasks: &seams::Tasks) -> tokio::sync::watch::Receiver<RaftView> {
         let (mut metrics, clock) = (self.inner.metrics(), self.clock.clone());
         let (first, mut fingerprint) = {
@@ -539,18 +543,24 @@ impl Raft<TokioRuntime> {
             (RaftView::new::<TokioRuntime>(&m, &self.stalls, clock.now()), ViewFingerprint::new(&m))
         };
         let (out, receiver) = tokio::sync::watch::channel(first);
-        let stalls = self.stalls.clone();
+        let (stalls, mut group) = (self.stalls.clone(), self.inner.server_metrics());
         tasks.spawn("raft view", async move {
-            // openraft publishes metrics on every tick, dozens of times a second. Each update wakes all watchers, even on
-            // an idle manager, so the view is published only for changes that they could act on.
+            // openraft publishes metrics for every heartbeat, and several times per commit. Each view wakes all
+            // watchers, so only a change of the term, role, leader or membership is published without delay.
+            let mut group_changed = false;
             while metrics.changed().await.is_ok() {
                 let changed = {
                     let m = metrics.borrow_and_update();
                     track_stalls(&m, &stalls, clock.now());
                     fingerprint.update(&m).then(|| RaftView::new::<TokioRuntime>(&m, &stalls, clock.now()))
                 };
-                if changed.is_some_and(|view| out.send(view).is_err()) {
+                let Some(view) = changed else { continue };
+                if out.send(view).is_err() {
                     return;
+                }
+                // A change reaches `group` before `metrics`, so this view may still lack it. Skip one pause for that.
+                if !std::mem::take(&mut group_changed) {
+                    group_changed = tokio::time::timeout(PROGRESS_INTERVAL, group.changed()).await.is_ok();
                 }
             }
             let last = final_metrics::<TokioRuntime>(&metrics.borrow_watched()).into_owned();

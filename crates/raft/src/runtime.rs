@@ -25,6 +25,9 @@ pub(crate) struct ClockHandle {
     clock: Mutex<AdaptiveClock>,
 }
 
+/// Counts as a running timer of the clock until it is dropped.
+struct TimerGuard<'a>(&'a ClockHandle);
+
 /// A runtime whose instants, deadlines and timeouts use the current task's adaptive clock. Plain sleeps, such as retry
 /// delays, use real time, and so does a task that belongs to no member.
 #[derive(Debug)]
@@ -95,6 +98,7 @@ impl ClockHandle {
 
     /// Sleeps until `at`. It reads the clock often enough that the sleep is not mistaken for a stall.
     async fn sleep_until<RT: AsyncRuntime>(self: Arc<Self>, at: AdaptiveInstant) {
+        let mut guard = None;
         loop {
             let delay = {
                 let mut clock = self.clock.lock();
@@ -104,8 +108,24 @@ impl ClockHandle {
                 }
                 left.min(clock.max_step() / 2)
             };
+            guard.get_or_insert_with(|| TimerGuard::new(&self));
             RT::sleep(delay.max(Duration::from_micros(1))).await;
         }
+    }
+}
+
+// === impl TimerGuard ===
+
+impl<'a> TimerGuard<'a> {
+    fn new(handle: &'a ClockHandle) -> TimerGuard<'a> {
+        handle.clock.lock().start_timer((handle.elapsed)());
+        TimerGuard(handle)
+    }
+}
+
+impl Drop for TimerGuard<'_> {
+    fn drop(&mut self) {
+        self.0.clock.lock().stop_timer();
     }
 }
 

@@ -347,3 +347,38 @@ async fn stalled_follower_reduces_fault_tolerance() {
     }
     assert_eq!(leader.failures_tolerated(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_heartbeat_response_confirms_no_later_read() {
+    let group = Group::new(&RaftConfig::default(), Release::Current).await;
+    let leader = group.raft(1);
+    leader.read_index(LIMIT).await.unwrap();
+    let set_rates = |outward, inward| {
+        for follower in [2, 3] {
+            group.net.link(1, follower).bits_per_second.send_replace(outward);
+            group.net.link(follower, 1).bits_per_second.send_replace(inward);
+        }
+    };
+    // The responses to several heartbeats are held back, and arrive once the followers are unreachable.
+    set_rates(FAST, 0);
+    sleep(Duration::from_millis(700)).await;
+    set_rates(0, 0);
+    let release = async {
+        sleep(Duration::from_millis(200)).await;
+        set_rates(0, FAST);
+    };
+    let (read, ()) = tokio::join!(leader.read_index(Duration::from_secs(1)), release);
+    assert!(read.is_err(), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_group_replaces_a_silent_leader_within_two_leases() {
+    let config = RaftConfig::default();
+    let group = Group::new(&config, Release::Current).await;
+    group.with_stable_leader(sleep(Duration::from_secs(5))).await;
+    let term = group.raft(1).view().term;
+    group.net.cut_off(1);
+    // The margin covers one of openraft's ticks and the pre-vote.
+    let limit = config.election_max * 2 + config.heartbeat / 2;
+    group.raft(2).wait_view("an election", limit, |view| view.term > term).await.unwrap();
+}

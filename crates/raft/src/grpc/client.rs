@@ -2,6 +2,7 @@
 
 use super::append_stream::AppendStream;
 use super::error::{C, RpcError, network_error, status_error, timeout_error};
+use super::heartbeat_stream::HeartbeatStream;
 use super::{Dial, RECEIPTS_HEADER, TARGET_HEADER, snapshots};
 use crate::check_quorum::{CheckQuorum, Lane};
 use crate::config::RaftConfig;
@@ -64,7 +65,11 @@ pub(crate) struct GrpcPeer {
     check_quorum: Arc<CheckQuorum>,
     append_timeout: Duration,
     snapshot_timeout: Duration,
+    heartbeats: Option<(Route, HeartbeatStream)>,
 }
+
+/// The member and the [`Dial::generation`] for which a stream was opened.
+type Route = (Option<Member>, u64);
 
 /// The result of connecting to a member.
 pub(super) enum ConnectOutcome {
@@ -105,7 +110,7 @@ impl GrpcNetwork {
         let (addresses, channels, check_quorum) =
             (self.addresses.clone(), self.channels.clone(), self.check_quorum.clone());
         let GrpcNetwork { append_timeout, snapshot_timeout, .. } = *self;
-        GrpcPeer { target, lane, addresses, channels, check_quorum, append_timeout, snapshot_timeout }
+        GrpcPeer { target, lane, addresses, channels, check_quorum, append_timeout, snapshot_timeout, heartbeats: None }
     }
 
     /// Connects to a member, unless the connections already exist.
@@ -141,8 +146,12 @@ impl RaftNetworkFactory<C> for GrpcNetwork {
 // === impl ChannelCache ===
 
 impl ChannelCache {
+    fn generation(&self) -> u64 {
+        self.dial.generation().map_or(0, |g| *g.borrow())
+    }
+
     fn get(&self, target: u64, member: Member, lane: Lane) -> Result<Channel, String> {
-        let generation = self.dial.generation().map_or(0, |g| *g.borrow());
+        let generation = self.generation();
         let mut open = self.open.lock();
         if let Some((known, cached_generation, channel)) = open.get(&(target, lane))
             && (known, *cached_generation) == (&member, generation)
@@ -201,6 +210,23 @@ impl GrpcPeer {
         request
     }
 
+    /// Sends a heartbeat, on the previous one's stream if that still works. openraft applies the timeout.
+    async fn heartbeat(&mut self, append: AppendEntriesRequest<C>) -> Result<StreamAppendResult<C>, RpcError> {
+        let message = proto::AppendRequest { body: encode(&append).map_err(|e| network_error(&e))?, more: false };
+        let route = (self.addresses.get(self.target), self.channels.generation());
+        let reused = match self.heartbeats.take() {
+            Some((opened_for, stream)) if opened_for == route => stream.send(message.clone()).await.ok(),
+            _ => None,
+        };
+        let (response, stream) = match reused {
+            Some(exchange) => exchange,
+            None => HeartbeatStream::open(self.client()?, |requests| self.request(requests), message).await?,
+        };
+        // The peer ends the stream after a rejection.
+        self.heartbeats = response.is_ok().then_some((route, stream));
+        Ok(response)
+    }
+
     async fn unary<B: DeserializeOwned, R>(
         &self,
         limit: Duration,
@@ -246,19 +272,19 @@ impl RaftNetworkV2<C> for GrpcPeer {
             // unreachable peer from being dialed, and logged, in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
-            // It is enough to check the quorum when a stream opens, because each heartbeat and each retry opens a new
-            // stream. A stream that is already open goes idle, because the log does not grow without a majority.
+            // It is enough to check the quorum here, because each heartbeat and each retry is a new call. A replication
+            // stream that is already open goes idle, because the log does not grow without a majority.
             self.check_quorum
                 .allows(first.vote.leader_id.term, self.target, self.lane)
                 .map_err(|e| Unreachable::new(&e))?;
+            if self.lane == Lane::Heartbeat {
+                let response = self.heartbeat(first).await?;
+                return Ok(Box::pin(stream::iter([Ok::<_, RpcError>(response)])) as BoxStream<'s, _>);
+            }
             // Subscribes before the channel is chosen, so that a generation change in between ends the stream
             // immediately. Requests that openraft has not handed over by then go to the next stream.
             let input = input.take_until(Box::pin(generation_changed(&*self.channels.dial)));
-            // A heartbeat is one small message and needs no receipts.
-            let request = |requests| match self.lane {
-                Lane::Heartbeat => self.request(requests),
-                Lane::Bulk => self.request_with_receipts(requests),
-            };
+            let request = |requests| self.request_with_receipts(requests);
             let appends = AppendStream::open(self.client()?, request, first, input, self.append_timeout).await?;
             Ok(Box::pin(appends.responses()) as BoxStream<'s, _>)
         })

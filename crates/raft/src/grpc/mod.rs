@@ -4,6 +4,7 @@ mod append_stream;
 mod client;
 mod error;
 mod fast_failover;
+mod heartbeat_stream;
 mod preconnect;
 mod receipts;
 mod send_window;
@@ -69,7 +70,7 @@ impl Raft<TokioRuntime> {
             let (clock, config) = (raft.clock.clone(), raft.config.clone());
             let failover = FastFailover { network: network.clone(), raft: raft.inner.clone(), clock, config };
             drop(TokioRuntime::spawn(failover.run(raft.stream_ends.subscribe())));
-            drop(TokioRuntime::spawn(maintain_connections(network, raft.inner.clone(), Arc::downgrade(&raft.handles))));
+            drop(TokioRuntime::spawn(maintain_connections(network, raft.inner.server_metrics())));
             Ok(raft)
         })
     }

@@ -127,7 +127,7 @@ impl RaftRpc for RaftService {
         let raft = self.raft.clone();
         let appends = stream::unfold((request.into_inner(), progress), next_append);
         let appends = appends.inspect(move |append| raft.on_leader_message(append));
-        // Only replication streams request receipts. Each heartbeat has its own stream, whose end means nothing.
+        // Only replication streams request receipts. The end of a heartbeat stream means nothing.
         let end_signal = with_receipts.then(|| StreamEndSignal(self.raft.stream_ends.clone()));
         let responses = self.raft.inner.stream_append(appends).map(move |response| {
             let _owned_by_stream = &end_signal;

@@ -1,0 +1,56 @@
+//! The leader's side of a stream that carries one heartbeat at a time.
+//!
+//! openraft requests a new stream for each heartbeat, and opening one costs both members more than the heartbeat itself.
+//! The transport therefore keeps the stream open.
+//!
+//! A response confirms linearizable reads, so it must never be attributed to a later heartbeat. An exchange therefore
+//! owns the stream, and canceling the exchange closes it.
+
+use super::error::{C, RpcError, network_error, status_error};
+use crate::types::decode;
+use futures::channel::mpsc;
+use openraft::raft::StreamAppendResult;
+use rpc::proto::raft as proto;
+use rpc::proto::raft::raft_client::RaftClient;
+use std::io;
+use tonic::transport::Channel;
+use tonic::{Request, Streaming};
+
+type Requests = mpsc::Receiver<proto::AppendRequest>;
+/// The response to a heartbeat, and the stream for the next one.
+type Exchange = Result<(StreamAppendResult<C>, HeartbeatStream), RpcError>;
+
+/// An open stream with no heartbeat in flight.
+pub(super) struct HeartbeatStream {
+    requests: mpsc::Sender<proto::AppendRequest>,
+    responses: Streaming<proto::AppendResponse>,
+}
+
+impl HeartbeatStream {
+    /// Sends a heartbeat on a new stream.
+    pub(super) async fn open(
+        mut client: RaftClient<Channel>,
+        request: impl FnOnce(Requests) -> Request<Requests>,
+        heartbeat: proto::AppendRequest,
+    ) -> Exchange {
+        let (mut requests, receiver) = mpsc::channel(1);
+        requests.start_send(heartbeat).map_err(|_| closed())?;
+        let responses = client.stream_append(request(receiver)).await.map_err(status_error)?.into_inner();
+        HeartbeatStream { requests, responses }.receive().await
+    }
+
+    /// Sends the next heartbeat.
+    pub(super) async fn send(mut self, heartbeat: proto::AppendRequest) -> Exchange {
+        self.requests.start_send(heartbeat).map_err(|_| closed())?;
+        self.receive().await
+    }
+
+    async fn receive(mut self) -> Exchange {
+        let response = self.responses.message().await.map_err(status_error)?.ok_or_else(closed)?;
+        Ok((decode("a peer's response", &response.body).map_err(|e| network_error(&e))?, self))
+    }
+}
+
+fn closed() -> RpcError {
+    network_error(&io::Error::other("the peer closed the heartbeat stream"))
+}
