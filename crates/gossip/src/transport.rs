@@ -118,6 +118,10 @@ impl Socket for EncryptedSocket {
         if to == self.config.advertise_addr || !self.enabled.load(Ordering::Relaxed) {
             return Ok(());
         }
+        // The last of a round's three messages only carries changes, and no node waits for it.
+        if message == (ChitchatMessage::Ack { delta: Default::default() }) {
+            return Ok(());
+        }
         for datagram in self.encrypt(&message) {
             match self.udp.send_to(&datagram, to).await {
                 Ok(()) => self.counters.add(|c| c.sent += 1),
