@@ -60,7 +60,7 @@ fn describe_pending_nodes(state: &Snapshot) -> Option<String> {
 /// Keeps this manager's channels updated with the attestation key, so that they also verify the managers that they
 /// call.
 pub async fn sync_attestation_key(client: Arc<dyn StoreClient>, channels: Channels) {
-    let mut changes = client.changes();
+    let mut changes = client.changes().of_cluster_and_nodes();
     loop {
         channels.set_attestation_key(client.local().cluster().and_then(|c| c.security.attestation.clone()));
         loop {

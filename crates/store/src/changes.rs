@@ -46,10 +46,19 @@ pub enum Event {
 
 /// The receiving end of the change stream.
 #[derive(Debug)]
-pub struct Changes(broadcast::Receiver<Option<Arc<Commit>>>);
+pub struct Changes {
+    receiver: broadcast::Receiver<Message>,
+    cluster_and_nodes: broadcast::WeakSender<Message>,
+}
 
 #[derive(Debug)]
-pub(crate) struct ChangeFeed(broadcast::Sender<Option<Arc<Commit>>>);
+pub(crate) struct ChangeFeed {
+    all: broadcast::Sender<Message>,
+    cluster_and_nodes: broadcast::Sender<Message>,
+}
+
+/// A commit, or `None` if a snapshot replaced the state.
+type Message = Option<Arc<Commit>>;
 
 // === impl Delta ===
 
@@ -63,9 +72,20 @@ impl Delta {
 // === impl Changes ===
 
 impl Changes {
+    /// Returns a stream of only the future commits that change the cluster object or a node. Other commits do not wake
+    /// its reader.
+    #[must_use]
+    pub fn of_cluster_and_nodes(mut self) -> Changes {
+        // Without a sender, the store is closed, which the current receiver also reports.
+        if let Some(sender) = self.cluster_and_nodes.upgrade() {
+            self.receiver = sender.subscribe();
+        }
+        self
+    }
+
     /// Waits for the next event. Cancel-safe.
     pub async fn next(&mut self) -> Event {
-        match self.0.recv().await {
+        match self.receiver.recv().await {
             Ok(Some(commit)) => Event::Commit(commit),
             Ok(None) | Err(broadcast::error::RecvError::Lagged(_)) => Event::Resync,
             Err(broadcast::error::RecvError::Closed) => Event::Closed,
@@ -87,7 +107,7 @@ impl Changes {
 
     /// Returns the next event if one is already available.
     pub fn try_next(&mut self) -> Option<Event> {
-        match self.0.try_recv() {
+        match self.receiver.try_recv() {
             Ok(Some(commit)) => Some(Event::Commit(commit)),
             Ok(None) | Err(broadcast::error::TryRecvError::Lagged(_)) => Some(Event::Resync),
             Err(broadcast::error::TryRecvError::Closed) => Some(Event::Closed),
@@ -100,18 +120,25 @@ impl Changes {
 
 impl ChangeFeed {
     pub(crate) fn new() -> ChangeFeed {
-        ChangeFeed(broadcast::channel(BACKLOG_COMMITS).0)
+        let channel = || broadcast::Sender::new(BACKLOG_COMMITS);
+        ChangeFeed { all: channel(), cluster_and_nodes: channel() }
     }
 
     pub(crate) fn subscribe(&self) -> Changes {
-        Changes(self.0.subscribe())
+        Changes { receiver: self.all.subscribe(), cluster_and_nodes: self.cluster_and_nodes.downgrade() }
     }
 
     pub(crate) fn publish(&mut self, commit: Commit) {
-        let _no_receivers = self.0.send(Some(Arc::new(commit)));
+        let commit = Arc::new(commit);
+        let is_cluster_or_node =
+            |d: &Delta| matches!(d.after.as_ref().or(d.before.as_ref()), Some(Object::Cluster(_) | Object::Node(_)));
+        if commit.deltas.iter().any(is_cluster_or_node) {
+            let _no_receivers = self.cluster_and_nodes.send(Some(commit.clone()));
+        }
+        let _no_receivers = self.all.send(Some(commit));
     }
 
     pub(crate) fn reset(&mut self) {
-        let _no_receivers = self.0.send(None);
+        let _no_receivers = (self.all.send(None), self.cluster_and_nodes.send(None));
     }
 }

@@ -392,3 +392,26 @@ fn concurrent_use_and_removal_conflict() {
     assert_eq!(store.apply(3, &make).unwrap_err(), Conflict::Missing(secret));
     assert!(store.snapshot().services().next().is_none());
 }
+
+#[test]
+fn cluster_and_node_stream_skips_other_commits() {
+    let store = Store::new();
+    let (mut changes, unfiltered) = (store.changes().of_cluster_and_nodes(), store.changes());
+    let node = testing::node("a");
+    let log = [
+        Change::Put(testing::cluster().into()),
+        Change::Put(testing::service("web").into()),
+        Change::Put(node.clone().into()),
+        Change::Remove(node.id.into()),
+    ];
+    for (change, index) in log.into_iter().zip(1..) {
+        store.apply(index, &Transaction { changes: vec![change], ..Transaction::new(Timestamp(1)) }).unwrap();
+    }
+    store.restore(&Store::encode(&store.snapshot())).unwrap();
+    drop(store);
+    for index in [1, 3, 4] {
+        assert!(matches!(changes.try_next(), Some(Event::Commit(commit)) if commit.index == index), "{index}");
+    }
+    assert!(matches!(changes.try_next(), Some(Event::Resync)));
+    assert!(matches!(changes.try_next(), Some(Event::Closed)), "{unfiltered:?} must not keep the stream open");
+}

@@ -5,6 +5,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use control::load::{HistoryRecord, Intervals, SharedLoad, Subject};
 use futures::FutureExt as _;
+use futures::future::FusedFuture as _;
 use model::{AUTOSCALE_LABEL, NodeId, Timestamp, TrafficSample, UsageReport, persisted};
 use raft::RaftView;
 use rpc::Channels;
@@ -27,6 +28,8 @@ const FULL_BATCH_BYTES: usize = 512 << 10;
 const ENTRY_OVERHEAD_BYTES: usize = 40;
 /// The number of reports that can wait for the recorder. Further calls wait.
 const QUEUE_CAPACITY: usize = 64;
+/// The minimum time between two reads of the change stream, so that each commit of a burst does not wake the thread.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long reports are collected before they are forwarded, unless a request waits for a task.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The minimum time between two batches. With the timeout, it bounds the batches in flight.
@@ -155,7 +158,17 @@ impl Recorder {
     async fn run(self, mut queue: mpsc::Receiver<Received>, mut changes: Changes) {
         let mut next_point = Instant::now() + Intervals::default().normal;
         let mut restoring = self.restore_history().boxed().fuse();
+        let mut next_read = None;
         loop {
+            let next_event = async {
+                if let Some(event) = changes.try_next() {
+                    return event;
+                }
+                if let Some(at) = next_read {
+                    sleep_until(at).await;
+                }
+                changes.next().await
+            };
             tokio::select! {
                 biased;
                 () = sleep_until(next_point) => {
@@ -163,10 +176,16 @@ impl Recorder {
                     self.load.update(|load| load.advance(&snapshot, self.now()));
                     next_point = Instant::now() + Intervals::of(&snapshot).history;
                 }
-                event = changes.next() => match event {
-                    Event::Commit(commit) => self.load.update(|load| {
-                        commit.deltas.iter().for_each(|d| load.observe(d.before.as_ref(), d.after.as_ref()));
-                    }),
+                event = next_event => match event {
+                    Event::Commit(commit) => {
+                        self.load.update(|load| {
+                            commit.deltas.iter().for_each(|d| load.observe(d.before.as_ref(), d.after.as_ref()));
+                        });
+                        next_read = restoring.is_terminated().then(|| Instant::now() + COMMIT_INTERVAL);
+                        // Yielding would cost a system call for each commit.
+                        tokio::task::coop::consume_budget().await;
+                        continue;
+                    }
                     Event::Resync => {}
                     Event::Closed => return,
                 },

@@ -69,7 +69,7 @@ impl Member {
     /// Keeps the key file locked with the cluster's unlock key, or unlocked if there is none, including changes made
     /// while this manager was offline. Like [`Member::maintain_data_keys`], it must not be canceled.
     pub(super) async fn follow_autolock(self: Arc<Self>, manager: Arc<Manager>) {
-        let (mut state, mut keys) = (manager.client.changes(), self.keys.store().changes());
+        let (mut state, mut keys) = (manager.client.changes().of_cluster_and_nodes(), self.keys.store().changes());
         loop {
             keys.borrow_and_update();
             let desired = tokio::select! {
