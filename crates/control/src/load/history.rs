@@ -177,7 +177,8 @@ fn append(points: &mut Vec<HistoryPoint>, point: HistoryPoint, limit: usize) {
     if points.len() >= limit {
         points.remove(0);
     }
-    points.reserve_exact(1);
+    // Growing one point at a time would fragment the heap for as long as the series takes to fill.
+    points.reserve_exact((points.len() + 1).next_power_of_two().min(limit).saturating_sub(points.len()));
     points.push(point);
 }
 

@@ -1,8 +1,11 @@
 //! A bounded history of the swarm events that this manager has seen since it started, each once and in log order. All
 //! subscribers read from it, so they see the same events in the same order.
 
+mod archive;
+
 use super::message::{Author, has_events, messages};
 use crate::Swarm;
+use archive::LineArchive;
 use bytes::Bytes;
 use docker_api::EventMessage;
 use model::ClusterId;
@@ -13,7 +16,7 @@ use std::time::Duration;
 use store::{Changes, Commit, Delta, Event, Kind, Object, ObjectId, Snapshot};
 use tokio::sync::{Notify, watch};
 
-/// The number of events to keep, about 1.5 MiB in total. Docker keeps 256.
+/// The number of events to keep. Docker keeps 256.
 pub(super) const EVENTS_MAX: usize = 4096;
 /// How often a node that is not a manager checks whether it has become one.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,7 +40,9 @@ struct Shared {
 
 #[derive(Default)]
 struct Ring {
-    events: VecDeque<Arc<HistoryEntry>>,
+    events: VecDeque<EventPosition>,
+    /// The events as JSON lines, by sequence number.
+    lines: LineArchive,
     /// The sequence number of the next event.
     next: u64,
     /// Incremented each time this node becomes a manager. Log indexes are comparable only within one epoch.
@@ -48,9 +53,17 @@ struct Ring {
     latest_unix_ns: u64,
 }
 
+/// The fields of a [`HistoryEntry`] that are stored uncompressed.
+#[derive(Clone, Copy)]
+struct EventPosition {
+    at_unix_ns: u64,
+    epoch: u64,
+    index: u64,
+}
+
 /// An event in the history.
 pub(super) struct HistoryEntry {
-    /// The event as a JSON line. The parsed form is not kept, because it is five times as large.
+    /// The event as a JSON line.
     pub(super) line: Bytes,
     pub(super) at_unix_ns: u64,
     number: u64,
@@ -211,25 +224,27 @@ impl EventHistory {
 impl Ring {
     /// Returns the sequence number of the oldest retained event.
     fn first(&self) -> u64 {
-        self.events.front().map_or(self.next, |e| e.number)
+        self.next - self.events.len() as u64
     }
 
     fn add(&mut self, index: u64, at: u64, message: &EventMessage) {
         self.latest_unix_ns = at;
         let mut line = serde_json::to_vec(message).expect("an event is a map with string keys, which always encodes");
         line.push(b'\n');
-        let (line, number, epoch) = (Bytes::copy_from_slice(&line), self.next, self.epoch);
-        self.events.push_back(Arc::new(HistoryEntry { line, at_unix_ns: at, number, epoch, index }));
-        self.next += 1;
-        if self.events.len() > EVENTS_MAX {
+        if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
         }
+        self.events.push_back(EventPosition { at_unix_ns: at, epoch: self.epoch, index });
+        self.lines.push(line.into(), EVENTS_MAX);
+        self.next += 1;
     }
 
     /// Returns the first retained event whose sequence number is at least `number`.
-    fn get_from(&self, number: u64) -> Option<Arc<HistoryEntry>> {
-        let skip = number.saturating_sub(self.first());
-        self.events.get(usize::try_from(skip).ok()?).cloned()
+    fn get_from(&mut self, number: u64) -> Option<HistoryEntry> {
+        let number = number.max(self.first());
+        let position = usize::try_from(number - self.first()).ok()?;
+        let EventPosition { at_unix_ns, epoch, index } = *self.events.get(position)?;
+        Some(HistoryEntry { line: self.lines.get(number)?, at_unix_ns, number, epoch, index })
     }
 }
 
@@ -237,7 +252,7 @@ impl Ring {
 
 impl HistoryReader {
     /// Returns the next event that precedes the request, or `None` when the replay is complete.
-    pub(super) fn next_replayed(&mut self) -> Option<Arc<HistoryEntry>> {
+    pub(super) fn next_replayed(&mut self) -> Option<HistoryEntry> {
         while self.next < self.replay_end {
             let entry = self.history.0.ring.lock().get_from(self.next)?;
             if entry.number >= self.replay_end {
@@ -252,7 +267,7 @@ impl HistoryReader {
     }
 
     /// Waits for the next event. A reader that has fallen behind the history continues with the oldest retained event.
-    pub(super) async fn next(&mut self) -> Arc<HistoryEntry> {
+    pub(super) async fn next(&mut self) -> HistoryEntry {
         let mut next_sequence = self.history.0.next_sequence.subscribe();
         loop {
             next_sequence.borrow_and_update();
