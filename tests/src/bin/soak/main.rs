@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+mod trend;
 mod usage;
 mod workload;
 
@@ -64,6 +65,7 @@ async fn run_rounds(cluster: &mut Cluster, time: Duration) -> Outcome<()> {
         baseline = baseline.max_with(ResourceUsage::measure(cluster).await?);
     }
     let mut number = WARM_UP_ROUNDS;
+    let mut manager_memory = Vec::new();
     loop {
         number += 1;
         errors.extend(round(cluster, number).await?);
@@ -73,12 +75,18 @@ async fn run_rounds(cluster: &mut Cluster, time: Duration) -> Outcome<()> {
         let growth = cleared.await.err();
         let now = ResourceUsage::measure(cluster).await?;
         println!("minute {}, round {number}: {}", started.elapsed().as_secs() / 60, now.memory());
+        // Only the first manager is never restarted.
+        manager_memory.push((started.elapsed(), now.first_manager_kib(cluster)?));
         if let Some(growth) = &growth {
             println!("round {number}: {growth}");
         }
         if started.elapsed() >= time {
             println!("\n{}", now.comparison_table(&baseline));
             errors.extend(growth);
+            match trend::check(&manager_memory) {
+                Ok(report) => println!("{report}"),
+                Err(error) => errors.push(error),
+            }
             return if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) };
         }
     }

@@ -79,6 +79,13 @@ impl ResourceUsage {
         if grown.is_empty() { Ok(self) } else { Err(grown.join(", ")) }
     }
 
+    /// Returns the anonymous resident memory of the first manager's daemon.
+    pub(crate) fn first_manager_kib(&self, cluster: &Cluster) -> Outcome<u64> {
+        let name = cluster.nodes[0].name();
+        let kib = self.0.get(&format!("{name} daemon KiB")).copied();
+        kib.ok_or_else(|| format!("found no daemon on {name}; the binary's file name must be `swarmlite`"))
+    }
+
     /// Formats the memory usage of all processes on one line.
     pub(crate) fn memory(&self) -> String {
         let of_process = |(resource, kib): (&String, &u64)| {

@@ -1,0 +1,54 @@
+//! Checks that a manager's memory usage is flat in the second half of the soak test.
+
+use std::time::Duration;
+use swarmlite_tests::Outcome;
+
+/// The time that a manager has to fill its caches and histories.
+const WARM_UP: Duration = Duration::from_secs(3600);
+const MAX_GROWTH_PERCENT: f64 = 5.0;
+/// The number of rounds whose median is compared, because usage varies with log compaction.
+const WINDOW_ROUNDS: usize = 5;
+
+/// Describes the growth from the middle of the test to its end, and fails if it is too high after the warm-up.
+/// `samples` has the elapsed time and the KiB in use after each round.
+pub(crate) fn check(samples: &[(Duration, u64)]) -> Outcome<String> {
+    let middle = samples.last().map_or(Duration::ZERO, |(end, _)| *end / 2);
+    let (first, second) = samples.split_at(samples.partition_point(|(at, _)| *at <= middle));
+    let Some((before, after)) = final_mib(first).zip(final_mib(second)) else {
+        return Ok("the test was too short to measure the manager's memory growth".into());
+    };
+    let growth = (after / before - 1.0) * 100.0;
+    let minute = middle.as_secs() / 60;
+    let text = format!("manager memory since minute {minute}: {before:.1} MiB -> {after:.1} MiB, {growth:+.1}%");
+    if middle < WARM_UP {
+        Ok(format!("{text} (not checked, because the test was shorter than two hours)"))
+    } else if growth <= MAX_GROWTH_PERCENT {
+        Ok(text)
+    } else {
+        Err(format!("{text}, which exceeds the limit of {MAX_GROWTH_PERCENT}%"))
+    }
+}
+
+/// Returns the median of the last rounds.
+fn final_mib(samples: &[(Duration, u64)]) -> Option<f64> {
+    let mut kib: Vec<u64> = samples.iter().rev().take(WINDOW_ROUNDS).map(|(_, kib)| *kib).collect();
+    kib.sort_unstable();
+    kib.get(kib.len() / 2).map(|kib| *kib as f64 / 1024.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_growth_after_the_warm_up_fails() {
+        let run = |minutes: u64, kib: fn(u64) -> u64| {
+            check(&(1..=minutes).map(|minute| (Duration::from_secs(60 * minute), kib(minute))).collect::<Vec<_>>())
+        };
+        assert!(run(120, |minute| 10_000 + 100 * minute.min(50)).unwrap().ends_with("+0.0%"));
+        assert!(run(120, |minute| if minute == 120 { 20_000 } else { 10_000 }).is_ok());
+        assert!(run(120, |minute| 10_000 + 10 * minute).unwrap_err().contains("+5.7%"));
+        assert!(run(30, |minute| 10_000 + 100 * minute).unwrap().contains("not checked"));
+        assert!(run(1, |_| 10_000).unwrap().contains("too short"));
+    }
+}
