@@ -1,11 +1,10 @@
 //! The checks of alert settings that depend on the swarm's state. They apply only when a setting changes, so that they
 //! never block an unrelated update.
 
-use super::volume::node_with_hostname;
-use control::alerts::{AlertSettings, parse_url};
+use super::backup_settings::{check_managers, is_new};
+use control::alerts::{AlertSettings, LABELS, parse_url};
 use docker_api::Failure;
-use docker_api::errors::Code;
-use model::{Cluster, Data, Dependency, DependencyKind, Role};
+use model::{Cluster, Data, Dependency, DependencyKind};
 use store::Snapshot;
 
 /// Checks changed alert settings: every manager must support them, and the secret must contain a URL.
@@ -14,15 +13,9 @@ pub(crate) fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Resul
     if settings == AlertSettings::of(state) || settings == AlertSettings::default() {
         return Ok(());
     }
-    let mut managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
-    // Alerts have the same store format as volumes.
-    if let Some(old) = managers.find(|node| node.description.is_some() && !node.supports_volumes()) {
-        let name = node_with_hostname(state, &old.id, "").hostname;
-        return Err(Failure::rpc(
-            Code::FailedPrecondition,
-            format_args!("cannot change the alert settings: manager {name} runs an older release; upgrade it first"),
-        ));
-    }
+    let before = state.cluster().map(|cluster| &cluster.spec.labels);
+    let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
+    check_managers(state, "alerts", changed.map(str::to_owned))?;
     settings.webhook(state).map_or(Ok(()), |webhook| webhook.url.map(drop).map_err(Failure::invalid))
 }
 

@@ -51,14 +51,14 @@ pub(crate) enum ServiceCommand {
     #[command(visible_alias = "list")]
     Ls(super::LsArgs),
     /// Promote a service's canaries and continue its update
-    Promote(promote::PromoteArgs),
+    Promote(RolloutArgs),
     /// List the tasks of one or more services
     Ps(list::PsArgs),
     /// Remove one or more services
     #[command(visible_alias = "remove")]
     Rm(RmArgs),
     /// Revert changes to a service's configuration
-    Rollback(RollbackArgs),
+    Rollback(RolloutArgs),
     /// Scale one or multiple replicated services
     Scale(ScaleArgs),
     /// Display the resource usage and traffic of services
@@ -89,9 +89,9 @@ pub(crate) struct RmArgs {
     services: Vec<String>,
 }
 
-/// Arguments of `service rollback`.
+/// Arguments of `service promote` and `service rollback`.
 #[derive(Args, Debug)]
-pub(crate) struct RollbackArgs {
+pub(crate) struct RolloutArgs {
     /// Exit immediately instead of waiting for the service to converge
     #[arg(short, long)]
     detach: bool,
@@ -274,7 +274,7 @@ async fn run_update(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError>
     }
 }
 
-async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
+async fn rollback(ctx: &Context, args: &RolloutArgs) -> Result<(), CliError> {
     let service = get(ctx, &args.service).await?;
     let update =
         ServiceUpdate { service: &service, spec: &service.spec, extra_query: &[("rollback", "previous")], auth: &[] };

@@ -1,27 +1,11 @@
 //! The `swarmlite service promote` command.
 
-use super::{get, progress};
-use crate::commands::plan::{self, PlanFlag};
+use super::{RolloutArgs, get, progress};
+use crate::commands::plan;
 use crate::context::Context;
 use crate::error::CliError;
-use clap::Args;
 
-/// Arguments of `service promote`.
-#[derive(Args, Debug)]
-pub(crate) struct PromoteArgs {
-    /// Exit immediately instead of waiting for the service to converge
-    #[arg(short, long)]
-    detach: bool,
-    /// Suppress progress output
-    #[arg(short, long)]
-    quiet: bool,
-    #[command(flatten)]
-    plan: PlanFlag,
-    /// Service name or ID
-    service: String,
-}
-
-pub(super) async fn run(ctx: &Context, args: &PromoteArgs) -> Result<(), CliError> {
+pub(super) async fn run(ctx: &Context, args: &RolloutArgs) -> Result<(), CliError> {
     let service = get(ctx, &args.service).await?;
     let path = format!("/swarmlite/services/{}/promote", service.id);
     let (query, body) = ([("version", service.version.index.to_string())], serde_json::json!({}));
