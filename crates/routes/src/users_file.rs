@@ -31,7 +31,7 @@ pub fn users_file_ids(first: &Labels) -> Vec<String> {
 }
 
 /// Parses htpasswd lines. The errors contain no data.
-fn parse(text: &str) -> Result<Vec<String>, String> {
+fn parse(text: &str) -> Result<Vec<&str>, String> {
     if text.len() > MAX_BYTES {
         return Err(format!("is larger than {MAX_BYTES} bytes: remove some users"));
     }
@@ -40,10 +40,10 @@ fn parse(text: &str) -> Result<Vec<String>, String> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        if line.contains(',') || parse_users(line).is_err() {
+        if line.contains(',') || excessive_cost(line).is_some() || !is_entry(line) {
             return Err(format!("has an invalid entry on line {}: create it with htpasswd -B -C 10", at + 1));
         }
-        users.push(line.to_owned());
+        users.push(line);
     }
     // Traefik uses the last entry for a name, and the proxy uses the first.
     users.reverse();
@@ -57,7 +57,8 @@ impl UsersFiles {
         let mut files = BTreeMap::new();
         for (name, id) in under_prefix(first, ID_PREFIX) {
             let users = match data {
-                Some(data) => parse(data.get(id.as_str()).copied().unwrap_or_default()),
+                Some(data) => parse(data.get(id.as_str()).copied().unwrap_or_default())
+                    .map(|users| users.into_iter().map(str::to_owned).collect()),
                 None => Ok(vec![id]),
             };
             files.insert(name, users);
@@ -78,23 +79,28 @@ impl UsersFiles {
 
 /// Parses a list of `name:hash` entries with the hash formats that Traefik supports.
 pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
-    const HASHES: [&str; 7] = ["$apr1$", "$1$", "{SHA}", "$2a$", "$2b$", "$2x$", "$2y$"];
     let users: Vec<String> = split_list(text).map(str::to_owned).collect();
-    let cost = |user: &String| user.split_once(":$2")?.1.split('$').nth(1)?.parse::<u32>().ok();
-    if let Some(cost) = users.iter().filter_map(cost).find(|cost| *cost > MAX_BCRYPT_COST) {
+    if let Some(cost) = users.iter().find_map(|user| excessive_cost(user)) {
         return Err(format!("bcrypt cost {cost} makes logins too slow: create a new hash with `htpasswd -B -C 10`"));
     }
-    let is_valid = |user: &String| {
-        user.split_once(':').is_some_and(|(name, hash)| {
-            !name.is_empty() && !hash.contains(':') && HASHES.iter().any(|kind| hash.starts_with(kind))
-        })
-    };
-    if users.is_empty() || !users.iter().all(is_valid) {
+    if users.is_empty() || !users.iter().all(|user| is_entry(user)) {
         let text =
             "expected a list of `name:hash` entries from `htpasswd -B`; in a Compose file, write each `$` as `$$`";
         return Err(text.to_owned());
     }
     Ok(users)
+}
+
+fn is_entry(user: &str) -> bool {
+    const HASHES: [&str; 7] = ["$apr1$", "$1$", "{SHA}", "$2a$", "$2b$", "$2x$", "$2y$"];
+    user.split_once(':').is_some_and(|(name, hash)| {
+        !name.is_empty() && !hash.contains(':') && HASHES.iter().any(|kind| hash.starts_with(kind))
+    })
+}
+
+/// Returns an entry's bcrypt cost if it exceeds the maximum.
+fn excessive_cost(user: &str) -> Option<u32> {
+    user.split_once(":$2")?.1.split('$').nth(1)?.parse::<u32>().ok().filter(|cost| *cost > MAX_BCRYPT_COST)
 }
 
 #[cfg(test)]

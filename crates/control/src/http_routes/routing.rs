@@ -6,6 +6,7 @@ use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId,
 use routes::{
     AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteSettings, RouteTable,
 };
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Kind, Snapshot};
@@ -13,7 +14,9 @@ use store::{Kind, Snapshot};
 /// The default HTTP port.
 const HTTP: u16 = 80;
 /// The ports that serve routes, unless the daemons are configured with others.
-pub(crate) const WEB_PORTS: [u16; 2] = [HTTP, 443];
+pub const WEB_PORTS: [u16; 2] = [HTTP, 443];
+/// The start of the error of a proxy that runs, but whose port a service publishes.
+pub const PORT_PUBLISHED: &str = "its port is published";
 /// The maximum number of overridden routes that are listed in the warnings for one service.
 const OVERRIDES_MAX: usize = 10;
 
@@ -34,10 +37,10 @@ pub(crate) fn apply_settings<'a>(
     settings: &RouteSettings,
     services: impl IntoIterator<Item = &'a mut Labels>,
 ) {
-    let mut resolved = settings.clone();
-    resolved
-        .file
-        .extend(AuthenticatorResolver::new(snapshot).of_file(&settings.file).into_iter().map(resolution_label));
+    let mut resolved = Cow::Borrowed(settings);
+    for authenticator in AuthenticatorResolver::new(snapshot).of_file(&settings.file) {
+        resolved.to_mut().file.extend([resolution_label(authenticator)]);
+    }
     let mut services: Vec<&mut Labels> = services.into_iter().collect();
     resolved.apply(services.iter_mut().map(|labels| &mut **labels));
     let Some(first) = services.first_mut() else { return };

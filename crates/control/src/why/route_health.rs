@@ -164,7 +164,8 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
         }
     }
     let message = |(error, nodes): (&str, Vec<String>)| {
-        format!("the proxy is not running on {}: {error}", join_list(&nodes, "and", NAMED_MAX))
+        let state = if error.starts_with(routing::PORT_PUBLISHED) { "unreachable" } else { "not running" };
+        format!("the proxy is {state} on {}: {error}", join_list(&nodes, "and", NAMED_MAX))
     };
     by_error.into_iter().take(NAMED_MAX).map(message).collect()
 }

@@ -13,7 +13,8 @@ use crate::daemon::data_path::spawn;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
 use agent::{NodeNetworks, RoutedService, Routing, TrafficInbox};
-use model::{Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
+use control::routing::{PORT_PUBLISHED, WEB_PORTS};
+use model::{Data, DependencyId, NetworkId, PackedEndpoint, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
 use network::{DesiredNetworks, frames};
 use proxy::process::{AccessLogReader, ProxyCommand, ResponseCounts, Welcome, handshake, ports, watch_traffic};
 use proxy::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails, UsersFile};
@@ -77,7 +78,7 @@ struct ProxySupervisor {
     desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
     /// The secret and config data on this node, which includes the certificates.
     payloads: watch::Receiver<Option<Arc<BTreeMap<PayloadId, Data>>>>,
-    /// The reason why the proxy does not start, which the agent reports to the managers.
+    /// The reason why the proxy serves no requests, which the agent reports to the managers.
     error: watch::Sender<Option<String>>,
 }
 
@@ -141,13 +142,13 @@ fn ingress(desired: &DesiredNetworks) -> Option<&NetworkId> {
 /// down. Returns `None` while this is unknown.
 fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
     let endpoints = desired.endpoints_on(ingress(desired)?).filter(|endpoint| !endpoint.is_yet_to_start);
-    Some(endpoints.flat_map(|endpoint| endpoint.addresses.iter().copied()).collect())
+    Some(endpoints.flat_map(|endpoint| endpoint.addresses().iter().copied()).collect())
 }
 
 /// Returns the services with routing labels and their ready tasks, and the details of each service by name.
 fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service>, BTreeMap<String, ServiceDetails>) {
     let ingress = ingress(desired);
-    let mut ready: BTreeMap<&ServiceId, Vec<&EndpointRecord>> = BTreeMap::new();
+    let mut ready: BTreeMap<&ServiceId, Vec<&PackedEndpoint>> = BTreeMap::new();
     let endpoints = ingress.into_iter().flat_map(|ingress| desired.endpoints_on(ingress));
     for endpoint in endpoints.filter(|endpoint| endpoint.is_ready) {
         ready.entry(&endpoint.service).or_default().push(endpoint);
@@ -156,10 +157,10 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
     let records: BTreeMap<&ServiceId, &Arc<ServiceRecord>> = records.map(|record| (&record.service, record)).collect();
     let services = routed.iter().map(|service| {
         let tasks = ready.get(&service.id).into_iter().flatten().flat_map(|endpoint| {
-            let is_here = endpoint.data_path == desired.data_path;
+            let is_here = endpoint.data_path() == desired.data_path;
             let task =
-                TaskDetails { id: endpoint.task.clone(), is_canary: service.canary_tasks.contains(&endpoint.task) };
-            let addresses = endpoint.addresses.iter().copied();
+                TaskDetails { id: endpoint.task(), is_canary: service.canary_tasks.contains(&endpoint.task()) };
+            let addresses = endpoint.addresses().iter().copied();
             addresses.map(move |address| (TaskAddress { address, is_local: is_here }, task.clone()))
         });
         let (addresses, tasks) = tasks.unzip();
@@ -176,6 +177,19 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
         (configured, (service.name.clone(), details))
     });
     services.unzip()
+}
+
+/// Describes a service that publishes one of the proxy's ports, and therefore receives its requests. The managers warn
+/// about the default ports themselves, but do not know a node's custom ones.
+fn port_conflict(desired: &DesiredNetworks, proxy_ports: [u16; 2]) -> Option<String> {
+    proxy_ports.into_iter().filter(|port| !WEB_PORTS.contains(port)).find_map(|port| {
+        let is_match = |p: &model::PortConfig| {
+            p.fixed() == Some((Protocol::Tcp, port))
+                && (p.host_ips.is_empty() || p.host_ips.iter().any(IpAddr::is_unspecified))
+        };
+        let name = &desired.services_on(ingress(desired)?).find(|record| record.ports.iter().any(is_match))?.name;
+        Some(format!("{PORT_PUBLISHED} by service {name}; set --http-port and --https-port to ports other than {port}"))
+    })
 }
 
 /// Returns the newest data of the given secrets.
@@ -267,6 +281,7 @@ impl ProxySupervisor {
             let (desired, payloads) =
                 (self.desired.borrow_and_update().clone(), self.payloads.borrow_and_update().clone());
             let Some((desired, payloads)) = desired.zip(payloads) else { continue };
+            self.report(port_conflict(&desired, [self.config.options.http_port, self.config.options.https_port]));
             let certificates = certificates(&secrets, &payloads);
             let ((services, details), containers) = (services(&desired, &routed), containers(&desired));
             let config = Config {
@@ -336,6 +351,19 @@ mod tests {
     use super::*;
     use model::testing::{self, id};
 
+    #[test]
+    fn published_custom_port_is_a_conflict() {
+        let (mut desired, mut ingress) = (network::testing::no_networks(), testing::network("ingress"));
+        ingress.spec.ingress = true;
+        desired.networks.insert(ingress.id.clone(), Arc::new(ingress.clone()));
+        network::testing::put_service(&mut desired, &ingress.id, 1, "web", "10.0.0.2");
+        network::testing::publish(&mut desired, &ingress.id, 1, 8081);
+        assert_eq!(port_conflict(&desired, [8080, 8443]), None);
+        for ports in [[8081, 443], [80, 8081]] {
+            assert!(port_conflict(&desired, ports).unwrap().contains("published by service web"));
+        }
+    }
+
     // Promise: rollout-lost
     #[test]
     fn containers_are_listed_until_they_exit() {
@@ -347,7 +375,7 @@ mod tests {
         desired.networks.insert(ingress.clone(), Arc::new(network));
         let address = |number: u8| IpAddr::from([10, 0, 0, number]);
         for (number, is_ready, is_yet_to_start) in [(1_u8, true, false), (2, false, false), (3, false, true)] {
-            let endpoint = EndpointRecord {
+            let endpoint = model::EndpointRecord {
                 network: ingress.clone(),
                 task: id(number.into()),
                 service: id(1),
@@ -363,7 +391,7 @@ mod tests {
                 is_starting: false,
                 network_order: 0,
             };
-            desired.endpoints.insert((ingress.clone(), endpoint.task.clone()), Arc::new(endpoint));
+            desired.endpoints.insert(endpoint.into());
         }
         assert_eq!(containers(&desired), Some([address(1), address(2)].into()));
         let routed = RoutedService {
