@@ -70,7 +70,7 @@ impl DryRun {
     }
 
     fn run(mut self, changes: ValidateRequest) -> Vec<ValidationError> {
-        let ValidateRequest { networks, secrets, configs, removed_services, services } = changes;
+        let ValidateRequest { networks, secrets, configs, removed_services, services, skip_canaries } = changes;
         for network in networks {
             self.check("network", network.name.clone(), |run| run.create_network(network));
         }
@@ -89,7 +89,7 @@ impl DryRun {
             }
         }
         for spec in services {
-            self.check("service", spec.name.clone(), |run| run.put_service(spec));
+            self.check("service", spec.name.clone(), |run| run.put_service(spec, skip_canaries));
         }
         self.errors
     }
@@ -156,14 +156,15 @@ impl DryRun {
         if self.has_swarm { self.apply(&secret::create(&state, new, data, self.now)?) } else { Ok(()) }
     }
 
-    fn put_service(&mut self, mut sent: ServiceSpec) -> Result<(), ChangeError> {
+    fn put_service(&mut self, mut sent: ServiceSpec, skip_canaries: bool) -> Result<(), ChangeError> {
         self.resolve_references(&mut sent)?;
         check_size(&sent)?;
         let state = self.store.snapshot();
         if let Some(old) = sent.name.parse().ok().and_then(|name| state.service_named(&name)) {
             let spec = convert::service_spec(&state, sent, service::kept_auth(old, AuthFrom::Spec)?)?;
             let update = ServiceUpdate { version: old.meta.version, spec, rollback: false };
-            return self.apply(&service::update(&state, old, update, self.now)?);
+            let build = if skip_canaries { service::update_without_canaries } else { service::update };
+            return self.apply(&build(&state, old, update, self.now)?);
         }
         let spec = convert::service_spec(&state, sent, None)?;
         if self.has_swarm {

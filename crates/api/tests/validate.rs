@@ -44,6 +44,18 @@ async fn changes_are_checked_against_the_swarm_in_order() {
     assert_eq!(errors(&world, json!({"RemovedServices": ["old"], "Services": [global]})).await, [""; 0]);
 }
 
+#[tokio::test]
+async fn skipped_canaries_allow_a_change_of_ports() {
+    let world = manager().await;
+    let mut web = minimal("web", 1);
+    web["Labels"] = json!({"swarmlite.update.canary": "1"});
+    world.post("/services/create", &web).await.ok(201);
+    web["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["RELEASE=2"]);
+    web["EndpointSpec"]["Ports"] = json!([{"TargetPort": 80, "PublishMode": "host"}]);
+    assert!(errors(&world, json!({"Services": [web]})).await[0].contains("cannot use canaries"));
+    assert_eq!(errors(&world, json!({"Services": [web], "SkipCanaries": true})).await, [""; 0]);
+}
+
 // Promise: stack-validate
 #[test]
 fn offline_validation_rejects_only_what_every_swarm_would() {

@@ -16,6 +16,8 @@ bodies! {
         "RemovedServices" removed_services: Vec<String>, "omit";
         /// Services to create, or to update if the name exists. They may refer to secrets and configs by name alone.
         "Services" services: Vec<ServiceSpec>, "omit";
+        /// Whether the services are updated with `canary=skip`.
+        "SkipCanaries" skip_canaries: bool, "omit";
     }
 
     /// The result of a [`ValidateRequest`].

@@ -1,7 +1,7 @@
 //! Compares a service with its definition in a Compose file. Differences that are only default values are ignored,
 //! because any difference causes an update, and updating a job reruns it.
 
-use docker_api::{Mount, ServiceSpec};
+use docker_api::{Mount, Service, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
 
 /// Returns whether two specs are equal once defaults are applied.
@@ -18,6 +18,12 @@ pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bo
         desired.mode.replicated.clone_from(&existing.mode.replicated);
     }
     existing == desired
+}
+
+/// Returns whether the service has a running or paused canary deployment whose old tasks use `spec`.
+pub(super) fn is_stable_spec(service: &Service, spec: &ServiceSpec) -> bool {
+    service.update_status.as_ref().is_some_and(|status| status.message.starts_with("canary"))
+        && service.previous_spec.as_ref().is_some_and(|stable| is_equivalent(stable, spec))
 }
 
 /// Fills in the defaults that the daemon reports for unset fields.

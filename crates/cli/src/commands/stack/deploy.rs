@@ -4,7 +4,7 @@ mod dry_run;
 mod image;
 mod undo;
 
-use super::compare::is_equivalent;
+use super::compare::{is_equivalent, is_stable_spec};
 use super::files::{self, FileFlags};
 use super::record::{DeployedSpecs, DeploymentRecord};
 use super::{find_network, find_secret_or_config, list_in_stack, ports, stack_name, validate};
@@ -185,7 +185,7 @@ pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), C
     let record = DeploymentRecord::read(ctx, &args.stack).await?.unwrap_or_default();
     let none = || {
         CliError::text(format!(
-            "no previous deployment of stack {0} is recorded: `swarmlite stack deploy` has not updated the stack",
+            "no previous deployment of stack {0} is recorded: `swarmlite stack deploy` has not updated the stack, or could not record the update; deploy the earlier Compose file instead",
             args.stack
         ))
     };
@@ -351,6 +351,7 @@ impl<'a> Deployment<'a> {
             configs: stack.configs.clone(),
             removed_services: self.to_remove.iter().cloned().collect(),
             services: steps.port_releases.iter().chain(changed).cloned().collect(),
+            skip_canaries: self.is_rollback,
         };
         let new = new_objects(&steps.new_networks, &steps.files);
         let exists = |kind: &str, name: &str| match kind {
@@ -465,7 +466,9 @@ impl<'a> Deployment<'a> {
         let now: Service = self.ctx.client.get(&format!("/services/{id}"), &[]).await?;
         let is_new =
             |status: &UpdateStatus| before.update_status.as_ref().is_none_or(|s| s.started_at != status.started_at);
+        let stops_canaries = self.is_rollback && is_stable_spec(before, &now.spec);
         match now.update_status.filter(|status| status.state.starts_with("rollback") && is_new(status)) {
+            Some(status) if stops_canaries && !status.message.contains("canary failed") => Ok(()),
             Some(_) => Err(CliError::text(format!(
                 "service {name} was rolled back to its previous spec: run `swarmlite service ps {name}` to see what failed"
             ))),
@@ -628,7 +631,7 @@ impl<'a> Deployment<'a> {
             if conflicts == 0 {
                 self.ctx.line(format!("Updating service {} (id: {id})", spec.name))?;
             }
-            let query = self.query(auth);
+            let query = self.query(&existing, &spec, auth);
             match (service::ServiceUpdate { service: &existing, spec: &spec, extra_query: &query, auth })
                 .send(self.ctx)
                 .await
@@ -640,9 +643,11 @@ impl<'a> Deployment<'a> {
         }
     }
 
-    fn query(&self, auth: &[(&'static str, String)]) -> Vec<(&'static str, &'static str)> {
+    fn query(&self, old: &Service, spec: &ServiceSpec, auth: &[(&str, String)]) -> Vec<(&'static str, &'static str)> {
         let auth_from = auth.is_empty().then_some(("registryAuthFrom", "spec"));
-        auth_from.into_iter().chain(self.is_rollback.then_some(("canary", "skip"))).collect()
+        // Unlike an update, a rollback also rejects the secret and config data that only the canaries use.
+        let method = || if is_stable_spec(old, spec) { ("rollback", "previous") } else { ("canary", "skip") };
+        auth_from.into_iter().chain(self.is_rollback.then(method)).collect()
     }
 
     /// Resolves a service's references and image. Fields that a Compose file cannot set keep their current values.

@@ -18,6 +18,7 @@ pub(super) fn validate_offline(ctx: &Context, stack: &Stack) -> Vec<Diagnostic> 
         configs: stack.configs.clone(),
         removed_services: Vec::new(),
         services: stack.services.iter().map(|service| service.spec.clone()).collect(),
+        skip_canaries: false,
     };
     offline(changes, ctx.now()).into_iter().map(|error| to_diagnostic(stack, "invalid", error)).collect()
 }

@@ -51,7 +51,7 @@ impl Deployment<'_> {
                 Some(existing) if is_equivalent(&existing.spec, &spec) => continue,
                 None => plan::request(self.ctx, "/services/create", &[], &spec, &auth).await?,
                 Some(existing) => {
-                    let query = self.query(&auth);
+                    let query = self.query(existing, &spec, &auth);
                     let update =
                         service::ServiceUpdate { service: existing, spec: &spec, extra_query: &query, auth: &auth };
                     plan::request(self.ctx, &update.path(), &update.query(), &spec, &auth).await?
