@@ -107,6 +107,28 @@ fn slow_crash_loop_fires_once_until_it_is_fixed() {
 }
 
 #[test]
+fn exit_loop_fires_unless_it_is_periodic_work() {
+    for (name, delay, fires) in [("done", 5, true), ("done/8s", 1, true), ("done", 30, false), ("done/30s", 5, false)] {
+        let mut world = world(1);
+        let policy = RestartPolicy { delay: Some(delay * SECOND), ..RestartPolicy::default() };
+        let id = world.create_service("web", 1, with_policy(image(name), policy));
+        assert_eq!(messages(&mut world, 300).concat(), if fires { "+service-degraded" } else { "" }, "{name}");
+        world.set_image(&id, "v2");
+        assert_eq!(messages(&mut world, 120).concat(), if fires { "-service-degraded" } else { "" }, "{name}");
+    }
+}
+
+#[test]
+fn server_that_exits_successfully_fires() {
+    for condition in [RestartCondition::OnFailure, RestartCondition::None] {
+        let mut world = world(1);
+        let task = with_policy(image("done/20s"), RestartPolicy { condition: Some(condition), ..Default::default() });
+        world.create_service_with("web", 1, task, |spec| spec.endpoint = Some(host_port(8080)));
+        assert_eq!(messages(&mut world, 120), ["+service-degraded"]);
+    }
+}
+
+#[test]
 fn each_automatic_rollback_is_reported() {
     let mut world = world(1);
     let update = UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() };

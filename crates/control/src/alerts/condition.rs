@@ -21,7 +21,7 @@ pub enum AlertKind {
     DiskFull,
     /// Tasks fit on no node.
     CapacityMissing,
-    /// An update paused or was rolled back automatically.
+    /// An update paused, was rolled back automatically, or has a canary that does not start.
     UpdateFailed,
     /// A service is below its replicas or is crash-looping.
     ServiceDegraded,

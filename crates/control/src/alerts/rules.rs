@@ -25,9 +25,10 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
     all.extend(quorum(snapshot, managers, delay));
     all.extend(capacity(snapshot, delay));
     for service in snapshot.services() {
-        let degraded = services::degraded(snapshot, service, delay, now);
+        let exit_loop = services::exit_loop(snapshot, service, delay, now);
+        let degraded = exit_loop.or_else(|| services::degraded(snapshot, service, delay, now));
         all.extend(degraded.or_else(|| services::slow_crash_loop(snapshot, service, now)));
-        all.extend(services::failed_update(service, now));
+        all.extend(services::failed_update(service, now).or_else(|| services::stalled_canary(snapshot, service, now)));
     }
     for (host, order) in certificate_health::failing(snapshot) {
         let is_critical = order.expires_at.is_some_and(|at| at.since(now) < CERTIFICATE_CRITICAL_VALIDITY);

@@ -18,6 +18,8 @@ const CRASH_LOOP_FAILURES: u32 = 5;
 /// The number of crashes of long-running tasks in a slot, within [`SLOW_CRASH_WINDOW`], that make a slow crash loop.
 const SLOW_CRASHES: usize = 3;
 const SLOW_CRASH_WINDOW: Duration = Duration::from_secs(30 * 60);
+/// The longest run, and the longest restart delay, of a task in an exit loop. Slower cycles are periodic work.
+const QUICK_EXIT: Duration = Duration::from_secs(10);
 /// How long a task that has not failed may take to pull its image, wait for its dependencies and become healthy.
 const STARTUP_GRACE: Duration = Duration::from_secs(600);
 /// How long the alert for an automatic rollback lasts if the service is not deployed again.
@@ -35,6 +37,7 @@ pub(super) fn degraded(snapshot: &Snapshot, service: &Service, delay: Duration, 
     let is_stable = |task: &Task| {
         let probation = || limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures));
         task.should_run()
+            && !service.is_canary(task)
             && task.status.state == TaskState::Running
             && !is_down(task.node_id.as_ref().and_then(|id| snapshot.node(id)))
             && (task.failures < CRASH_LOOP_FAILURES
@@ -93,9 +96,37 @@ pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Times
     })
 }
 
+/// Returns the condition of a service whose tasks keep exiting with status 0 as soon as they start, as a server does
+/// that forks into the background.
+pub(super) fn exit_loop(snapshot: &Snapshot, service: &Service, delay: Duration, now: Timestamp) -> Option<Condition> {
+    let is_brief = |task: &Task, until: Timestamp| task.status.running_at.is_none_or(|at| until.since(at) < QUICK_EXIT);
+    let is_quick_exit = |task: &Task| task.status.state == TaskState::Complete && is_brief(task, task.status.at);
+    let tasks = || snapshot.tasks_of_service(&service.id);
+    if service.spec.mode.is_job() || restart_delay(service, 0) > QUICK_EXIT || !tasks().any(|t| is_quick_exit(t)) {
+        return None;
+    }
+    let is_looping = |slot: &Slot| {
+        let [.., first, second, newest] = regular_tasks(service, slot)[..] else { return false };
+        newest.should_run()
+            && is_brief(newest, now)
+            && [first, second].into_iter().all(|task| is_quick_exit(task) && task.spec == newest.spec)
+    };
+    let name = service.spec.name.as_str();
+    let summary = format!("service {name} keeps exiting with status 0; check that its command stays in the foreground");
+    slot::load(snapshot, &service.id).values().any(is_looping).then(|| Condition {
+        is_critical: !tasks().any(|task| task.is_active() && !is_brief(task, now)),
+        ..Condition::new(AlertKind::ServiceDegraded.key(name), summary, delay)
+    })
+}
+
+/// Returns the tasks of a slot except canaries, oldest first.
+fn regular_tasks<'a>(service: &Service, slot: &'a Slot) -> Vec<&'a Task> {
+    slot.present().map(|item| &*item.task).filter(|task| !service.is_canary(task)).collect()
+}
+
 /// Times a slot that has no stable task. Returns `None` if the slot is empty on purpose.
 fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Duration) -> Option<SlotOutage<'a>> {
-    let tasks: Vec<&Task> = slot.present().map(|item| item.task.as_ref()).collect();
+    let tasks = regular_tasks(service, slot);
     let task = *tasks.last()?;
     let last_run = tasks.iter().rposition(|task| task.status.running_at.is_some());
     let stopped_at = last_run.map(|at| tasks[at].meta.updated_at);
@@ -103,10 +134,11 @@ fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Dur
     // A task that exits with status 0 is done, or runs periodically by means of its restart delay.
     let follows_success = tasks.iter().rev().nth(1).is_some_and(|before| before.status.state == TaskState::Complete);
     let hold = hold_on(snapshot, task).map(|(_, operation)| &operation.kind);
-    if task.status.state == TaskState::Complete
-        || (follows_success && task.is_active() && task.node_id.is_some())
-        || matches!(hold, Some(OperationKind::Backup(_)))
-    {
+    let is_done =
+        task.status.state == TaskState::Complete || (follows_success && task.is_active() && task.node_id.is_some());
+    // Clients expect a service with a route or a published port to keep running.
+    let is_server = service.spec.has_routes() || service.spec.endpoint.as_ref().is_some_and(|e| !e.ports.is_empty());
+    if (is_done && !is_server) || matches!(hold, Some(OperationKind::Backup(_))) {
         return None;
     }
     let is_starting = task.node_id.is_some() || hold.is_some() || service.progress.waits.is_some();
@@ -118,6 +150,20 @@ fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Dur
         _ => delay,
     };
     Some(SlotOutage { task, since: stopped_at.max(replaced_at)?, wait })
+}
+
+/// Returns the condition of a service whose update cannot be promoted, because a canary does not start.
+pub(super) fn stalled_canary(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Option<Condition> {
+    let canaries = service.active_canary()?.tasks.iter().filter_map(|id| snapshot.task(id));
+    let mut starting = canaries.filter(|task| task.status.state < TaskState::Running);
+    let task = starting.find(|task| now.since(task.meta.created_at) >= STARTUP_GRACE)?;
+    let (name, minutes) = (service.spec.name.as_str(), STARTUP_GRACE.as_secs() / 60);
+    let summary = format!("a canary of service {name} has not started within {minutes} minutes");
+    Some(Condition {
+        since: Some(task.meta.created_at),
+        task: Some(task.id.clone()),
+        ..Condition::new(AlertKind::UpdateFailed.key(name), summary, Duration::ZERO)
+    })
 }
 
 /// Returns the condition of a service whose update paused or was rolled back automatically.
