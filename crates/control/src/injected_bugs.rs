@@ -15,4 +15,8 @@ pub struct InjectedBugs {
     pub abandon_volumes: BugSwitch,
     /// A move commits without the final copy pass.
     pub skip_final_pass: BugSwitch,
+    /// A scaling step changes the version of the spec, like an update.
+    pub scale_as_update: BugSwitch,
+    /// A canary stops the stable task in its slot before the promotion.
+    pub stop_stable_tasks: BugSwitch,
 }

@@ -238,6 +238,19 @@ fn idle_canary_does_not_hide_an_overload() {
 }
 
 #[test]
+fn blue_green_scales_with_the_version_that_serves() {
+    for (percent, replicas) in [("0", 1), ("100", 2)] {
+        let mut release = routed("max=9,cpu=50");
+        release.labels.insert("swarmlite.update.canary".into(), "9".into());
+        release.labels.insert("swarmlite.update.canary-traffic".into(), percent.into());
+        let mut web = Fixture::new(ServiceSpec { task: Arc::new(image("web:0")), ..release.clone() });
+        web.send(web.update(release));
+        web.world.run_for(12 * SECOND);
+        assert_eq!(web.report_cpu(&[100]), [replicas]);
+    }
+}
+
+#[test]
 fn count_holds_while_every_proxy_node_is_down() {
     let mut web = Fixture::new(routed("max=9,requests=10,down-after=10s"));
     assert_eq!(web.run(2, None, Some(40.0)), [1, 4]);

@@ -6,13 +6,14 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Transaction;
+use swarmlite_control::alerts::conditions;
 use swarmlite_control::canary::{AUTO_PROMOTE_LABEL, COUNT_LABEL, TRAFFIC_LABEL, rollback_reason, traffic_percent};
 use swarmlite_control::change::secret::{self, SecretUpdate};
 use swarmlite_control::change::service::ServiceUpdate;
 use swarmlite_control::change::{self, Rejection};
 use swarmlite_control::dry_run::{DryRunOptions, StepAction, simulate};
 use swarmlite_control::load::Load;
-use swarmlite_control::{promotion, why};
+use swarmlite_control::{RaftGroup, promotion, why};
 
 type SpecChange = fn(&mut ServiceSpec);
 
@@ -198,6 +199,58 @@ fn unpromoted_spec_is_never_a_rollback_target() {
 }
 
 #[test]
+fn rollback_reverts_the_count_of_the_release() {
+    for (image, replicas) in [("v2", 1), ("v2", 5), ("reject", 1)] {
+        let mut web = Fixture::new(1, |spec| label(spec, AUTO_PROMOTE_LABEL, AUTOMATIC));
+        web.update(|spec| {
+            spec.mode = Mode::Replicated { replicas };
+            container(spec).image = image.into();
+        });
+        if image == "v2" {
+            web.update(|spec| label(spec, TRAFFIC_LABEL, "10"));
+            web.deploy("v3");
+            web.roll_back();
+        }
+        assert_eq!(web.images(), "v1 v1 v1", "{image} {replicas}");
+    }
+}
+
+/// Returns the kinds of the swarm's current problems.
+fn problems(web: &Fixture) -> Vec<String> {
+    let found = conditions(&web.world.snapshot(), &RaftGroup::default(), SECOND, web.world.now);
+    found.into_iter().map(|condition| condition.key.kind).collect()
+}
+
+#[test]
+fn canary_hides_no_missing_replica_from_alerts() {
+    for victim in 0..3 {
+        let mut web = Fixture::deployed();
+        assert_eq!(problems(&web), [""; 0]);
+        let task = web.ids("v1").into_iter().nth(victim).unwrap();
+        web.world.set_status(&task, TaskState::Failed);
+        assert_eq!(problems(&web), ["service-degraded"]);
+    }
+}
+
+#[test]
+fn canary_that_never_starts_raises_an_alert() {
+    let unplaceable: SpecChange = |spec| {
+        let constraints = vec!["node.labels.typo==1".parse().unwrap()];
+        Arc::make_mut(&mut spec.task).placement = Some(Placement { constraints, ..Placement::default() });
+    };
+    let cases: [SpecChange; 3] =
+        [unplaceable, |spec| container(spec).image = "sick".into(), |spec| container(spec).image = "slow/900s".into()];
+    for edit in cases {
+        let mut web = Fixture::new(1, |_| {});
+        web.world.apply(&web.request(false, edit).unwrap()).unwrap();
+        web.world.run_for(590 * SECOND);
+        assert_eq!(problems(&web), [""; 0]);
+        web.world.run_for(20 * SECOND);
+        assert_eq!(problems(&web), ["update-failed"]);
+    }
+}
+
+#[test]
 fn stopping_canaries_receive_no_requests() {
     for rollback in [false, true] {
         let mut web = Fixture::deployed();
@@ -375,6 +428,19 @@ fn restarted_canaries_use_the_corrected_secret() {
     assert_eq!(versions(&web), [1, 1, 1, 2]);
     web.roll_back();
     assert_eq!((web.images(), versions(&web)), ("v1 v1 v1".into(), vec![1, 1, 1]));
+}
+
+#[test]
+fn pending_secret_starts_no_canaries_in_a_resumed_update() {
+    let mut web = with_secret("roll");
+    web.deploy("v2");
+    web.world.apply(&web.promotion().unwrap()).unwrap();
+    web.world.edit_service(&web.id, |service| service.update_status.as_mut().unwrap().state = UpdateState::Paused);
+    rotate(&mut web, "two");
+    web.update(|_| {});
+    assert_eq!((web.images(), versions(&web)), ("v2 v2 v2".into(), vec![2, 2, 2]));
+    web.roll_back();
+    assert_eq!(web.images(), "v1 v1 v1");
 }
 
 #[test]

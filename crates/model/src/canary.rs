@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// a stable task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryDeployment {
-    /// The spec of the stable tasks. Its replica count is ignored in favor of the service's.
+    /// The spec of the stable tasks. Its replica count applies only after a rollback.
     pub stable: ServiceSpec,
     /// The version of that spec. All tasks with a later version are canaries.
     pub stable_version: u64,

@@ -22,8 +22,6 @@ const WIKI: &str = "the-wiki";
 pub(super) const SERVICES: [(&str, u64); 2] = [(SHOP, 1), (WIKI, 0)];
 /// The environment of a release that runs, but fails its requests.
 const FAULTY: &str = "FAULTY=1";
-/// The number of seconds before the wiki's first request, which is long enough for it to fall asleep.
-const WIKI_QUIET_SECONDS: u64 = 14;
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
 pub(super) struct ReleaseUser {
@@ -107,16 +105,22 @@ impl ReleaseUser {
     }
 
     async fn send_traffic(&self) {
-        let (mut second, mut in_flight) = (0, 1);
+        let (mut has_slept, mut in_flight) = (false, 1);
         while self.is_active() {
             if self.rand.chance(200) {
                 in_flight = self.rand.between(1, 10);
             }
-            self.report(in_flight, if second < WIKI_QUIET_SECONDS { &[SHOP] } else { &[SHOP, WIKI] });
-            second += 1;
+            // Faults delay the wiki's sleep, and an earlier request would keep it from ever needing to wake.
+            has_slept = has_slept || self.is_wiki_asleep();
+            self.report(in_flight, if has_slept { &[SHOP, WIKI] } else { &[SHOP] });
             sleep(Duration::from_secs(1)).await;
         }
         self.report(0, &[SHOP, WIKI]);
+    }
+
+    fn is_wiki_asleep(&self) -> bool {
+        let mut states = self.managers.iter().filter_map(|host| Some(host.node()?.watch_manager()?.store.local()));
+        states.any(|state| state.services().any(|s| s.spec.name.as_str() == WIKI && s.spec.replicas() == Some(0)))
     }
 
     /// Makes the first manager that is running report one second of traffic.

@@ -2,6 +2,7 @@
 
 use super::policy::{AutoscalePolicy, set_bounded_count};
 use super::recommendation::{Observation, ProxyCoverage};
+use crate::injected_bugs::InjectedBugs;
 use crate::load::Load;
 use model::{ScalingStep, Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ const GAP_MAX: Duration = Duration::from_secs(10);
 pub struct Autoscaler {
     histories: BTreeMap<ServiceId, LoadHistory>,
     evaluated_at: Timestamp,
+    bugs: InjectedBugs,
 }
 
 /// The recent load of a service that is awake.
@@ -87,6 +89,10 @@ fn scale(service: &Service, to: u64, reason: String, now: Timestamp) -> Transact
 // === impl Autoscaler ===
 
 impl Autoscaler {
+    pub(super) fn with_bugs(bugs: InjectedBugs) -> Autoscaler {
+        Autoscaler { bugs, ..Autoscaler::default() }
+    }
+
     /// Returns a transaction for each sleeping service that a request is waiting for.
     pub fn wake(snapshot: &Snapshot, load: &Load, now: Timestamp) -> Vec<Transaction> {
         let mut transactions = Vec::new();
@@ -120,7 +126,10 @@ impl Autoscaler {
                 .remove(&service.id)
                 .unwrap_or_else(|| LoadHistory { peaks: vec![(now, current)], active_at: now });
             let (to, reason) = history.decide(observation, service, &policy, current);
-            if to != current {
+            if to != current && self.bugs.scale_as_update.is_on() {
+                let updated = Service { spec_version: service.spec_version + 1, ..Service::clone(service) };
+                transactions.push(scale(&updated, to, reason, now));
+            } else if to != current {
                 transactions.push(scale(service, to, reason, now));
             }
             // A service that wakes before the next evaluation must not inherit its idle time.

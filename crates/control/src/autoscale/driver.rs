@@ -1,6 +1,7 @@
 //! Runs the autoscaler on the leader.
 
 use super::autoscaler::Autoscaler;
+use crate::injected_bugs::InjectedBugs;
 use crate::load::SharedLoad;
 use futures::future::join_all;
 use model::Timestamp;
@@ -16,8 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Scales services until the future is dropped. `store` must accept proposals only in the leader's current term.
-pub async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, load: SharedLoad) {
-    let (mut autoscaler, mut wakes, mut due) = (Autoscaler::default(), load.wakes(), Instant::now());
+pub async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, load: SharedLoad, bugs: InjectedBugs) {
+    let (mut autoscaler, mut wakes, mut due) = (Autoscaler::with_bugs(bugs), load.wakes(), Instant::now());
     loop {
         let transactions = {
             let (snapshot, now) = (store.local(), Timestamp::from_unix(clock.unix_now()));

@@ -1,6 +1,7 @@
 //! The replica count that the current load requires. The rule is that of Kubernetes' Horizontal Pod Autoscaler.
 
 use super::policy::{AutoscalePolicy, Baseline, TOLERANCE_PERCENT};
+use crate::canary::{CanaryPolicy, traffic_percent};
 use crate::load::Load;
 use model::{Protocol, ResourceSample, Service, Task, TaskState, Timestamp};
 use std::time::Duration;
@@ -126,8 +127,11 @@ impl<'a> Observation<'a> {
     ) -> Recommendation {
         let current = service.spec.replicas().unwrap_or(0);
         let (mut used, mut measured, mut unmeasured) = (0.0, 0_u64, 0_u64);
-        // Canaries can receive little traffic, which would hide an overload of the stable tasks.
-        let tasks = self.snapshot.tasks_of_service(&service.id).filter(|task| !service.is_canary(task));
+        // The version that receives little traffic would hide an overload of the other. The canaries count only in a
+        // blue-green deployment, because a scale-up otherwise adds none.
+        let by_canaries =
+            traffic_percent(service) > 50 && CanaryPolicy::of(&service.spec).is_some_and(|p| p.count >= current);
+        let tasks = self.snapshot.tasks_of_service(&service.id).filter(|task| service.is_canary(task) == by_canaries);
         for task in tasks.filter(|task| task.should_run() && task.status.state == TaskState::Running) {
             match self.usage(task).and_then(amount) {
                 Some(amount) => (used, measured) = (used + amount as f64, measured + 1),

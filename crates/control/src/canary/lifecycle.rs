@@ -92,7 +92,11 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
     // Time without replicas does not count toward the analysis.
     canary.running_since = canary.running_since.filter(|_| continues && old.spec.replicas() != Some(0));
     new.spec_version = new.spec_version.max(canary.stable_version + 1);
-    new.previous_spec = Some(ServiceSpec { mode: new.spec.mode.clone(), ..canary.stable.clone() });
+    // A rollback reverts a replica count that came with the release, but not one that was set separately.
+    if canary.is_withdrawn || continues && new.spec.mode != old.spec.mode {
+        canary.stable.mode = new.spec.mode.clone();
+    }
+    new.previous_spec = Some(rollback_target(&canary, new));
     if let Some(PendingChange { before: Some(earlier) }) = &mut new.progress.waits {
         let (spec, spec_version) = (canary.stable.clone(), canary.stable_version);
         **earlier = ServiceRevision { spec, spec_version, previous_spec: None, update_status: None };
@@ -102,6 +106,24 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
         set_status(new, UpdateState::Updating, progress_message(&policy, &canary).into(), started_at);
     }
     new.progress.canary = Some(canary);
+}
+
+/// Applies new secret or config data to the canary deployment. Data that joins a rollback, or a user's update without
+/// canaries, starts none, because they would halt that rollout and treat its spec as stable.
+pub(crate) fn on_new_data(old: &Service, new: &mut Service, now: Timestamp) {
+    let joins_rollout = match old.current_update() {
+        Some(update) => update.state == UpdateState::RollbackStarted,
+        None => new.previous_spec.as_ref() != Some(&old.spec),
+    };
+    if old.progress.canary.is_some() || !joins_rollout {
+        on_update(old, new, now);
+    }
+}
+
+/// Returns the spec that a rollback of the deployment restores. An autoscaled spec keeps the service's current count.
+pub(crate) fn rollback_target(canary: &CanaryDeployment, service: &Service) -> ServiceSpec {
+    let counted = if canary.stable.labels.contains_key(model::AUTOSCALE_LABEL) { &service.spec } else { &canary.stable };
+    ServiceSpec { mode: counted.mode.clone(), ..canary.stable.clone() }
 }
 
 /// Withdraws the canaries of a service that was rolled back from `old`.

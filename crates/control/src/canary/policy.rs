@@ -72,6 +72,11 @@ pub enum CanaryError {
     NotPromotable(ServiceName, &'static str),
 }
 
+/// Quotes the start of an invalid value.
+fn quote(text: &str) -> String {
+    format!("{:?}", &text[..text.floor_char_boundary(64)])
+}
+
 // === impl CanaryPolicy ===
 
 impl CanaryPolicy {
@@ -84,7 +89,7 @@ impl CanaryPolicy {
     pub(crate) fn parse(spec: &ServiceSpec) -> Result<Option<CanaryPolicy>, CanaryError> {
         let label = |name: &str| spec.labels.get(name).map(|text| text.trim());
         let number = |name: &'static str, text: &str, max: u64| {
-            let invalid = || CanaryError::InvalidLabel(name, format!("expected 0 to {max}, but got {text:?}"));
+            let invalid = || CanaryError::InvalidLabel(name, format!("expected 0 to {max}, but got {}", quote(text)));
             text.parse::<u64>().ok().filter(|n| *n <= max).ok_or_else(invalid)
         };
         let requested = number(COUNT_LABEL, label(COUNT_LABEL).unwrap_or("0"), COUNT_MAX)?;
@@ -138,7 +143,7 @@ impl AutoPromotion {
         let mut seen = BTreeSet::new();
         for option in text.split(',').map(str::trim) {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
-            auto.set(key, value).map_err(|expected| format!("invalid option {option:?}: expected {expected}"))?;
+            auto.set(key, value).map_err(|expected| format!("invalid option {}: expected {expected}", quote(option)))?;
             if !seen.insert(key) {
                 return Err(format!("the option {key} is set twice"));
             }

@@ -34,6 +34,10 @@ pub(crate) fn reconcile(
     let stable = stable_view(snapshot, service, canary, now);
     let mut stable_context = context.for_service(&stable);
     let more = maintain_stable(&mut stable_context, slots);
+    if context.bugs.stop_stable_tasks.is_on() {
+        let shared = slots.values_mut().filter(|slot| canaries.contains_key(&slot.key));
+        shared.for_each(|slot| slot.present_mut().for_each(|i| i.stop(StopMode::Shutdown)));
+    }
 
     let is_paused = service.current_update().is_some_and(|update| update.state == UpdateState::Paused);
     let may_run = !canary.is_withdrawn && !is_paused && service.progress.waits.is_none();
@@ -60,7 +64,7 @@ pub(crate) fn reconcile(
         data_versions::check_still_exist(planner, &stable);
         canary.stable.task = stable.spec.task.clone();
         if !canary.is_withdrawn {
-            changed.previous_spec = Some(stable.spec.clone());
+            changed.previous_spec = Some(lifecycle::rollback_target(&canary, service));
         }
     }
     if let Some(policy) = &policy {

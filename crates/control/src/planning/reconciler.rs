@@ -87,7 +87,7 @@ fn converge(
         data_versions::pin_versions(snapshot, effective, slots)
     };
     if let Some(rotated) = changed.as_mut().filter(|changed| changed.spec_version != effective.spec_version) {
-        lifecycle::on_update(effective, rotated, planner.now);
+        lifecycle::on_new_data(effective, rotated, planner.now);
     }
     let due = cron::advance(snapshot, changed.as_ref().unwrap_or(effective), slots, planner.now);
     changed = due.service.or(changed);
