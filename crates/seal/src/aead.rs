@@ -11,6 +11,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use chacha20poly1305::aead::{AeadInPlace as _, KeyInit as _};
 use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
 use seams::Rand;
+use std::borrow::Cow;
 use std::fmt;
 
 pub(crate) type Cipher = XChaCha20Poly1305;
@@ -59,17 +60,24 @@ pub(crate) struct Framing<'a> {
     pub(crate) context: &'a [u8],
 }
 
-/// Encrypts in place in a single, exactly sized buffer.
-pub(crate) fn seal(cipher: &Cipher, key: KeyId, rand: &dyn Rand, framing: Framing<'_>, plaintext: &[u8]) -> Vec<u8> {
+/// Encrypts in place, in the plaintext's buffer if it is owned and otherwise in a single, exactly sized one.
+pub(crate) fn seal(
+    cipher: &Cipher,
+    key: KeyId,
+    rand: &dyn Rand,
+    framing: Framing<'_>,
+    plaintext: Cow<'_, [u8]>,
+) -> Vec<u8> {
     let Framing { prefix, context } = framing;
     let mut nonce = [0; NONCE_BYTES];
     rand.fill(&mut nonce);
-    let mut out = Vec::with_capacity(prefix.len() + OVERHEAD_BYTES + plaintext.len());
-    out.extend_from_slice(prefix);
-    out.push(VERSION);
-    out.extend_from_slice(&key.0.to_be_bytes());
-    out.extend_from_slice(&nonce);
-    out.extend_from_slice(plaintext);
+    let (mut out, borrowed) = match plaintext {
+        Cow::Owned(buffer) => (buffer, &b""[..]),
+        Cow::Borrowed(bytes) => (Vec::new(), bytes),
+    };
+    out.reserve_exact(prefix.len() + OVERHEAD_BYTES + borrowed.len());
+    out.splice(..0, prefix.iter().copied().chain([VERSION]).chain(key.0.to_be_bytes()).chain(nonce));
+    out.extend_from_slice(borrowed);
     let aad = associated_data(key, context);
     let tag = cipher
         .encrypt_in_place_detached(XNonce::from_slice(&nonce), &aad, &mut out[prefix.len() + HEADER_BYTES..])

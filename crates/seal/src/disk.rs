@@ -5,6 +5,7 @@ use crate::{KeyId, Keyring, key_id_of};
 use async_trait::async_trait;
 use bytes::Bytes;
 use seams::Disk;
+use std::borrow::Cow;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,8 +59,14 @@ impl EncryptedDisk {
         is_encrypted.then(|| [b"file ", relative.as_os_str().as_encoded_bytes()].concat())
     }
 
-    fn encrypt(&self, context: &[u8], plaintext: &[u8]) -> Bytes {
-        self.keyring.seal_framed(Framing { prefix: MAGIC, context }, plaintext).1
+    /// Encrypts a file, in place if its buffer is not shared.
+    fn encrypt(&self, context: &[u8], plaintext: Bytes) -> Bytes {
+        let framing = Framing { prefix: MAGIC, context };
+        if plaintext.is_unique() {
+            self.keyring.seal_framed(framing, Cow::Owned(Vec::from(plaintext))).1
+        } else {
+            self.keyring.seal_framed(framing, Cow::Borrowed(&plaintext[..])).1
+        }
     }
 
     /// Decrypts a file. As with OS errors, the caller must add the file name to an error.
@@ -131,7 +138,7 @@ impl EncryptedDisk {
         }
         let plaintext = self.decrypt(&context, file).map_err(unreadable)?;
         // An encrypted file is private to its owner, whatever its previous mode.
-        self.inner.write_atomic(path, self.encrypt(&context, &plaintext), 0o600).await.map_err(ReencryptError::Disk)?;
+        self.inner.write_atomic(path, self.encrypt(&context, plaintext), 0o600).await.map_err(ReencryptError::Disk)?;
         Ok(Some(true))
     }
 }
@@ -149,7 +156,7 @@ impl Disk for EncryptedDisk {
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()> {
         let _shared = self.write_lock.read().await;
         let bytes = match self.context(path) {
-            Some(context) => self.encrypt(&context, &bytes),
+            Some(context) => self.encrypt(&context, bytes),
             None => bytes,
         };
         self.inner.write_atomic(path, bytes, mode).await

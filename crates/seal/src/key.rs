@@ -88,7 +88,7 @@ impl Key {
     /// Encrypts a message. Decryption requires the same key and `context`, which should identify the message's kind and
     /// location. The result is [`crate::OVERHEAD_BYTES`] longer than the plaintext.
     pub fn seal(&self, rand: &dyn Rand, context: &[u8], plaintext: &[u8]) -> Vec<u8> {
-        aead::seal(&self.cipher(), KeyId::NONE, rand, Framing { prefix: b"", context }, plaintext)
+        aead::seal(&self.cipher(), KeyId::NONE, rand, Framing { prefix: b"", context }, plaintext.into())
     }
 
     /// Decrypts the output of [`Key::seal`].

@@ -5,6 +5,7 @@ use crate::{Key, key_file::DataKey};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use seams::Rand;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -52,10 +53,10 @@ impl Keyring {
     /// Encrypts a message with the current key. Decryption requires the same `context`, which should identify the
     /// message's kind and location.
     pub fn seal(&self, context: &[u8], plaintext: &[u8]) -> (KeyId, Bytes) {
-        self.seal_framed(Framing { prefix: b"", context }, plaintext)
+        self.seal_framed(Framing { prefix: b"", context }, plaintext.into())
     }
 
-    pub(crate) fn seal_framed(&self, framing: Framing<'_>, plaintext: &[u8]) -> (KeyId, Bytes) {
+    pub(crate) fn seal_framed(&self, framing: Framing<'_>, plaintext: Cow<'_, [u8]>) -> (KeyId, Bytes) {
         let (id, cipher) = {
             let ring = self.ring.read();
             (ring.current, ring.ciphers[&ring.current].clone())
